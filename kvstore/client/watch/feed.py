@@ -20,7 +20,6 @@ from typing import Any, Final
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.watch.long_poll import LongPoll
 from kvstore.client.watch.poll import PollRequests, history_gone
-from kvstore.client.watch.rotation import Polls, Rotation
 from kvstore.client.watch.subscribers import Deliver, PartitionAnswer, Subscriber, Subscribers
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.codec.byteslist import CodecError
@@ -104,7 +103,6 @@ class Feed:
         )
         self._sources = self._poll_requests.sources
         self._pace = self._poll_requests.pace
-        self._rotation = Rotation(dispatcher.routing, self._pace, self._sources.is_in_doubt, random)
         self._long_polls: dict[ReplicaId, LongPoll] = {}
         self._arranging: TimerHandle | None = None
         self._arranging_s = 0.0
@@ -229,7 +227,8 @@ class Feed:
     def _arrange(self) -> None:
         """Ensures that every partition is being polled, for all subscribed ranges."""
         self._arranging = None
-        wanted, waits_s = self._wanted()
+        ready, paused_s = self._pace.ready(self.subscribers.through, self._loop.time())
+        wanted, waits_s = self._sources.of(ready)
         for replica in self._long_polls.keys() - wanted.keys():
             self._long_polls.pop(replica).drop()
         for replica, partitions in wanted.items():
@@ -246,15 +245,8 @@ class Feed:
                 long_poll.task = self._start(self._stream(replica, long_poll))
         if waits_s:
             self._arrange_soon(waits_s)
-
-    def _wanted(self) -> tuple[Polls, float]:
-        """Returns the polls that should run now, and the seconds until more are due, or 0."""
-        now_s = self._loop.time()
-        ready, paused_s = self._pace.ready(self.subscribers.through, now_s)
-        wanted, waits_s = self._sources.of(ready)
-        if not self.subscribers.want_progress:
-            wanted = self._rotation.combined(wanted, now_s)
-        return wanted, min(waits_s or paused_s, paused_s or waits_s)
+        if paused_s:
+            self._arrange_soon(paused_s)
 
     async def _stream(self, replica: ReplicaId, long_poll: LongPoll) -> None:
         while True:
@@ -282,7 +274,6 @@ class Feed:
                 self._doubt_all(positions)
                 return
             long_poll.answered()
-            self._rotation.answered(self._loop.time())
             if not are_within(self.subscribers.ranges, ranges):
                 long_poll.ranges = self.subscribers.ranges
                 for who in self.subscribers.part_with_new(positions, ranges):
@@ -306,11 +297,6 @@ class Feed:
                 await asyncio.sleep(max(0.0, began_s + INTERVAL_S - self._loop.time()))
 
     def _is_well_placed(self, replica: ReplicaId, partitions: Mapping[int, int]) -> bool:
-        if self._rotation.may_combine:
-            wanted, _waits_s = self._wanted()
-            return partitions.keys() <= set(wanted.get(replica, ())) and (
-                wanted.keys() == self._long_polls.keys()
-            )
         target = self._dispatcher.routing.target
         return all(target(PartitionId(each)).replica == replica for each in partitions)
 

@@ -19,7 +19,7 @@ _LATE_SHARE: Final = 1 / 8
 get all its polls a second time."""
 _SHORTEST_SHARE: Final = 3 / 4
 """Waits vary between this part of the suggestion and all of it, so that clients drift apart."""
-_PAUSE_SHARE: Final = 1 / 3
+_PAUSE_SHARE: Final = 1 / 4
 """The longest pause after a failure, as a part of the suggested wait."""
 
 

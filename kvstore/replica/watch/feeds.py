@@ -39,14 +39,15 @@ REDIRECTS_PER_TICK = 16
 """After a leader change, this many parked calls per tick are answered, so that their callers turn
 to the new leader. The others go on getting events here. Not Final, because the simulation changes
 it."""
-WAIT_MS_MAX: Final = 30_000
+WAIT_MS_MAX: Final = 50_000
+"""With its timeout, such a call stays below the minute after which many proxies give up."""
 CROWD_MIN = 512
 """With this many parked calls, a node suggests longer waits. Not Final, like the next one, because
 the simulation changes it."""
 WAIT_MS_PER_CALL = 8
 """The suggested wait for each parked call, up to WAIT_MS_MAX."""
-_WAITS_PER_HISTORY: Final = 8
-"""The history outlasts this many suggested waits, so that a caller can visit other nodes first."""
+_WAITS_PER_HISTORY: Final = 4
+"""The history outlasts this many suggested waits, so that a caller can resume at another node."""
 _PEAK_DECAY: Final = 256
 """The peak number of parked calls loses one part in this many per tick."""
 

@@ -42,7 +42,7 @@ def test_clients_wait_for_different_times_within_one_timeout() -> None:
     assert suggested(1, 1 << 31).wait_ms(WAIT_MS) <= SUGGESTED_MS_MAX
 
 
-def test_after_a_failure_clients_return_over_a_third_of_the_suggested_wait() -> None:
+def test_after_a_failure_clients_return_over_a_quarter_of_the_suggested_wait() -> None:
     seconds = set()
     for seed in range(100):
         pace = suggested(seed)
@@ -53,7 +53,7 @@ def test_after_a_failure_clients_return_over_a_third_of_the_suggested_wait() -> 
         assert pace.ready([0, 1], now_s=0.0) == ([], left_s)
         assert pace.ready([0, 1], now_s=left_s) == ([0, 1], 0.0)
         seconds.add(int(left_s))
-    assert seconds == set(range(10))
+    assert seconds == set(range(8))
 
 
 async def crowded_events(

@@ -165,7 +165,7 @@ def crowded(world: Watched, calls: int) -> PartitionFeeds:
     return feeds_of_leader(world)
 
 
-@pytest.mark.parametrize(("calls", "wait_ms"), [(500, 0), (1000, 8000), (4000, 30_000)])
+@pytest.mark.parametrize(("calls", "wait_ms"), [(500, 0), (1000, 8000), (7000, 50_000)])
 def test_the_suggested_wait_grows_with_the_calls(world: Watched, calls: int, wait_ms: int) -> None:
     assert crowded(world, calls).suggested_wait_ms(previous=False) == wait_ms
 
@@ -189,10 +189,10 @@ def one_is_a_crowd(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("one_is_a_crowd")
 def test_callers_are_told_to_return_well_within_the_time_that_changes_are_kept() -> None:
-    node = crowded(Watched(history=HistoryLimits(age_ms=40_000)), 1)
+    node = crowded(Watched(history=HistoryLimits(age_ms=20_000)), 1)
     assert node.suggested_wait_ms(previous=False) == 5000
     node = crowded(Watched(), 1)
-    assert node.suggested_wait_ms(previous=True) == 7000 < PREVIOUS_MS / 8
+    assert node.suggested_wait_ms(previous=True) == PREVIOUS_MS // 4
 
 
 @pytest.mark.usefixtures("one_is_a_crowd")
