@@ -4,7 +4,7 @@ All nodes have default timers and the same number of replicas. The benchmark cou
 each node sends to, its messages, and the lines of Python that it runs. The counts do not depend on
 the machine. Run it interpreted: lines of compiled modules are not counted.
 
-At feature level 1, as during an upgrade from release 0.2.0, every node sends to every other.
+The busiest nodes are the five voters of the meta group, which monitor all nodes.
 """
 
 from __future__ import annotations
@@ -16,10 +16,9 @@ from typing import Final
 from benchmarks.support.options import parser_for
 from benchmarks.support.report import markdown_table, write
 from benchmarks.support.simulated import idle_cluster
-from kvstore.cluster.levels import ELASTIC, LEVEL
 
 REPLICAS: Final = 3
-_COLUMNS: Final = ("feature level", "nodes", "node", "peers", "messages sent/s", "lines run/s")
+_COLUMNS: Final = ("nodes", "node", "peers", "messages sent/s", "lines run/s")
 
 
 def main(arguments: Sequence[str]) -> None:
@@ -31,20 +30,18 @@ def main(arguments: Sequence[str]) -> None:
     given = parser.parse_args(arguments)
     rows = [
         row
-        for level in (LEVEL, ELASTIC)
         for nodes in map(int, given.nodes.split(","))
-        for row in _measure(level, nodes, given.replicas_per_node, given.seconds)
+        for row in _measure(nodes, given.replicas_per_node, given.seconds)
     ]
     write(given.name, "Idle nodes", vars(given), markdown_table(_COLUMNS, rows))
 
 
-def _measure(level: int, nodes: int, held: int, seconds: float) -> list[tuple[object, ...]]:
+def _measure(nodes: int, held: int, seconds: float) -> list[tuple[object, ...]]:
     """Returns the rows of the median and of the busiest node."""
-    with idle_cluster(nodes, level, partitions=nodes * held // REPLICAS) as idle:
+    with idle_cluster(nodes, partitions=nodes * held // REPLICAS) as idle:
         costs = idle.costs(seconds).values()
     return [
         (
-            level,
             nodes,
             name,
             pick([cost.peers for cost in costs]),

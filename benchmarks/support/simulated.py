@@ -50,7 +50,8 @@ class IdleCluster:
     """A simulated cluster. Time passes only in its methods."""
 
     def __init__(self, nodes: int, **changes: object) -> None:
-        """The nodes have default settings, except for `changes`."""
+        """The nodes have default settings, except for `changes`. All are initial nodes, even
+        beyond the usual limit, which saves simulating their joins and moves."""
         names = node_names(nodes)
         fields = {name: field.default for name, field in NodeSettings.model_fields.items()} | {
             "initial_nodes": {name: f"{name}:{PORT}" for name in names},

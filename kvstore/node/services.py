@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from kvstore.client import AsyncClient
+from kvstore.client.dispatch.core import ENDPOINTS_MAX
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.cluster.partition.outlook import PlannerSettings
@@ -145,8 +146,9 @@ class Services:
 
     def _client_by(self, open_channel: OpenChannel) -> AsyncClient:
         settings = self._settings
+        addresses = dict.fromkeys([settings.advertised_address, *settings.other_addresses])
         return AsyncClient(
-            list(dict.fromkeys([settings.advertised_address, *settings.other_addresses])),
+            list(addresses)[:ENDPOINTS_MAX],
             random=self._seams.random,
             suspects=self._is_silent,
             open_channel=open_channel,

@@ -20,7 +20,7 @@ SETTINGS = {
     "election_timeout_ms_min": 1500,
     "election_timeout_ms_max": 3000,
 }
-ITEMS = {f"key/{number}": b"value" for number in range(1000)}
+ITEMS = {b"key/%d" % number: b"value" for number in range(1000)}
 
 
 def test_a_dead_node_is_replaced_and_only_its_neighbors_notice() -> None:

@@ -10,6 +10,7 @@ from itertools import count
 from typing import Any, TypeVar
 
 from kvstore.client import AsyncClient
+from kvstore.client.dispatch.core import ENDPOINTS_MAX
 from kvstore.cluster.ids import PartitionId, group_of
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.routing import key_hash
@@ -93,7 +94,7 @@ class Program(Machine):
         self.held: list[asyncio.Future[None]] = []
         self.holds: Holds = lambda _node, _request: False
         self.kv = AsyncClient(
-            stage.cluster.endpoints,
+            stage.cluster.endpoints[:ENDPOINTS_MAX],
             random=self.kernel.random(name),
             open_channel=self._open,
             boot_time=self._loop.time,
