@@ -37,7 +37,7 @@ from kvstore.service.server import NodeServer
 from kvstore.spelling.misspelt import unknown_variables
 from kvstore.storage.engine.engine import EngineStopped
 from kvstore.storage.engine.rocks_engine import RocksEngine
-from kvstore.system.collector import collect_and_freeze, limit_pauses
+from kvstore.system.collector import limit_pauses, tune_for_serving
 from kvstore.system.environment import Clock
 from kvstore.system.machine import new_event_loop
 from kvstore.system.real import SystemClock, SystemFileSystem, ThreadWorker
@@ -181,8 +181,7 @@ async def _live(
         _log.critical("the node's data are damaged", reason=str(problem))
         return None
     _log.info("serving", node=settings.node_id, listen=settings.listen)
-    # Objects created at startup live on, so the garbage collector can skip them.
-    collect_and_freeze()
+    tune_for_serving()
     notifier = Notifier(os.environ.get("NOTIFY_SOCKET", ""))
     collecting = asyncio.create_task(limit_pauses(node.sources.connections, memory_bytes))
     try:

@@ -16,6 +16,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+YOUNG_OBJECTS_MAX: Final = 20_000
+"""The threshold of young collections. Requests allocate many objects, and few cycles."""
 LOAD_MIN: Final = 2000
 """Objects are frozen from this load on, until it has halved. A connection or a task counts as 1."""
 BLOCKS_PER_LOAD: Final = 500
@@ -41,6 +43,12 @@ def collect_and_freeze() -> None:
     """Collects the objects that are not frozen, and freezes the survivors."""
     gc.collect()
     gc.freeze()
+
+
+def tune_for_serving() -> None:
+    """Freezes the objects from startup, which live on, and makes young collections rare."""
+    collect_and_freeze()
+    gc.set_threshold(YOUNG_OBJECTS_MAX)
 
 
 class Collector:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import ipaddress
 import signal
 import socket
@@ -24,11 +23,10 @@ from kvstore.node.logs import configure_logging
 from kvstore.redis.server.gateway import Gateway, GatewaySettings
 from kvstore.security.tls import Credentials, Tls
 from kvstore.service.rpc.listener import bind, raise_limit
+from kvstore.system.collector import tune_for_serving
 from kvstore.system.machine import new_event_loop
 
 _RETRY_S: Final = 1.0
-_GC_THRESHOLD: Final = 20_000
-"""Requests allocate many short-lived objects, and few cycles."""
 
 _log: Final = structlog.get_logger("kvstore.redis")
 
@@ -38,8 +36,7 @@ def run_gateway(options: Options, typed: Namespace) -> None:
     configure_logging("info", as_json=typed.log_json)
     tls = typed.listen_tls_cert and _listening_context(typed.listen_tls_cert, typed.listen_tls_key)
     raise_limit()
-    gc.freeze()
-    gc.set_threshold(_GC_THRESHOLD)
+    tune_for_serving()
     with (
         bind(typed.listen) as bound,
         suppress(KeyboardInterrupt, asyncio.CancelledError),
