@@ -20,6 +20,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
+from pathlib import Path
 from random import Random
 from typing import Any, Final
 
@@ -80,7 +81,9 @@ class WatcherProcess:
 @asynccontextmanager
 async def watcher_process(kind: str, endpoints: str) -> AsyncIterator[WatcherProcess]:
     """Runs a process that has no watchers yet."""
-    line = (sys.executable, "-m", "benchmarks.client.watcher_process", kind, endpoints)
+    # By path and with -P, so that it imports the installed kvstore, as the nodes do.
+    program = Path(__file__).with_name("watcher_process.py")
+    line = (sys.executable, "-P", str(program), kind, endpoints)
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
         *line, stdin=pipe, stdout=pipe, limit=1 << 26, start_new_session=True
