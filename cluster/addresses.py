@@ -27,8 +27,11 @@ class AddressBook:
     def __init__(
         self, me: ReplicaId, first: Mapping[ReplicaId, str], named: Mapping[str, str]
     ) -> None:
-        """`first` has the addresses of all nodes, including this one, for use until there is a
-        cluster map. `named` has the addresses from the settings, by node name."""
+        """Starts with the addresses that are known without a cluster map.
+
+        `first` has the initial addresses of all nodes, including this one, for use until there is a
+        map. `named` has the addresses from the settings, by node name.
+        """
         self._me = me
         self._first = dict(first)
         self._named = dict(named)
@@ -83,8 +86,11 @@ class AddressBook:
             self._heard[replica] = address
 
     def learn(self, replica: ReplicaId, address: str) -> None:
-        """Records an address reported by a third node. It may belong to a node that joined while
-        this one was down, and such nodes may be the only ones left."""
+        """Records a peer's address as another node reports it.
+
+        The peer need not be known here: it may have joined while this node was down, and such peers
+        may be the only nodes left.
+        """
         if address.endswith(_NOWHERE) or (self._map and self._map.has_replaced(replica)):
             return
         if self.knows(replica) or len(self._told) < NODES_MAX:

@@ -112,12 +112,12 @@ def way_out(
 ) -> HandOver | StepDown | None:
     """Returns what a leader that is unfit to lead should do, or None if it should keep leading.
 
-    `writing_ticks` is the age of the leader's current log write. `heirs` are the voters that are
-    nearly caught up, recently active and fit to lead; each `attempt` picks the next, since a
-    transfer may fail. `others_can_elect` says whether the other voters are believed to form a
-    majority that can persist its votes. If there is no such majority, and the local disk cannot
-    persist a vote either, no other node can be elected. Stepping down would then only stop reads,
-    which need no disk.
+    `writing_ticks` is the age of the leader's current log write. `heirs` are the possible
+    successors: the voters that are nearly caught up, recently active and fit to lead; each
+    `attempt` picks the next of them, since a transfer may fail. `others_can_elect` says whether the
+    other voters are believed to form a majority that can persist its votes. If there is no such
+    majority, and the local disk cannot persist a vote either, no other node can be elected.
+    Stepping down would then only stop reads, which need no disk.
     """
     if writing_ticks >= timeout.stuck_ticks and not others_can_elect:
         return None

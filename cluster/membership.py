@@ -93,8 +93,10 @@ class PeerContacts:
             self._observers[peer] = None
 
     def only_replies(self, peer: ReplicaId) -> None:
-        """Records that `peer` does not track this node. Otherwise two former neighbors would reply
-        to each other forever."""
+        """Records that `peer` only replies to this node's keep-alives, and needs none in return.
+
+        Otherwise two former neighbors would reply to each other forever.
+        """
         self._observers.pop(peer, None)
 
     def says_unfit(self, peer: ReplicaId, *, takes_entries: bool, for_ticks: int) -> None:

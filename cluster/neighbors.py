@@ -27,7 +27,8 @@ class Neighbors:
     """Collects the reasons to monitor peers. Time is measured in ticks."""
 
     def __init__(self, me: ReplicaId, called_ticks: int) -> None:
-        """A peer stays a neighbor for `called_ticks` after the last call to it."""
+        """A peer stays a neighbor for `called_ticks` after the last RPC that was forwarded to
+        it."""
         self._me = me
         self._called_ticks = called_ticks
         self._now = 0
@@ -54,15 +55,22 @@ class Neighbors:
         return is_voter or is_new or cluster_map.level < VERSIONED_RULES
 
     def follow_map(self, cluster_map: ClusterMap) -> None:
-        """Adopts a newer map. Its arrival shows that the meta group has found this node."""
+        """Adopts a newer map, and forgets the meta group voters that other nodes have reported.
+
+        Those reports are no longer needed: the map's arrival shows that the meta group reaches this
+        node.
+        """
         self._map = cluster_map
         self._reported_voters = frozenset()
 
     def follow_groups(
         self, meta_voters: frozenset[ReplicaId], members: frozenset[ReplicaId]
     ) -> bool:
-        """Adopts the local replicas' view of the meta group's voters and of the partitions'
-        members, which may be ahead of the map or behind it. Returns whether the view changed."""
+        """Records the meta group's voters and the partitions' members according to the local Raft
+        logs.
+
+        The logs may be ahead of the map or behind it. Returns whether either set changed.
+        """
         before = self._logged_voters, self._logged_members
         self._logged_voters, self._logged_members = meta_voters, members
         return before != (meta_voters, members)
@@ -73,13 +81,15 @@ class Neighbors:
         self._reported_voters = frozenset(voters)
 
     def note_call(self, peer: ReplicaId) -> bool:
-        """Records that this node forwards calls to `peer`. Returns whether that is new."""
+        """Records that this node forwards RPCs to `peer`. Returns whether it did not recently do
+        so."""
         is_new = peer not in self._called_until
         self._called_until[peer] = self._now + self._called_ticks
         return is_new
 
     def tick(self) -> bool:
-        """Advances by one tick. Returns whether it forgot a peer that is no longer called."""
+        """Advances by one tick. Returns whether it forgot a peer to which RPCs are no longer
+        forwarded."""
         self._now += 1
         expired = [peer for peer, until in self._called_until.items() if until <= self._now]
         for peer in expired:

@@ -70,8 +70,10 @@ class Copy:
 
     @property
     def end(self) -> tuple[int, int]:
-        """The position of the log's end, for comparing logs as an election does. Logs with the same
-        end are identical."""
+        """The term and index of the last entry, for comparing logs as an election does.
+
+        Logs with the same end are identical.
+        """
         return self.last_term, self.last_index
 
 
@@ -123,10 +125,10 @@ class RecoveryPlan:
 def plan_recovery(
     survivors: Sequence[Survivor], now_us: int, *, is_rolled_back: bool = False
 ) -> RecoveryPlan:
-    """Plans a cluster of exactly `survivors`, at least one of which must have a map.
+    """Plans a recovered cluster of exactly `survivors`, at least one of which must have a map.
 
-    The plan is safe to carry out only if all survivors were frozen when they reported. With
-    `is_rolled_back`, even a majority may lack acknowledged writes.
+    The plan is safe to carry out only if all survivors were frozen (took no part in Raft) when they
+    reported. `is_rolled_back` means that even a majority may lack acknowledged writes.
     """
     maps = {each.node.replica: each.map for each in survivors if each.map is not None}
     with_map = [each for each in survivors if each.node.replica in maps]
@@ -155,10 +157,11 @@ def plan_recovery(
 
 
 def has_missed_recovery(own_epoch: int, known_epoch: int) -> bool:
-    """Returns whether a node at map epoch `own_epoch` has missed a recovery that a client at
-    `known_epoch` has seen.
+    """Returns whether a client's map is from after a disaster recovery that this node has missed.
 
-    The node's epoch may be somewhat above the last epoch that the survivors knew.
+    A recovery makes the map's epoch jump, so the client's `known_epoch` is then far above the
+    node's `own_epoch`. Half the jump suffices, since the node may have a somewhat newer map than
+    the survivors had.
     """
     return known_epoch - own_epoch > _EPOCHS_SKIPPED // 2
 
@@ -171,10 +174,10 @@ def _newest(survivors: Sequence[Survivor], group: GroupId) -> dict[ReplicaId, Co
 
 
 def _can_elect(survivors: Sequence[Survivor], group: GroupId) -> bool:
-    """Whether the survivors could elect the newest copy, which then has all committed entries.
+    """Whether the survivors are a majority of `group`, so that no committed entry is lost.
 
-    A surviving node counts only if it is still the same member: the node may have left the group
-    since.
+    The voters are those of the newest surviving log. A surviving node counts only if it is still
+    the same member: the node may have left the group since.
     """
     present = {each.copies[group].member for each in survivors if group in each.copies}
     return any(
@@ -189,8 +192,10 @@ def _recovered_map(
     newest: Mapping[PartitionId, Mapping[ReplicaId, Copy]],
     now_us: int,
 ) -> ClusterMap:
-    """Returns the map `old` with only the survivors, and with its counters above any
-    lost values."""
+    """Returns the map of the recovered cluster: `old` with only the survivors.
+
+    The epoch, replica ids and revisions jump ahead of any values that lost nodes may have used.
+    """
     maps = [each.map for each in survivors if each.map is not None]
     alive = sorted([each.node.replica for each in survivors])
     copies = [copy for each in survivors for copy in each.copies.values()]
@@ -210,8 +215,10 @@ def _recovered_map(
 
 
 def _nodes(old: ClusterMap, survivors: Sequence[Survivor]) -> tuple[NodeInfo, ...]:
-    """Returns the survivors as the map `old` lists them, or as they describe themselves if that map
-    is too old to list them."""
+    """Returns the survivors' entries for the recovered map.
+
+    Each comes from the map `old`, or from the survivor's own report if that map does not list it.
+    """
     nodes = [
         replace(old.replica(node.replica) or node, incarnation=node.incarnation, is_draining=False)
         for node in [each.node for each in survivors]
@@ -222,7 +229,8 @@ def _nodes(old: ClusterMap, survivors: Sequence[Survivor]) -> tuple[NodeInfo, ..
 def _partitions(
     newest: Mapping[PartitionId, Mapping[ReplicaId, Copy]], alive: list[ReplicaId], most: int
 ) -> tuple[PartitionInfo, ...]:
-    """Recreates each partition on up to `most` of its newest replicas, and spreads the leaders."""
+    """Assigns each partition to up to `most` of the nodes that have its newest log, and spreads the
+    leaders."""
     led: Counter[ReplicaId] = Counter()
     partitions: list[PartitionInfo] = []
     for partition, copies in newest.items():
@@ -237,7 +245,8 @@ def _partitions(
 def _broken(
     chosen: Mapping[PartitionId, Copy], complete: set[PartitionId], committed: set[bytes]
 ) -> Iterator[BrokenTransaction]:
-    """Yields the transactions that have, or may have, lost a part, judging by the survivors."""
+    """Yields the multi-partition transactions whose writes in some partition are lost, or may
+    be."""
     for partition, copy in chosen.items():
         for part in copy.commits:
             there = chosen.get(part.other)

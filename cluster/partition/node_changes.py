@@ -240,10 +240,10 @@ def replace_replica(state: ClusterMap, command: ReplaceReplica) -> MetaResult:
 
 
 def last_copy(state: ClusterMap, replica: ReplicaId) -> str:
-    """Returns why too few other replicas have the data of `replica`, or "" if enough do.
+    """Returns why the data of `replica` cannot be given up, or "" if every group has a majority
+    without it.
 
-    During a move, a group may have either its old or its new membership, so each membership that
-    includes the replica must be able to do without it.
+    During a move, a group may have either its old or its new membership, so the check covers both.
     """
     voters = len(state.voters)
     if replica in state.voters and not _outvote(voters):

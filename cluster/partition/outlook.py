@@ -188,7 +188,8 @@ class Outlook:
         return distance(first, virtual_nodes(self._names[replica], self._hash64))
 
     def move(self, info: PartitionInfo, old: MemberId, new: ReplicaId) -> Move:
-        """Returns a move for a movable partition, and updates the projected state."""
+        """Returns the command that replaces member `old` with one on node `new`, and counts that
+        move in the projected loads. The partition must be free to move."""
         self._planned.add(info.partition)
         self._receiving.add(new)
         self._sending.add(self.sender(info, replica_of(old)))
@@ -207,8 +208,10 @@ class Outlook:
                     self._sending.add(group.leader)
 
     def _has_followed(self, info: PartitionInfo, group: GroupReport, old: MemberId) -> bool:
-        """Returns whether all members are voters, apart from `old`, which may never have caught
-        up."""
+        """Returns whether the group has finished its last move: all members in the map are voters.
+
+        Member `old` is exempt, since it may never have caught up.
+        """
         return group.voters >= frozenset(info.members) - {old}
 
     def _silence_s(self, node: NodeInfo) -> float:

@@ -56,11 +56,12 @@ def membership_step(
 
 
 def meta_step(members: Members, wanted: Members, lags: Mapping[MemberId, int]) -> Members | None:
-    """Returns the meta group's next membership, or None. Stricter than `membership_step`, because a
-    node may have died just before it was chosen as a voter.
+    """Returns the meta group's next membership on the way to `wanted`, or None if none is due.
 
-    A member without lag has acknowledged the map that names it, so it was alive after being chosen.
-    This must hold for each new voter, and for a majority of all voters after the step.
+    Stricter than `membership_step`, because a node may have died just before it was chosen as a
+    voter. Each new voter, and a majority of all voters after the step, must have no lag at all.
+    Such a member has acknowledged the map that names the new voters, so it was alive after they
+    were chosen.
     """
     step = membership_step(members, wanted, lags, lag_max=0)
     if step is None or step.voters == members.voters:

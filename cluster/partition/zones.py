@@ -49,8 +49,11 @@ def zone_swaps(outlook: Outlook, movable: Iterable[PartitionId]) -> list[Move]:
 def _swap(
     outlook: Outlook, one: tuple[PartitionId, Zone], other: tuple[PartitionId, Zone]
 ) -> list[Move]:
-    """Returns the two moves that swap members between two partitions, each taken from the zone
-    given with it. Returns [] if either node is busy or lacks space."""
+    """Returns the two moves by which two partitions exchange a member.
+
+    `one` and `other` each name a partition and the zone of the member that it gives up. Returns []
+    if either node is busy or lacks space.
+    """
     first, second = (outlook.map.partitions[partition] for partition, _ in (one, other))
     giver, taker = _from(outlook, first, second, one[1]), _from(outlook, second, first, other[1])
     if (
@@ -70,8 +73,10 @@ def _swap(
 
 
 def _from(outlook: Outlook, info: PartitionInfo, to: PartitionInfo, zone: Zone) -> ReplicaId:
-    """Returns the replica in `zone` to move from partition `info` to partition `to`. The replica is
-    not yet in `to` and, if possible, is not the preferred leader."""
+    """Returns the node in `zone` that should leave partition `info` and join partition `to`.
+
+    The node is not yet a member of `to` and, if possible, is not the preferred leader of `info`.
+    """
     return next(
         replica
         for replica in reversed(info.replicas)

@@ -75,7 +75,8 @@ class Configurations:
         self._look()
 
     def at(self, index: int) -> Configuration:
-        """Returns the configuration as of `index`, which must not have been released."""
+        """Returns the configuration in effect at `index`, which must not be below the last
+        `release`."""
         return next(one for first, one in reversed(self._held) if first <= index)
 
     def elects(self, replica: MemberId, commit: int) -> bool:

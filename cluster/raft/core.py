@@ -131,10 +131,12 @@ class Raft(ReplicaView):
             self.wake()
 
     def begin_read_round(self) -> int:
-        """Starts a ReadIndex round for the waiting reads. The caller asks each peer to `confirm`.
+        """Starts one leadership check (a ReadIndex round) for all waiting reads, without
+        heartbeats.
 
-        Returns the round's number, or 0 if no peer needs to be asked or heartbeats will carry the
-        round. Heartbeats also retry a round whose responses were lost.
+        The host itself then asks each peer to `confirm`. Returns the round's number, or 0 if the
+        host need not ask: no peer is needed, or heartbeats will carry the round. Heartbeats also
+        retry a round whose responses were lost.
         """
         leader = self._roles.leader
         return 0 if leader is None else leader.reads.begin_unsent_round()
@@ -158,7 +160,8 @@ class Raft(ReplicaView):
         return True
 
     def on_confirmed(self, peer: MemberId, term: Term, read_round: int) -> None:
-        """Records that `peer` confirmed the leader of `term` for `read_round`."""
+        """Records that `peer` still follows this leader of `term`, in response to the leadership
+        check (ReadIndex round) numbered `read_round`."""
         leader = self._roles.leader
         if leader is not None and term == self._state.term:
             leader.on_confirmed(peer, read_round)

@@ -116,13 +116,15 @@ class Lease:
         """Unconfirmed heartbeat rounds, as (round, time at which it was passed to the host)."""
 
     def begin_round(self, number: int, now_us: int) -> None:
-        """Records the time at which the heartbeats of round `number` are passed to the host."""
+        """Records when heartbeat round `number` is sent. A lease that the round earns starts
+        then."""
         self._observe(now_us)
         if len(self._rounds) < _ROUNDS_MAX:
             self._rounds.append((number, now_us))
 
     def confirm(self, confirmed: int) -> None:
-        """Extends the lease, given that a majority has responded to round `confirmed` or later."""
+        """Extends the lease, now that a majority has responded to heartbeat round `confirmed`, or
+        to a later one."""
         rounds = self._rounds
         while rounds and rounds[0][0] <= confirmed:
             self._until_us = rounds.popleft()[1] + self._duration_us
@@ -133,7 +135,7 @@ class Lease:
         return now_us < self._until_us
 
     def drop(self) -> None:
-        """Ends the lease, and prevents rounds that have already started from renewing it."""
+        """Ends the lease. Responses to heartbeats that were already sent cannot renew it."""
         self._rounds.clear()
         self._until_us = 0
 

@@ -125,8 +125,12 @@ class RaftLog:
         return (*stored, *_fitting(self._unstable, 0, left))
 
     def last_that_could_match(self, index: int, term: int, floor: int) -> int:
-        """Returns the highest index ≤ `index` whose term is at most `term`, but at least `floor`,
-        which is known to match. No later entry can match a log that has `term` at `index` (3.5)."""
+        """Returns the last index at which this log could match another log, which has `term` at
+        `index`.
+
+        That is the highest index ≤ `index` whose term is at most `term` (3.5). The result is never
+        below `floor`, an index that is known to match.
+        """
         high = min(index, self.last_index)
         low = max(floor, self.first_index() - 1)
         if high <= low:

@@ -172,9 +172,10 @@ class Progress:
         return moved
 
     def rejected(self, index: int, could_match: int) -> bool:
-        """Records that the entry at `index` does not match, nor any entry above `could_match`.
+        """Records that the follower rejected an append, and moves `next` back to probe again.
 
-        Returns False if the rejection is stale and was ignored.
+        The follower's log does not match at `index`, nor anywhere above `could_match`. Returns
+        False if the rejection is stale and was ignored.
         """
         self.has_taken_request = True
         if self.state is ProgressState.REPLICATE:

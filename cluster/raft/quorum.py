@@ -37,7 +37,10 @@ class Tally(Enum):
 
 
 def agreed(electorate: Electorate, reached: Callable[[MemberId], int]) -> int:
-    """Returns the highest value that a majority has reached. `reached` gives a voter's value."""
+    """Returns the highest value, such as a match index, that a majority has reached.
+
+    `reached` returns the value of one voter.
+    """
     value = _agreed(electorate.voters, reached)
     outgoing = electorate.outgoing
     return min(value, _agreed(outgoing, reached)) if outgoing else value

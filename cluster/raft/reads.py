@@ -46,7 +46,8 @@ class Reads:
 
     @property
     def open_round(self) -> int:
-        """The round that heartbeats should carry, or 0 if no round is unconfirmed."""
+        """The number of the ReadIndex round that heartbeats should carry; 0 if all are
+        confirmed."""
         return self.round if self._rounds else 0
 
     def add(self, context: int) -> None:
@@ -57,25 +58,31 @@ class Reads:
         self.waiting.append(context)
 
     def serve(self, context: int, commit: Index) -> None:
-        """Confirms a read immediately, without a round. Raises TooManyReads."""
+        """Confirms a read at `commit` immediately, without asking any peer. Raises TooManyReads."""
         if len(self.confirmed) >= self._count_max:
             raise TooManyReads(f"{self._count_max} reads wait to be handed out; that is the limit")
         self.confirmed.append(ReadState(context, commit))
 
     def next_round(self) -> int:
-        """Starts a round without reads, and returns its number. Confirming this round also confirms
-        earlier rounds."""
+        """Starts a heartbeat round that no read waits for, and returns its number.
+
+        Confirming this round also confirms earlier rounds.
+        """
         self.round += 1
         return self.round
 
     def begin_round(self, commit: Index) -> None:
-        """Starts a round for all waiting reads. `commit` must cover every acknowledged write."""
+        """Starts one leadership check (round) for all waiting reads, with `commit` as their read
+        index.
+
+        `commit` must cover every acknowledged write.
+        """
         self.round += 1
         self._rounds.append((self.round, commit, self.waiting))
         self.waiting = []
 
     def confirm(self, confirmed: int) -> None:
-        """Confirms the reads of every round up to `confirmed`."""
+        """Confirms the reads of every ReadIndex round up to number `confirmed`."""
         rounds = self._rounds
         while rounds and rounds[0][0] <= confirmed:
             _number, index, contexts = rounds.popleft()

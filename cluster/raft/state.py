@@ -143,7 +143,8 @@ class ReplicaState:
         return self.has_vote and not self.log.is_installing
 
     def is_bound_against(self, candidate: MemberId) -> bool:
-        """Returns whether a lease promise forbids helping to elect `candidate`."""
+        """Returns whether this voter has granted a leader lease that forbids voting for
+        `candidate`."""
         protection = self.protection
         return protection is not None and protection.holds_against(candidate)
 

@@ -302,7 +302,8 @@ def kinds_of(command: bytes) -> bytes:
 
 
 def looks_at_keys(command: bytes) -> bool:
-    """Returns whether the effect or result of the valid `command` depends on its keys' contents."""
+    """Returns whether the effect or result of the valid `command` depends on what its keys hold
+    now."""
     return bool(kinds_of(command).translate(None, BLIND_KINDS))
 
 
@@ -318,8 +319,10 @@ def with_rules(command: bytes) -> bytes:
 
 
 def with_operations(command: bytes, changed: Command) -> bytes:
-    """Returns `command` with the operations of `changed`, which must have the same
-    number of them."""
+    """Returns the encoded `command` with its operations replaced by those of `changed`.
+
+    Both must have the same number of operations.
+    """
     lists = encode_list(changed.keys), encode_list(changed.arguments)
     return b"".join((command[:BODY_AT], changed.kinds, *lists))
 

@@ -30,7 +30,10 @@ def check_scan_bound(name: str, bound: bytes) -> None:
 
 
 def check_versioned_rules(level: int, feature: str) -> None:
-    """Raises Unavailable, which names `feature`, if the cluster's `level` is too low for it."""
+    """Raises Unavailable if the cluster's feature `level` is below that of release 0.3.0.
+
+    The message says that `feature` needs the upgrade to be finished.
+    """
     if level < VERSIONED_RULES:
         raise Unavailable(f"{feature} needs release 0.3.0 on all nodes: finish the upgrade first")
 
@@ -47,14 +50,17 @@ class Limits:
 
     @property
     def batch_bytes_max(self) -> int:
-        """The size limit of one partition's section of a batch, and so of one log entry. The
-        largest value always fits."""
+        """The size limit of the part of a batch that goes to one partition, and so of one log
+        entry. The largest value always fits."""
         return max(_BATCH_BYTES_MIN, self.value_bytes_max + self.key_bytes_max + 1024)
 
     @property
     def request_bytes_max(self) -> int:
-        """The size limit of a request for keys. The client library fills a call to 8 MiB, and may
-        exceed that by one section."""
+        """The size limit of an RPC that reads or writes keys.
+
+        The client library fills an RPC to 8 MiB, and may exceed that by the operations for one
+        partition.
+        """
         return self.batch_bytes_max + _CALL_BYTES
 
     def check_key(self, key: bytes) -> None:

@@ -223,7 +223,10 @@ def _members(fields: JsonFields, name: str) -> tuple[MemberId, ...]:
 
 
 def _founders(fields: JsonFields) -> tuple[ReplicaId, ...]:
-    """Reads the founders. Rejects an empty list, which would default to the current replicas."""
+    """Reads a partition's original replicas (founders).
+
+    Rejects an empty list, which would default to the current replicas.
+    """
     founders = _replicas(fields, "founders")
     if not founders:
         raise CodecError(f"{fields.path}.founders is empty")

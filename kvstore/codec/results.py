@@ -86,7 +86,8 @@ def has_extras(results: bytes) -> bool:
 
 
 def is_large(results: bytes) -> bool:
-    """Returns whether the encoded `results` may contain too much value data to be kept long."""
+    """Returns whether the encoded `results` are so large that an idle session should not keep
+    them."""
     return len(results) >= LARGE_BYTES and has_extras(results)
 
 

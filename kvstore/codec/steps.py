@@ -385,7 +385,10 @@ def _unpacked(form: Struct, data: bytes, *, whole: bool = False) -> tuple[Any, .
 
 
 def _places(data: bytes, at: int, count: int) -> tuple[Sequence[int], list[bytes], int]:
-    """Decodes `count` intents and a key for each. Also returns the end offset."""
+    """Decodes `count` intent numbers, and a key that locates the partition of each.
+
+    Also returns the end offset.
+    """
     if at + 8 * count > len(data):
         raise CodecError(f"{count} holds do not fit in {len(data)} bytes")
     keys, end = decode_list(data, at + 8 * count, count)

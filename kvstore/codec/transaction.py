@@ -339,8 +339,8 @@ MAY_REPEAT: Final = frozenset((_FAILED, *_TO_REPEAT))
 def why_repeat(kind: int, extra: bytes) -> ChangeStatus | None:
     """Returns why an operation did nothing and should be retried, or None if no retry is needed.
 
-    The reason is BUSY (its command exceeded the budget of bytes to rewrite or return) or HELD. Does
-    not apply to the steps in codec/steps.py.
+    The reason is BUSY (its command had already rewritten or returned too many bytes) or HELD (a
+    transaction has locked its key). Does not apply to two-phase commit steps (codec/steps.py).
     """
     if kind == OperationKind.TRANSACTION:
         if extra[:1] != _FAILED:

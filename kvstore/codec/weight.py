@@ -60,7 +60,8 @@ def weight_bound(kinds: bytes, arguments: Sequence[bytes]) -> int:
 
 
 def count_that_fits(kinds: bytes, arguments: Sequence[bytes]) -> int:
-    """Returns how many of the first operations fit into one command."""
+    """Returns how many of the first operations fit into one command without exceeding its work
+    limit (`weight_max`)."""
     limit = weight_max(kinds)
     if weight_bound(kinds, arguments) > limit:
         weight = 0
@@ -72,9 +73,11 @@ def count_that_fits(kinds: bytes, arguments: Sequence[bytes]) -> int:
 
 
 def postpone_complex(command: Command, first: int) -> list[int]:
-    """Replaces each CHANGE operation, and each operation that contains a transaction, with a
-    POSTPONE, starting at index `first` of `command`. Returns the indexes of the unchanged
-    operations."""
+    """Marks the costly operations of `command`, from index `first` on, for the client to resend.
+
+    Each CHANGE, and each operation that contains a transaction, is replaced with a POSTPONE.
+    Returns the indexes of the unchanged operations.
+    """
     kinds = bytearray(command.kinds)
     staying = list(range(first))
     for place in range(first, len(kinds)):
@@ -88,7 +91,8 @@ def postpone_complex(command: Command, first: int) -> list[int]:
 
 
 def postponed_answer(argument: bytes) -> bytes:
-    """Returns the response to a POSTPONE: BUSY for a change or transaction, and FULL for a step."""
+    """Returns the response that makes a client resend a postponed operation: BUSY for a change or
+    transaction, and FULL for a two-phase commit step."""
     busy = encode_answer(ChangeAnswer(ChangeStatus.BUSY))
     if argument[0] == OperationKind.CHANGE:
         return busy

@@ -138,10 +138,11 @@ class SegmentReader:
     def _frames_from(
         self, chunk: bytes, base: int, walk: Walk
     ) -> Iterator[tuple[int, FrameHeader]]:
-        """Yields the frame headers of the missing and later batches in `chunk`, read at `base`.
+        """Yields the offset and header of each frame in `chunk` that belongs to the first
+        unreadable batch or a later one. `chunk` was read at offset `base`.
 
-        Their batch numbers lie in a narrow range, since a batch takes at least one frame header.
-        Searching for such numbers first rules out all but a handful of offsets.
+        The numbers of those batches lie in a narrow range, since a batch takes at least one frame
+        header. Searching for such numbers first rules out all but a handful of offsets.
         """
         missing = walk.next_batch
         highest = missing + (self._size - walk.end) // FRAME_HEADER_BYTES

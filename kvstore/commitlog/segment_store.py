@@ -87,7 +87,8 @@ class SegmentStore:
         return min(self.headers, default=self.oldest_needed) < self.oldest_needed
 
     def may_be_short(self, checkpoint: Sequence[LogRecord], batch_bytes: int) -> bool:
-        """Returns whether a SHORT segment for this batch would be smaller than a PLAIN one."""
+        """Returns whether a segment sized just for this batch (SHORT) is smaller than a regular
+        one."""
         capacity = segment_capacity(checkpoint, batch_bytes)
         return capacity + _SHORT_SEGMENT_BYTES < self._plain_bytes
 

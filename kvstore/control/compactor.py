@@ -264,8 +264,8 @@ class Compactor:
     def _is_short(self) -> bool:
         """Whether disk space is short.
 
-        Puts are then refused, so the log may never start the new segment that would remove the old
-        segments.
+        Old segments are normally removed when a new segment starts. With puts refused for lack of
+        space, that may never happen.
         """
         return self._host.space.space is not Space.ENOUGH
 

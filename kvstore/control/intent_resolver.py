@@ -1,9 +1,10 @@
 """Cleans up after multi-partition transactions, for example when their client has died.
 
-The leader of a partition asks the primary partition of each lingering intent for the
-transaction's status, and resolves the intent accordingly. If the transaction is still undecided
-after its timeout, the primary is told to abort it. The leader of a primary partition deletes a
-transaction's status once no partition needs it.
+A prepared transaction leaves an *intent*, its locks and pending writes, in a partition. For each
+lingering intent, the leader asks the transaction's primary partition for the outcome, and resolves
+(applies or discards) the intent accordingly. If the transaction is still undecided after its
+timeout, the primary is told to abort it. The leader of a primary partition deletes a transaction's
+status once no partition needs it.
 
 Clients do all this themselves right after a commit, so there is usually nothing to do here.
 """
@@ -96,10 +97,9 @@ class IntentResolver:
     # Intents, which their primary partitions decide
 
     def ask(self, replica: Replica, intent: Intent) -> None:
-        """Checks the transaction's status at its primary partition, and resolves `intent`.
+        """Starts asking the transaction's primary partition for its outcome, to resolve `intent`.
 
-        If a check is already running, another check follows for the reads that began to wait after
-        that check started.
+        If such a check is already running, reads that arrived after its start get a second check.
         """
         place = replica.group, intent.step.id
         if place not in self._asked:
@@ -156,10 +156,11 @@ class IntentResolver:
         return None, Index(0)
 
     async def resolve_committed(self, replicas: Sequence[Replica], timeout_s: float) -> list[Index]:
-        """Proposes to resolve every intent in `replicas` whose transaction has committed.
+        """Proposes to finish, in `replicas`, every prepared transaction that has committed
+        elsewhere.
 
-        That includes intents that only read, since they keep keys from expiring. Returns for each
-        replica the index of its last resolving entry, or 0. Raises Unavailable.
+        That includes transactions that only read here, since their locks keep keys from expiring.
+        Returns for each replica the index of the last entry proposed, or 0. Raises Unavailable.
         """
         held = [
             (replica, intent)
@@ -197,7 +198,7 @@ class IntentResolver:
     # Transaction statuses, which are decided here
 
     def _look_at_txn_statuses(self, replica: Replica) -> None:
-        """Starts deleting the statuses that have been stored for a while."""
+        """Starts deleting the stored outcomes of transactions that were decided a while ago."""
         state = replica.state
         if state is None:
             return
@@ -234,7 +235,8 @@ class IntentResolver:
                 self._propose(replica, OperationKind.FORGET, steps)
 
     async def _is_unneeded(self, name: bytes, txn_status: TxnStatus) -> bool:
-        """Whether no intent is left that depends on `txn_status`."""
+        """Whether a transaction's stored outcome can be deleted, because no partition still has the
+        transaction prepared."""
         try:
             for key, number in zip(txn_status.keys, txn_status.intents, strict=True):
                 (there,) = await txn_statuses_of(self._client, key, [name], _ASK_S)

@@ -42,8 +42,8 @@ class LeaderBalancer:
     def drain(self) -> None:
         """Transfers the leadership of each group that this node leads, at most once per group.
 
-        If leadership comes back, it comes from another draining node, and the two nodes would pass
-        it back and forth.
+        Leadership that returns here comes from another draining node. Transferring it again would
+        pass it back and forth between the two.
         """
         self._draining = True
         self._handing_over = dict(self._host.replicas)
@@ -111,10 +111,10 @@ class LeaderBalancer:
 
 
 def applied_map(host: Host) -> ClusterMap | None:
-    """Returns the cluster map if this node has applied its whole meta log; otherwise None.
+    """Returns the cluster map if this node has applied the meta group's whole log; otherwise None.
 
-    On a leader, that is the newest map, because the log has an entry of its own term, and none of
-    the leader's earlier proposals is in flight.
+    On the meta group's leader, that map is the newest: the applied log includes an entry of the
+    leader's term, and no proposal is in flight.
     """
     core = host.replicas[META_GROUP].core
     return host.meta.map if core.applied >= core.last_index else None

@@ -76,9 +76,10 @@ class MembershipReconciler:
 
 
 def heard_lags(host: Host, replica: Replica) -> dict[MemberId, int]:
-    """Returns the lag in entries of the leader `replica` and of its reachable peers.
+    """Returns by how many entries each reachable member lags behind the leader `replica` (itself:
+    0).
 
-    Omits peers that need a snapshot: a compacted log may be short although they lack all the data.
+    Omits peers that need a snapshot: they may lack all the data, however small their lag.
     """
     status = replica.core.status()
     return {replica.me: 0} | {

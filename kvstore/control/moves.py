@@ -51,7 +51,11 @@ class Moves:
         return self._host.follower_reads.has_map_of(since_s)
 
     def tick(self) -> None:
-        """Confirms leadership of the groups that have moved. Call this after the host's tick."""
+        """Looks for groups led here that have finished a move, and starts a leadership check for
+        each.
+
+        `on_confirmed` then reports the move. Call this after the host's tick.
+        """
         cluster_map = self._host.meta.map
         if cluster_map is None or self._host.ticks % self._period_ticks:
             return

@@ -39,8 +39,8 @@ class ReplicaGC:
 
     @property
     def first_segment(self) -> int | None:
-        """The first segment with an entry of a group whose departure record is not yet
-        persisted."""
+        """The oldest log segment that is still needed for a group that this node is leaving, until
+        the departure is persisted; None if there is none."""
         firsts = [log.first_segment for log in self._under_way.values() if log is not None]
         return min((first for first in firsts if first is not None), default=None)
 

@@ -46,7 +46,7 @@ class Method(Generic[Q, R]):
         only such calls is pinged rarely."""
 
     def slow(self) -> Method[Q, R]:
-        """Returns a copy of this RPC with `is_slow` set."""
+        """Returns a copy of this RPC that is marked as slow (`is_slow`), such as a long poll."""
         method = copy(self)
         method.is_slow = True
         return method

@@ -43,10 +43,11 @@ class LocalMember:
     def begins_with(
         self, founders: Collection[ReplicaId], me: MemberId | None = None
     ) -> frozenset[MemberId]:
-        """Returns the initial voters of a group founded by `founders`, as seen by the member `me`.
+        """Returns the voters with which this node's member `me` of a group starts.
 
-        A member that joined later gets an empty set, and learns the voters from its leader (Raft
-        dissertation 4.2.1). `me` is None for the meta group.
+        If it is one of the group's `founders`, they are the voters. A member that joined later gets
+        an empty set, and learns the voters from its leader (Raft dissertation 4.2.1). `me` is None
+        for the meta group.
         """
         voters = frozenset(member_of(founder, 0) for founder in founders)
         return voters if (me or self.me) in voters else frozenset()

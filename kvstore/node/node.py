@@ -168,8 +168,9 @@ class Node:
         return member
 
     async def _keep_promises(self) -> None:
-        """Waits for the leases that the previous process granted to expire, if this process grants
-        shorter ones or none.
+        """Waits out the leader leases that this node granted before its restart.
+
+        That is needed only if the node now grants shorter leases, or none.
         """
         lease = self._raft.lease
         own_us = 0 if lease is None else lease.protection_us(self._raft.election_ticks_min)

@@ -97,7 +97,7 @@ class Peers:
         return PeerService(self._introductions, meet, receive)
 
     def note_call(self, address: str) -> ReplicaId | None:
-        """Monitors the peer at `address` for a while, because this node forwards calls there.
+        """Monitors the peer at `address` for a while, because this node forwards RPCs there.
         Returns that peer, or None if there is none."""
         peer = self._replica_at.get(address)
         if peer is not None and self._neighbors.note_call(peer):
@@ -155,12 +155,14 @@ class Peers:
             self._link()
 
     def tick(self) -> None:
-        """Opens and closes links as observers and called peers come and go."""
+        """Updates the links when a peer starts or stops monitoring this node, or RPCs are no longer
+        forwarded to a peer."""
         if self._neighbors.tick() or self._linked_observers != list(self._contacts.observers):
             self._link()
 
     def _link(self) -> None:
-        """Monitors exactly the neighbors, and keeps links to them and to the observers."""
+        """Monitors exactly this node's neighbors (cluster/neighbors.py), and keeps links to them
+        and to the peers that monitor this node."""
         self._contacts.watch(self._neighbors.among(self._ways), self._ways)
         self._linked_observers = list(self._contacts.observers)
         linked = (*self._contacts.peers, *self._linked_observers)
@@ -199,8 +201,8 @@ class GroupWatch:
 class KeptIncarnations:
     """Makes the incarnations in the cluster map durable as soon as they change.
 
-    After a crash, and until the node reaches a majority again, only these incarnations distinguish
-    a peer with a wiped disk from an intact peer.
+    An incarnation is the random id of a node's data. After a crash, and until this node reaches a
+    majority again, only the stored ids tell it whether a peer's disk was wiped.
     """
 
     def __init__(

@@ -3,9 +3,9 @@
 While a majority is unreachable, the node asks every address that it knows where the other nodes
 are, and which of them vote in the meta group.
 
-The leader of the meta group also asks for the addresses of silent nodes. A returning node may not
-know this leader yet. That node then announces its new address only to other nodes, which do not
-record addresses in the map.
+The leader of the meta group also asks for the addresses of silent nodes. Only that leader records
+addresses in the map, and a node that returns at a new address may not know the leader yet, and so
+may have told only other nodes.
 """
 
 from __future__ import annotations
@@ -71,8 +71,8 @@ class AddressSearch:
             self._task.cancel()
 
     def _silent_if_leading(self, cluster_map: ClusterMap) -> dict[ReplicaId, str]:
-        """Returns the silent nodes whose addresses the leader should look for now, with their
-        addresses in the map."""
+        """Returns the nodes that have gone silent, with their addresses in the map, if this node
+        leads the meta group and a search for them is due."""
         host = self._host
         is_time = host.ticks % (_SILENT_ROUNDS * host.config.election_ticks_max) == 0
         if not is_time or not host.replicas[META_GROUP].is_leader:

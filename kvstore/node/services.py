@@ -95,8 +95,7 @@ class Services:
         """The handlers of all services, for the server."""
 
     def _signed(self, methods: Methods) -> Methods:
-        """Returns `methods` with this node's id, so that calls meant for other nodes are
-        refused."""
+        """Tags `methods` with this node's id, so that RPCs meant for another node are refused."""
         node_id = self._settings.node_id
         return {path: replace(each, node_id=node_id) for path, each in methods.items()}
 
@@ -155,8 +154,11 @@ class Services:
         )
 
     def _is_silent(self, address: str) -> bool:
-        """Returns whether the peer at `address` has gone silent. A write forwarded to that peer
-        would have an unknown outcome, whereas a write kept here can be refused with certainty.
+        """Returns whether the peer at `address` has gone silent, so that writes are not forwarded
+        to it.
+
+        A forwarded write would have an unknown outcome, whereas a write kept here can be refused as
+        definitely not applied.
         """
         peer = self._peers.note_call(address)
         return peer is not None and self._view.host.admission.is_silent(peer)

@@ -168,9 +168,9 @@ async def check_newcomer(settings: NodeSettings, open_channel: OpenChannel) -> N
     """Raises ConfigurationError if another initial node belongs to a cluster that does not list
     this new node.
 
-    Two such new nodes would be a majority of three initial nodes, and would create a second
-    cluster. Clients that know all three would then write to either cluster. Nodes that are not up
-    yet are skipped.
+    Otherwise, if the settings named one old node and two new ones, the new ones would be a majority
+    and would found a second cluster. Clients that know all three nodes would then write to either
+    cluster. Nodes that are not up yet are skipped.
     """
     others = [name for name in settings.initial_nodes if name != settings.node_id]
     addresses = [settings.initial_nodes[name] for name in others]

@@ -79,7 +79,7 @@ class Admission:
         self._expiring: dict[int, list[Request]] = {}
 
     def enter(self, peer: str, requests: int, size: int) -> str | None:
-        """Admits a batch from the connection `peer`, or returns the reason for refusing it.
+        """Admits a batch of requests from the connection `peer`, or returns why it is refused.
 
         A batch is always admitted if nothing else is in flight.
         """

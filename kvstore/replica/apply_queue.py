@@ -93,7 +93,8 @@ class ApplyQueue:
 
     @property
     def has_surplus(self) -> bool:
-        """Whether the committed entries whose apply was delayed have reached LEFT_BYTES_MAX."""
+        """Whether so many committed entries wait (LEFT_BYTES_MAX) that they must be applied even
+        though no request needs them."""
         return self._bytes >= LEFT_BYTES_MAX
 
     def has_backlog(self, group: GroupId) -> bool:
@@ -104,7 +105,8 @@ class ApplyQueue:
     def add(self, group: GroupId, entries: Sequence[Entry]) -> None:
         """Queues one or more committed entries, which must follow the entries already queued.
 
-        A scrub mark ends its bundle, so that the scrubber sees the state exactly at the mark.
+        An entry that starts a scrub (a mark) is never applied together with later entries, so that
+        the scrubber can hash the state at exactly that index.
         """
         self._new[group] = None
         bundles = self._waiting.get(group)
@@ -142,8 +144,9 @@ class ApplyQueue:
     def run(self, write_under_way: int | None = None) -> None:
         """Applies the entries that requests wait for, and delayed entries if there are too many.
 
-        Call this once per round. It does nothing while refused entries wait. `write_under_way` is
-        the sequence number of the log write in progress, if any.
+        Call this once per round of the host. It does nothing while entries that the engine has
+        refused await their retry. `write_under_way` is the sequence number of the log write in
+        progress, if any.
         """
         self._budget.begin_round()
         if self.refused_ticks:
@@ -160,8 +163,10 @@ class ApplyQueue:
             self._run(self._surplus)
 
     def catch_up(self, group: GroupId) -> None:
-        """Applies the delayed entries of `group` for a reader, as far as this turn's
-        budget allows."""
+        """Applies the delayed entries of `group` now, because a read needs them.
+
+        Stops when the apply budget for this turn of the event loop is spent.
+        """
         if group in self._waiting and not self.refused_ticks:
             self._run(lambda: [group] if group in self._waiting else [])
 
@@ -189,8 +194,10 @@ class ApplyQueue:
         return groups
 
     def _is_time(self, write_under_way: int | None) -> bool:
-        """Whether to apply the excess of delayed entries now. They wait for at most one
-        log write."""
+        """Whether to apply delayed entries now that there are too many.
+
+        Applying would slow down the log write in progress, so the entries wait for that one write.
+        """
         if self._left_at is None:
             self._left_at = write_under_way
         return write_under_way is None or write_under_way != self._left_at
@@ -215,8 +222,10 @@ class ApplyQueue:
             self.is_behind = False  # ticks retry, not rounds
 
     def _apply_partitions(self, groups: list[GroupId]) -> None:
-        """Applies one batch of entries for each of the first `groups`, until the budget
-        is spent."""
+        """Applies the oldest batch of entries of each of `groups`, with one engine write.
+
+        Leaves out the later groups once the apply budget for this turn of the event loop is spent.
+        """
         work: list[tuple[Replica, list[Entry]]] = []
         size = 0
         for group in groups:
@@ -252,7 +261,7 @@ class ApplyQueue:
             self._on_map()
 
     def _have_applied(self, replica: Replica, count: int) -> None:
-        """Removes the first `count` entries of the replica's oldest bundle."""
+        """Removes the replica's first `count` entries, which were just applied, from the queue."""
         bundles = self._waiting[replica.group]
         bundle = bundles.popleft()
         last, rest = bundle.entries[count - 1], bundle.entries[count:]

@@ -307,8 +307,8 @@ class PeerOutbox:
             self._transport.send(peer, messages)
 
     def greet(self, me: ReplicaId) -> None:
-        """Sends a keep-alive to each neighbor and observer that was sent nothing since the last
-        call."""
+        """Sends a keep-alive to each peer that this node monitors or is monitored by, unless that
+        peer was sent a message since the last call."""
         for peer in self._contacts.peers:
             if peer not in self._spoke_to:
                 self._transport.send(peer, ())

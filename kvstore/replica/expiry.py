@@ -116,10 +116,10 @@ class KeyExpirer(Part):
         return self._reign(replica).clock_ms
 
     def _end(self, replica: Replica, due: Sequence[Due], clock_ms: int) -> Index:
-        """Proposes the expiry of the keys in `due`, unless it is already proposed.
+        """Proposes the expiry of the keys in `due`, except where it is already proposed.
 
-        Returns the index at which all these keys are gone. An empty `due` only logs the time.
-        Raises ProposalRefused.
+        Returns the log index by which all these keys are removed. If `due` is empty, the entry only
+        advances the partition's clock to `clock_ms`. Raises ProposalRefused.
         """
         core, reign = replica.core, self._reign(replica)
         places, entries = reign.places, reign.entries
@@ -155,9 +155,10 @@ class KeyExpirer(Part):
     # Client requests
 
     def prepared(self, replica: Replica, command: bytes) -> bytes:
-        """Returns `command` ready to be proposed next, with the partition clock added if needed.
+        """Returns `command` for proposing next, with the partition's clock added if it needs the
+        time.
 
-        First proposes the expiry of any overdue keys that the command depends on. Raises
+        If the command depends on keys whose TTL has passed, first proposes their expiry. Raises
         ProposalRefused.
         """
         state = replica.state
@@ -185,7 +186,10 @@ class KeyExpirer(Part):
             self._end(replica, due, clock_ms)
 
     def over_ms(self, replica: Replica) -> int:
-        """Returns the time against which reads of `replica` check TTLs; 0 if no key has expired."""
+        """Returns the partition's clock, against which reads check TTLs.
+
+        Returns 0 if no key has expired, so that reads can skip the check.
+        """
         state = replica.state
         if state is None or state.expiries.is_empty:
             return 0
@@ -193,7 +197,8 @@ class KeyExpirer(Part):
         return clock_ms if state.expiries.may_be_due(clock_ms) else 0
 
     def left(self, replica: Replica, records: Sequence[bytes | None]) -> list[bytes | None]:
-        """Returns the headers of `records`, each with the remaining TTL in place of its expiry."""
+        """Returns the headers of `records`, each with its expiry time replaced by the remaining
+        TTL."""
         if replica.is_leader:
             clock_ms = self._reign(replica).clock_ms
         else:
@@ -210,11 +215,10 @@ class KeyExpirer(Part):
         records: list[bytes | None],
         over_ms: int,
     ) -> list[bytes | None] | None:
-        """Returns `records`, which belong to the first keys of `request`, with expired records
-        hidden.
+        """Returns the `records` that `request` has read, with None for those expired at `over_ms`.
 
-        Returns None if keys have expired at `over_ms` and their expiry was proposed. The request
-        then waits until that entry is applied, and reads again.
+        If keys have expired and this leader can log that, it proposes their expiry and returns None
+        instead. The request then waits until that entry is applied, and reads again.
         """
         state = replica.state
         held: Container[bytes] = () if state is None else state.intents
@@ -267,8 +271,10 @@ class KeyExpirer(Part):
 def _due(
     keys: Sequence[bytes], records: Sequence[bytes | None], clock_ms: int, held: Container[bytes]
 ) -> list[Due]:
-    """Returns the expired keys that no intent has `held`. `records` may cover only the first
-    `keys`."""
+    """Returns the keys whose records have expired at `clock_ms`, each with its expiry time.
+
+    Skips keys that a transaction has locked (`held`). `records` may be shorter than `keys`.
+    """
     return [
         (keys[at], record_expiry_ms(record))
         for at, record in enumerate(records)

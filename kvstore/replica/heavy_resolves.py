@@ -1,8 +1,9 @@
-"""Splits up commands that resolve many large intents, so that replicas can pause in between.
+"""Splits up commands that finish many large transactions, so that replicas can pause in between.
 
-A resolve step is only a few bytes long, but applies all the writes of an intent. Its client cannot
-be told to resend the step. However, anybody may resolve an intent, and a second resolve does
-nothing. So the leader proposes the excess resolves ahead of their command, in separate entries.
+A *resolve* step is only a few bytes long, but applies all the writes that a transaction has
+prepared (its intent). The leader cannot tell the client to resend the step later. However, anybody
+may resolve an intent, and a second resolve does nothing. So the leader proposes the excess resolves
+ahead of their command, in separate entries.
 """
 
 from __future__ import annotations
@@ -20,8 +21,11 @@ _BYTES_PER_WEIGHT: Final = 4 << 10
 
 
 def resolves_ahead(state: PartitionState, data: bytes) -> list[bytes]:
-    """Returns commands with the excess resolve steps of the valid command `data`, to be proposed
-    before it. Usually there are none."""
+    """Returns extra commands to propose before the valid command `data`, if it would apply too many
+    prepared writes at once.
+
+    They take over the work of its first resolve steps. Usually there are none.
+    """
     if kinds_of(data).count(_RESOLVE) < 2:
         return []
     command = decode_command(data)
@@ -41,7 +45,7 @@ def resolves_ahead(state: PartitionState, data: bytes) -> list[bytes]:
 
 
 def _weight_of(state: PartitionState, step: bytes) -> int:
-    """Returns the weight (codec/weight.py) of the writes that a resolve step applies."""
+    """Estimates the work (codec/weight.py) of applying the prepared writes that `step` resolves."""
     resolve = decode_resolve(step)
     intent = state.intents.get(resolve.id)
     if intent is None:

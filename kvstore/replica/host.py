@@ -124,7 +124,7 @@ class Host:
         self.installer: Final = rounds.installer
 
     def _share(self, transport: Transport, stores: Stores, hooks: HostHooks) -> Shared:
-        """Returns the context of the host's parts."""
+        """Builds the state and helpers that all parts of this host share."""
         scheduler = Scheduler(self.replicas, self.guard, hooks.call_soon, self._run_round)
         return Shared(
             me=self.admission.me,
@@ -322,9 +322,9 @@ class Host:
         self._scheduler.touch(replica)
 
     def declare_unfit(self, *, takes_entries: bool = True) -> None:
-        """Tells its neighbors that this node should not lead for now.
+        """Tells the neighboring nodes that this node should not lead for now.
 
-        Also tells them whether this node can store entries, which is true only if `takes_entries`
+        The message also says whether this node can store entries: it can if `takes_entries` is set
         and the disk is not full.
         """
         for peer in self.contacts.peers:

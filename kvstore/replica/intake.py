@@ -125,7 +125,10 @@ class Intake(Part):
         self._checks.begin(replica)
 
     def await_outcome(self, requests: Iterable[WriteRequest]) -> None:
-        """Sets a timeout for proposed writes that may still commit after leadership was lost."""
+        """Gives proposed writes a little longer to commit after their leader has lost leadership.
+
+        The writes that are still undecided then time out.
+        """
         for request in requests:
             self._admission.expire_in(request, self._open_write_ticks)
 

@@ -35,7 +35,11 @@ class OldResults(Part):
         """The previously recorded applied index of each partition that has not been checked yet."""
 
     def tick(self) -> None:
-        """Records the applied indexes when due, and checks the next partition."""
+        """Checks one partition for large results of idle sessions.
+
+        Every IDLE_S, records each partition's applied index. A session that has not written after
+        that index counts as idle in the next pass.
+        """
         replicas, now_s = self._shared.replicas, self._shared.monotonic_s()
         if now_s - self._marked_s >= IDLE_S:
             self._due, self._marked_s = self._marks, now_s

@@ -174,10 +174,10 @@ class ReplicaMaker:
 
 
 def _configuration_at(applied: Index, log: LogStore, voters: frozenset[MemberId]) -> Configuration:
-    """Returns the configuration as of `applied` from the log, for a state that records none.
+    """Finds the Raft configuration as of `applied` in the log, or else uses the initial `voters`.
 
-    Either the configuration never changed, or an older release wrote the state and the log is
-    complete.
+    Used if the applied state stores no configuration. Then either the configuration never changed,
+    or an older release wrote the state and the log is complete.
     """
     changes = log.membership_entries(log.first_index(), Index(applied + 1))
     return decode_configuration(changes[-1].data) if changes else Configuration(voters)

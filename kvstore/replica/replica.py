@@ -117,7 +117,8 @@ class Replica:
 
     @property
     def is_awaited(self) -> bool:
-        """Whether applying is urgent: a client waits, or this replica leads and expires keys."""
+        """Whether committed entries must be applied without delay: a client waits for them, or this
+        replica is the leader, which expires keys."""
         is_asked = bool(self._proposed or self.confirmed_reads or self.level_reads)
         return is_asked or self.is_watched or self.is_leader
 
@@ -138,7 +139,10 @@ class Replica:
             waiting.popleft()
 
     def ask_waiting_reads(self, context: int, now_us: int | None) -> None:
-        """Starts one ReadIndex, `context`, for all waiting reads. `now_us` is the lease clock."""
+        """Requests one read index for all waiting reads, with `context` as the request's id.
+
+        `now_us` is the current time, for leases.
+        """
         reads, self.waiting_reads = self.waiting_reads, []
         try:
             self.core.read_index(context, now_us)

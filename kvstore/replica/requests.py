@@ -135,7 +135,8 @@ class WriteRequest(Request):
 
 @dataclass(slots=True)
 class Excuses:
-    """The intents that a read may ignore, because their transactions had not committed."""
+    """The pending transaction writes (intents) that a read may ignore, because a check has shown
+    that their transactions had not committed."""
 
     index: int
     """The applied index when the read began its status checks. The transactions of later intents
@@ -170,7 +171,8 @@ class ReadRequest(Request):
 
     @property
     def goes_on(self) -> bool:
-        """Whether the read continues in an open view, which works without leadership."""
+        """Whether this read continues a scan on a snapshot that is already open, and so needs no
+        leadership."""
         return self.scan is not None and self.scan.view_action > ViewAction.OPEN
 
     def _release(self) -> None:
@@ -185,10 +187,8 @@ class TransactionsRead(ReadRequest):
     __slots__ = ("names", "partitions")
 
     def __init__(self, reply: Reply, slot: int, names: list[bytes], *, partitions: int = 0) -> None:
-        """`names` are transaction ids, or keys whose intents are wanted.
-
-        For keys, `partitions` is the cluster's number of partitions.
-        """
+        """`names` are the ids of the transactions to look up, or keys whose locking transactions
+        are wanted. With keys, `partitions` must be the cluster's number of partitions."""
         super().__init__(reply, slot, [])
         self.names = names
         self.partitions = partitions

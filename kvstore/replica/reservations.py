@@ -1,10 +1,11 @@
 """Keeps multi-partition transactions from starving a write by locking its key again and again.
 
-Readers share a key's intent. With enough readers the key is never free, so it could neither be
-written nor expire. When a leader proposes a write or an expiry of a held key, it therefore
-*reserves* the key: new prepares yield, the intents drain, and the retry of the write succeeds. A
-prepare also yields if it has read a range with a reserved key. A lock is reserved likewise if its
-former holder keeps preparing with an older fencing token.
+A prepared transaction locks its keys with an *intent*, and transactions that only read a key share
+the lock. With enough readers the key is never free, so it could neither be written nor expire. When
+a leader proposes a write or an expiry of a locked key, it therefore *reserves* the key: new
+prepares that need it are turned away (they *yield*), the existing intents end, and the retry of the
+write succeeds. A prepare also yields if it has read a range with a reserved key. A distributed lock
+is reserved likewise if its former holder keeps preparing with an older fencing token.
 
 Reservations exist only in the leader's memory. A prepare that yields enters the log as a YIELD
 operation, so the other operations of its command proceed, and all replicas reach the same result.
@@ -30,7 +31,7 @@ RESERVED_S: Final = 0.4
 
 @dataclass(slots=True)
 class _Reserved:
-    """The reservations of one partition, each with its expiry time."""
+    """The keys and locks of one partition that are reserved for blocked writes, and until when."""
 
     from_readers: dict[bytes, float] = field(default_factory=dict)
     """Keys that prepares may not read."""
@@ -42,7 +43,8 @@ class _Reserved:
     """The sorted keys of `from_readers` and `from_writers`, once a command has needed them."""
 
     def obstacle(self, claims: Claims) -> bytes | None:
-        """Returns the reserved key or lock that makes a prepare with `claims` yield, if any."""
+        """Returns a key or lock in a transaction's `claims` that is reserved for a blocked write,
+        if any. The transaction may then not prepare."""
         for key in claims.read:
             if key in self.from_readers:
                 return key
@@ -63,8 +65,12 @@ class _Reserved:
         return first_in(from_writers if is_writer else from_readers, claims.ranges)
 
     def note_writes(self, keys: Iterable[bytes], intents: Intents, until_s: float) -> None:
-        """For plain writes: reserves each of `keys` that an intent holds against all prepares, and
-        cancels the reservations of the other keys."""
+        """Reserves the keys of a plain write that are locked by transactions, so that its retry
+        succeeds.
+
+        No new transaction may prepare on such a key until `until_s`. A key that is not locked is
+        written now, so its reservation ends.
+        """
         for key in keys:
             if key in intents:
                 self.from_readers[key] = self.from_writers[key] = until_s
@@ -73,8 +79,12 @@ class _Reserved:
                 self.from_writers.pop(key, None)
 
     def note_step(self, keys: Iterable[bytes], intents: Intents, until_s: float) -> None:
-        """For a prepare or commit: reserves each of `keys` that only read intents hold, against new
-        readers but not against other writers."""
+        """Reserves the keys that a transaction wants to write, if other transactions' reads lock
+        them.
+
+        Until `until_s`, no new transaction may lock such a key for reading. Transactions that write
+        the key are not held back.
+        """
         for key in keys:
             if key in intents and intents.writer(key) is None:
                 self.from_readers[key] = until_s
@@ -82,7 +92,11 @@ class _Reserved:
                 self.from_readers.pop(key, None)
 
     def note_fences(self, claims: Claims, intents: Intents, until_s: float) -> None:
-        """Reserves the locks that fence a write against prepares with older fencing tokens."""
+        """Reserves each lock whose fenced write is blocked by a transaction with an older fencing
+        token.
+
+        Until `until_s`, no new transaction may prepare with such an older token.
+        """
         for lock, token in claims.fences:
             if intents.is_fenced(lock, token):
                 self.locks[lock] = token, until_s
@@ -103,16 +117,18 @@ class Reservations(Part):
         self._groups: dict[GroupId, _Reserved] = {}
 
     def note_expiries(self, state: PartitionState, keys: Iterable[bytes]) -> None:
-        """Reserves each of `keys` that an intent holds. The expiry of `keys` is being proposed."""
+        """Reserves those of the expired `keys` that transactions have locked, so that they can be
+        removed once the current locks end."""
         reserved = self._of(state)
         if reserved is not None:
             reserved.note_writes(keys, state.intents, self._monotonic_s() + RESERVED_S)
 
     def admitted(self, state: PartitionState, data: bytes) -> bytes:
-        """Returns the command `data` with a YIELD in place of each prepare that must yield.
+        """Returns the command `data` as it should be proposed: each prepare that needs a reserved
+        key is replaced by a YIELD, which fails it.
 
-        Also reserves each key that the command writes if an intent holds it, and otherwise cancels
-        the key's reservation.
+        Also reserves the keys that the command cannot write because transactions have locked them,
+        and ends the reservations of the keys that it can write.
         """
         reserved = self._of(state)
         if reserved is None:

@@ -135,7 +135,7 @@ class Rounds(Part):
         self.applies.drop(group)
 
     def _serve_what_waited(self) -> None:
-        """Schedules the reads that waited for entries whose apply was refused or postponed.
+        """Schedules a round of the host for the reads whose entries were applied late.
 
         In a group without peers, nothing else would trigger the next round.
         """
@@ -214,8 +214,10 @@ class Rounds(Part):
                 self._outbox.add(replica.group, message)
 
     def _serve_all(self, replicas: Iterable[Replica]) -> None:
-        """Serves reads for up to _SERVING_S_MAX. The remaining replicas go first in the
-        next round."""
+        """Serves the confirmed reads of `replicas`, for at most _SERVING_S_MAX.
+
+        Replicas that were not reached go first in the host's next round.
+        """
         until_s = 0.0
         unfinished: list[Replica] = []
         for replica in replicas:
@@ -266,7 +268,8 @@ class Rounds(Part):
                 self._outbox.send()
 
     def _settle(self, replica: Replica, pending: Pending) -> None:
-        """Notifies log, peers and core that `pending` is on disk, or needed no write."""
+        """Completes a `Ready` that is now on disk, or needed no write: records where its entries
+        are, sends the messages that waited for it, and tells the Raft core."""
         if pending.runs:
             positions = pending.positions
             for place, run in enumerate(pending.runs):

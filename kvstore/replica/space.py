@@ -54,9 +54,9 @@ class SpaceWatch:
         self._judge()
 
     def refused(self, by: str | None, shortage: str = "") -> None:
-        """Records that the component `by` is waiting to retry a refused write; None clears the
-        record.
+        """Records that a write was refused for lack of space, and awaits a retry.
 
+        `by` names the component that refused it; None means that no write waits any more.
         `shortage` names the resource that the log lacks, if it is not disk space.
         """
         self._shortage = shortage

@@ -27,15 +27,18 @@ class TurnBudget:
         """The bytes left in the budget. No work begins unless this is positive."""
 
     def spend(self, size: int) -> None:
-        """Charges `size` bytes of work. Once the budget is spent, schedules rounds until its
-        renewal."""
+        """Charges `size` bytes of work. If that exhausts the budget, schedules another round of the
+        host, so that the remaining work continues."""
         self.left -= size
         if self.left <= 0:
             self._pause_rounds = PAUSE_ROUNDS
             self._schedule_round()
 
     def begin_round(self) -> None:
-        """Renews the budget, unless this is one of the PAUSE_ROUNDS after the budget was spent."""
+        """Renews the budget at the start of a host round.
+
+        An exhausted budget stays empty for PAUSE_ROUNDS rounds first, so that other work can run.
+        """
         if self._pause_rounds:
             self._pause_rounds -= 1
             self._schedule_round()

@@ -53,8 +53,8 @@ class Login:
         return self._file is not None
 
     def renewed(self, refused: Headers) -> bool:
-        """Rereads the token file, and returns whether its token differs from the token in
-        `refused`."""
+        """Rereads the token file, and returns whether the token now differs from that in the
+        `refused` headers, so that a retry may succeed."""
         self._look()
         return self._headers != refused
 

@@ -17,7 +17,7 @@ from kvstore.service.node_view import NodeView
 
 
 class _Confirmation:
-    """Waits for the result of one read, and runs an action in the round that delivers it."""
+    """Waits for the result of one read, and runs an action on exactly the state that served it."""
 
     def __init__(self, action: Callable[[], None] | None) -> None:
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()

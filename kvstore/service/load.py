@@ -130,7 +130,7 @@ class Load:
         began_s: float,
         now_s: float,
     ) -> None:
-        """Records a call that arrived at `began_s`, and the results of its sections."""
+        """Records a `Batch` RPC that arrived at `began_s`, and its result for each partition."""
         if now_s >= self._turned_s + _TURN_S:
             self._turn(now_s)
         last = done = 0
@@ -168,7 +168,8 @@ class Load:
     def _look(
         self, kind: int, partition: PartitionId, body: bytes, result: bytes, count: int
     ) -> None:
-        """Records the samples that fall among a section's `count` operations."""
+        """Samples keys for hot-key detection from the `count` operations of one partition's
+        request."""
         while self._ahead < 0:
             place = count + self._ahead
             if kind == _WRITE:
@@ -185,7 +186,7 @@ class Load:
             self._ahead += 1 + int(self._chance() * (2 * self._stride - 1))
 
     def _turn(self, now_s: float) -> None:
-        """Adapts the stride to the recent rate of operations."""
+        """Adapts the sampling interval (stride) to the recent rate of operations."""
         passed_s = now_s - self._turned_s
         stride = round(self._passed / (SAMPLES_PER_S_MIN * passed_s))
         self._stride = min(STRIDE_MAX, max(1, stride))

@@ -127,9 +127,12 @@ def _decoder(method: MethodDescriptor, parse: Callable[[bytes], Any]) -> Callabl
 
 
 def _skim(data: bytes, at: int, end: int, rules: dict[int, _Rule], room: int) -> int:
-    """Scans, without parsing, the message between the offsets `at` and `end`, which may have up to
-    `room` fields, and returns how many more fields are allowed. Raises InvalidArgument at the first
-    exceeded limit, and ValueError or IndexError if the bytes are not protobuf."""
+    """Checks the encoded message in `data[at:end]` against `rules`, without parsing it.
+
+    `room` is the number of fields still allowed, and the result is what remains of it. Raises
+    InvalidArgument at the first exceeded limit, and ValueError or IndexError if the bytes are not
+    protobuf.
+    """
     counts: dict[str, int] = {}
     while at < end:
         tag, at = _varint(data, at)

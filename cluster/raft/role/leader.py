@@ -254,7 +254,8 @@ class Leader:
     # Reads
 
     def on_confirmed(self, peer: MemberId, read_round: int) -> None:
-        """Records that `peer` confirmed this leader for `read_round`."""
+        """Records that `peer` still follows this leader, in response to ReadIndex round
+        `read_round`."""
         progress = self.progress.get(peer)
         if progress is not None:
             progress.heard_at = self._now

@@ -114,9 +114,10 @@ class Membership:
         self.is_open = True
 
     def on_commit(self, *, may_append: bool) -> Configuration | None:
-        """Returns the configuration that leaves joint consensus, if it is due and `may_append`.
+        """Continues a membership change after a commit, or after an abandoned leadership transfer.
 
-        Called when the commit index advances or a leadership transfer is abandoned.
+        Once the joint configuration is committed, returns the final configuration to append, if
+        `may_append`. Otherwise returns None.
         """
         if not self.is_open:  # called because a transfer was abandoned
             return None

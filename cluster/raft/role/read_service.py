@@ -97,8 +97,12 @@ class ReadService:
         return True
 
     def begin_unsent_round(self) -> int:
-        """Starts a round without sending heartbeats. Returns its number, or 0 if no peer is to be
-        asked. Always returns 0 with leases, since the round's heartbeats also renew the lease."""
+        """Starts a ReadIndex round for which the host asks the peers, so that no heartbeats are
+        sent.
+
+        Returns the round's number, or 0 if the host need not ask. Always returns 0 if leases are
+        on, since heartbeats must then carry the round to renew the lease.
+        """
         if self._lease is not None or not self.begin_round():
             return 0
         return self._reads.round

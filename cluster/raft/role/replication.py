@@ -44,8 +44,10 @@ class Replication:
             )
 
     def speaks_steadily(self) -> bool:
-        """Returns whether, since the last call, each peer was sent a request in every tick and
-        responded at least once. Such traffic makes heartbeats without a read round redundant.
+        """Returns whether replication traffic makes heartbeats redundant, unless reads need them.
+
+        That is so if, since the last call, each peer was sent a request in every tick and responded
+        at least once.
 
         Requests without responses are not enough. A follower with a stuck disk acknowledges
         nothing, so the leader would consider it dead. A follower with a full disk drops requests,
@@ -74,8 +76,8 @@ class Replication:
         return Index(min(self._state.log.commit, self.progress[peer].match))
 
     def send_entries(self, now: int) -> None:
-        """Sends each peer as many entries as its window allows. Peers at the same index share one
-        batch. `now` is the leader's tick."""
+        """Sends each peer as many entries as its flow-control window allows. Peers at the same
+        index share one batch. `now` is the leader's tick."""
         first = self._state.log.first_index()
         batches: dict[tuple[int, int], _Batch] = {}
         for peer, progress in self.progress.items():

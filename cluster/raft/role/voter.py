@@ -11,9 +11,9 @@ def protects_leader(state: ReplicaState, request: VoteRequest) -> bool:
     """Returns whether this replica heard from a leader too recently to help replace it (6.4.1,
     9.6).
 
-    The leader is not protected against its own requests: a leadership transfer, or its campaign
-    after a restart. With leases, the protection is also timed by the clock, and lasts across terms
-    and restarts (6.4.1).
+    Two requests are exempt: one that the leader has ordered in a leadership transfer, and the
+    leader's own campaign after a restart. With leases, the protection is also timed by the clock,
+    and lasts across terms and restarts (6.4.1).
     """
     if request.handover:
         return False

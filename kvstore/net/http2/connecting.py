@@ -58,8 +58,9 @@ async def connect(
 ) -> ClientLink:
     """Connects and waits for the peer's settings. Raises one of FAILURES.
 
-    With `is_direct` the link identifies itself as kvstore's; a node streams responses only to links
-    without that identification. Without `tls` the connection is not encrypted.
+    With `is_direct` the link identifies itself as kvstore's own client. Leave that off for
+    server-streaming calls, which a node of release 0.1.0 cannot serve on such a link. Without `tls`
+    the connection is not encrypted.
     """
     host, _, port = address.rpartition(":")
     host = host.strip("[]")

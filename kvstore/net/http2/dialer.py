@@ -129,8 +129,12 @@ class Dialer:
             self._comparing = asyncio.get_running_loop().create_task(self._compare(link))
 
     async def _compare(self, link: ClientLink) -> None:
-        """Drops the silent `link` if the peer responds on a new connection. That shows that the
-        peer is not just busy: a firewall or NAT has forgotten the old connection."""
+        """Tests whether the silent `link` is dead by opening a second connection, and drops it if
+        so.
+
+        If the peer responds on the new connection only, it is not just busy: a firewall or NAT has
+        forgotten the old one.
+        """
         try:
             other = await self._connect()
             other.lose("it was only to see whether the peer answers")

@@ -103,7 +103,7 @@ def settings(values: Iterable[tuple[Setting, int]]) -> bytes:
 
 
 def read_settings(payload: bytes) -> Iterator[tuple[int, int]]:
-    """Decodes the payload of SETTINGS. Raises Violation if its length is wrong."""
+    """Decodes the payload of SETTINGS. Raises ProtocolViolation if its length is wrong."""
     if len(payload) % _SETTING.size:
         raise ProtocolViolation(ErrorCode.FRAME_SIZE_ERROR, f"SETTINGS has {len(payload)} bytes")
     return _SETTING.iter_unpack(payload)
@@ -125,7 +125,8 @@ def goaway(last_stream: int, code: ErrorCode, reason: str = "") -> bytes:
 
 
 def read_uint32(payload: bytes) -> int:
-    """Decodes the payload of WINDOW_UPDATE or RST_STREAM. Raises Violation for a wrong length."""
+    """Decodes the payload of WINDOW_UPDATE or RST_STREAM. Raises ProtocolViolation for a wrong
+    length."""
     if len(payload) != _UINT32.size:
         raise ProtocolViolation(
             ErrorCode.FRAME_SIZE_ERROR,
@@ -135,7 +136,8 @@ def read_uint32(payload: bytes) -> int:
 
 
 def read_goaway(payload: bytes) -> tuple[int, int, str]:
-    """Returns the last stream, error code and reason. Raises Violation for a short payload."""
+    """Returns the last stream, error code and reason. Raises ProtocolViolation for a short
+    payload."""
     if len(payload) < _GOAWAY.size:
         raise ProtocolViolation(ErrorCode.FRAME_SIZE_ERROR, f"GOAWAY has {len(payload)} bytes")
     last, code = _GOAWAY.unpack_from(payload)

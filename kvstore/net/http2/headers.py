@@ -76,7 +76,7 @@ def _string(data: bytes) -> bytes:
 
 def decode(block: bytes) -> Mapping[str, str]:
     """Decodes a block. If a name is repeated, the last value wins. Raises HeadersTooLarge or
-    Violation."""
+    ProtocolViolation."""
     if len(block) <= _CACHED_BYTES_MAX:
         return _decode_cached(block)
     if len(block) > BLOCK_BYTES_MAX:
@@ -115,7 +115,7 @@ class BlockReader:
         self._decoder: Decoder | None = Decoder(max_header_list_size=READ_BYTES_MAX)
 
     def read(self, block: bytes) -> Mapping[str, str]:
-        """Decodes the next block. Raises HeadersTooLarge or Violation."""
+        """Decodes the next block. Raises HeadersTooLarge or ProtocolViolation."""
         # If a block is not fully decoded, the table is lost, and later references to it fail.
         decoder, self._decoder = self._decoder, None
         if decoder is None or block.startswith(NO_TABLE) or len(block) > READ_BYTES_MAX:

@@ -98,8 +98,8 @@ class Watch(KeepAlive):
     accompanies the first call after an idle period, and any call that takes a long time.
     `on_silence` is called before a silent peer is dropped.
 
-    A connection with only *slow* calls counts as idle, and gets a few pings per call. These calls
-    wait at a node that has too many clients to answer frequent pings from all of them.
+    A connection with only *slow* calls, such as long polls, counts as idle and gets just a few
+    pings per call. A node may have too many such clients to answer frequent pings from all of them.
     """
 
     __slots__ = ("_is_silent", "_on_silence", "_rest_s", "_slow_calls", "_slow_s", "is_resting")

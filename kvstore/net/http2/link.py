@@ -357,8 +357,8 @@ class Link(asyncio.Protocol):
         self.has_heard = False
 
     def expect_control(self) -> None:
-        """Resets the count of control frames, since a sent message may trigger window updates and
-        pings."""
+        """Resets the flood limit on the peer's control frames, because this end has sent a message
+        to which the peer may respond with window updates and pings."""
         self._control_frames = 0
 
     def ping(self) -> None:

@@ -124,7 +124,7 @@ class ServedCall(Stream):
 
     @property
     def callers(self) -> dict[Any, Any]:
-        """What handlers have learned about callers, cached for the duration of the connection."""
+        """A cache of authenticated identities, shared by all calls on this connection."""
         return self._link.callers
 
     def end(self, problem: CallFailed) -> None:

@@ -71,7 +71,8 @@ class ServerEnd(Link):
                 turn.set_result(None)
 
     def pace(self, call: Stream, unread_bytes: int) -> None:
-        """Pauses or resumes reading, depending on the `unread_bytes` of the handler of `call`."""
+        """Applies backpressure: pauses reading from the connection while the handler of `call` has
+        too many `unread_bytes`, and resumes afterwards."""
         if unread_bytes > _INBOX_BYTES_MAX:
             self._pause(call.number)
         elif self._paused:
@@ -87,6 +88,9 @@ class ServerEnd(Link):
             self.transport.resume_reading()
 
     def is_deaf(self) -> bool:
-        """Returns whether reading is paused for a slow handler. A pause for a client that does not
-        read (stream 0) does not count."""
+        """Returns whether reading is paused because a handler is slow, so that a reply to a ping
+        would not be seen.
+
+        A pause because the client does not read its responses (stream 0) does not count.
+        """
         return any(self._paused)

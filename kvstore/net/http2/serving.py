@@ -163,7 +163,8 @@ class ServerLink(ServerEnd):
             self.outflow.write(frames.goaway(self._last, ErrorCode.NO_ERROR, reason))
 
     def refuse_idle(self) -> None:
-        """Closes a silent or refused connection, unless it has open streams."""
+        """Closes a connection that has sent nothing in time or is being refused, unless it has open
+        streams."""
         if not self.streams:
             reason = self._refusal or f"nothing was received for {_HANDSHAKE_S:g} s"
             self.go_away(reason)

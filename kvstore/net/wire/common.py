@@ -141,8 +141,11 @@ def decode_common(
 def decode_member_epochs(
     sender: ReplicaId, to: ReplicaId, member_epochs: Sequence[int], places: int
 ) -> dict[int, tuple[MemberId, MemberId]]:
-    """Returns the sender and receiver of each message that has a member epoch, by
-    the message's position. Raises CodecError if a position is not below `places`."""
+    """Returns the member ids of sender and receiver, by message index, for the messages of a batch
+    in which they differ from the plain replica ids.
+
+    Raises CodecError if an index is not below `places`, the number of messages.
+    """
     if not member_epochs:
         return {}
     if len(member_epochs) % _MEMBER_EPOCHS or max(member_epochs[::_MEMBER_EPOCHS]) >= places:

@@ -121,7 +121,8 @@ def encode_messages(messages: Iterable[GroupMessage]) -> pb.Round:
 
 
 def is_introduced_as(message: pb.Round, known: Introduction) -> bool:
-    """Returns whether a message batch has the same cluster, incarnations and address as `known`."""
+    """Returns whether the handshake in a message batch still matches `known`: the same cluster,
+    incarnations and address."""
     said = message.introduction
     return (
         said.life == known.incarnation

@@ -53,7 +53,10 @@ class RecoveryService:
     """The content of the RECOVERY file; None while the node is running normally."""
 
     def interceptor(self, now_s: Callable[[], float], *, is_on: bool) -> AuthInterceptor:
-        """Returns the permission check for `handler`. The check verifies users without a leader."""
+        """Returns the permission check for the recovery RPCs.
+
+        It trusts this node's copy of the users, since there may be no leader to confirm it.
+        """
         interceptor = AuthInterceptor(self.meta, now_s, lambda _since_s: True, is_on=is_on)
         interceptor.tick()  # it has nothing to catch up with
         return interceptor
@@ -87,8 +90,10 @@ class RecoveryService:
         )
 
     async def freeze(self, request: pb.FreezeRequest, _context: Context) -> pb.FreezeResponse:
-        """Freezes the node for a recovery attempt, unless a later attempt has frozen or recovered
-        it."""
+        """Takes the node out of service (freezes it) for a recovery attempt.
+
+        Refuses if a later attempt has already frozen or recovered the node.
+        """
         directory, cluster_map, mark = self.directory, self.meta.map, self.mark
         if not 0 < request.attempt <= NUMBER_MAX:
             raise InvalidArgument(f"attempt is {request.attempt}; it must be 1 to {NUMBER_MAX}")
@@ -147,7 +152,9 @@ class RecoveryService:
 
 
 def _shown(key: bytes) -> bytes:
-    """Returns `key` if the caller may read all keys, or else empty bytes. Admin rights do not
-    suffice."""
+    """Returns `key` for a report if the user may read all keys, or else empty bytes to hide it.
+
+    Admin rights do not suffice.
+    """
     rights = current_limits()
     return key if rights is None or rights.reads.are_all else b""

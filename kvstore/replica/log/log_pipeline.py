@@ -53,8 +53,10 @@ hang forever."""
 
 
 class Pending:
-    """One group's `Ready` that awaits its write, merged with any later `Ready` that
-    needs no write."""
+    """A group's `Ready` that waits to be written to the commit log.
+
+    Later `Ready` bundles of the group that have nothing to write are merged into it.
+    """
 
     __slots__ = ("group", "messages", "number", "positions", "records", "runs")
 
@@ -140,10 +142,11 @@ class LogPipeline(Part):
         return waiting + sum(map(len, self._held.values())) if self._held else waiting
 
     def add(self, group: GroupId, ready: Ready) -> Pending | None:
-        """Queues what `ready` must persist. Returns its `Pending` only if there is no write to wait
-        for.
+        """Queues what `ready` must persist, and returns None.
 
-        A change of the commit index alone is not written: it is only a hint, and would cost a sync.
+        If `ready` has nothing to write and no earlier write to wait for, returns its `Pending`
+        instead, for the caller to complete at once. A change of the commit index alone is not
+        written: it is only a hint, and would cost a sync.
         """
         if not ready.must_sync:
             last = self._last.get(group)
@@ -271,7 +274,7 @@ class LogPipeline(Part):
 
 
 def _runs(entries: tuple[Entry, ...]) -> list[tuple[Entry, ...]]:
-    """Splits `entries` into runs of about RECORD_BYTES_AIM at most: usually one run."""
+    """Splits `entries` into runs, one per log record, of up to about RECORD_BYTES_AIM each."""
     runs: list[tuple[Entry, ...]] = []
     first = 0
     size = 0

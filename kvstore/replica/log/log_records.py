@@ -165,10 +165,10 @@ def decode_member_epoch(payload: bytes) -> MemberEpoch:
 
 
 def member_epoch_records(group: GroupId, member_epoch: MemberEpoch) -> list[LogRecord]:
-    """Returns the records to write when the member epoch `member_epoch` begins or ends.
+    """Returns the log records that start or end this node's membership in `group`.
 
-    The result includes empty records, which keep later segments from repeating the previous epoch's
-    hard state and compaction point.
+    They include an empty hard state and an empty compaction point. Otherwise each new segment would
+    repeat the values of the previous membership.
     """
     return [
         LogRecord(group, RecordKind.HARD_STATE, b""),

@@ -63,7 +63,8 @@ class LogStore:
         return held and self.term(bounds.index) == bounds.term
 
     def last_before(self, segment: int) -> Index:
-        """Returns the highest index up to which all entries are stored before `segment`.
+        """Returns the index up to which the log must be compacted to free the segments before
+        `segment`.
 
         The result is at least the last compacted index. It is the log's last index if no entry is
         known to be in `segment` or later.
@@ -239,10 +240,10 @@ class LogStore:
         ]
 
     def _read(self, index: int, high: int) -> list[Entry]:
-        """Reads from disk the entries in [index, high) of the record that contains `index`.
+        """Reads from disk the record that contains `index`, and returns its entries in
+        [index, high).
 
-        The range must exclude cached entries, since the tail of their record may have been
-        replaced.
+        The range must exclude the entries cached in memory, whose copies on disk may be outdated.
         """
         run = self._runs.find(index)
         if run is None or self.reader is None:

@@ -10,7 +10,7 @@ from kvstore.commitlog.commit_log import LogPosition
 
 
 class RunIndex:
-    """The disk position of each run (the entries of one record), at 32 bytes per run."""
+    """Finds log entries on disk. Keeps 32 bytes for each *run*: the entries of one log record."""
 
     def __init__(self) -> None:
         self._firsts = array("Q")
@@ -64,7 +64,8 @@ class RunIndex:
         return self._firsts[run] if run < len(self._firsts) else None
 
     def find(self, index: int) -> tuple[LogPosition, int | None] | None:
-        """Returns the position of the run with `index` and the next run's first index, or None."""
+        """Returns the disk position of the record with entry `index`, and the first index of the
+        next record, if any. Returns None if no record has the entry."""
         run = bisect_right(self._firsts, index) - 1
         if run < 0:
             return None

@@ -23,7 +23,7 @@ class TickTimes:
         """All ticks since the start."""
 
     def note(self, time_s: float) -> None:
-        """Records a tick's delay or its longest round. Negative values count as 0."""
+        """Records the duration measured in one tick. Negative values count as 0."""
         time_s = max(0.0, time_s)
         self._times.append(time_s)
         self.all.observe(time_s)

@@ -72,7 +72,7 @@ class LocalSnapshot:
 
     @property
     def has_same_terms(self) -> bool:
-        """Whether every replica is still in the term of the pause."""
+        """Whether every replica is still in the Raft term in which its writes were paused."""
         return [replica.core.term for replica in self.replicas] == self.terms
 
 
@@ -93,7 +93,7 @@ class ClusterSnapshots(Part):
     # Taking a snapshot
 
     def rest_s(self, user: str) -> float:
-        """Returns how long `user` should wait before the next pause."""
+        """Returns how long `user` should wait before a snapshot pauses writes again."""
         now_s, own = self._monotonic_s(), self._user_budgets.get(user)
         return max(self._budget.rest_s(now_s), 0.0 if own is None else own.rest_s(now_s))
 
@@ -150,7 +150,10 @@ class ClusterSnapshots(Part):
     def await_applied(
         self, replica: Replica, index: Index, request: ReadRequest, expires_in_ticks: int
     ) -> None:
-        """Settles `request`, which has no keys, once the leader `replica` has applied `index`."""
+        """Completes `request` once the leader `replica` has applied `index`.
+
+        The request reads no keys, and only serves to wait.
+        """
         if index <= replica.core.applied:
             request.settle(SectionResult(Status.OK))
             return
@@ -159,8 +162,11 @@ class ClusterSnapshots(Part):
         self._shared.scheduler.touch(replica)
 
     def open_views(self, snapshot: LocalSnapshot) -> None:
-        """Opens the views of a paused snapshot, unless they are already open. Raises
-        Unavailable."""
+        """Opens a point-in-time view of each partition of `snapshot`, while their writes are
+        paused.
+
+        Views that are already open are kept. Raises Unavailable.
+        """
         with self._shared.participation, contextlib.suppress(ResourceExhausted):
             for replica in snapshot.replicas:
                 if replica.state is not None and replica.group not in snapshot.views:
@@ -191,7 +197,10 @@ class ClusterSnapshots(Part):
         return snapshot
 
     def view(self, user: str, snapshot_id: int, group: GroupId) -> PartitionView:
-        """Returns a snapshot's view of `group`, for use in this turn. Raises SnapshotExpired."""
+        """Returns a snapshot's point-in-time view of `group`. Raises SnapshotExpired.
+
+        The view may be closed after this turn of the event loop, so do not keep it.
+        """
         view = self.keep(user, snapshot_id).views.get(group)
         if view is None:
             raise SnapshotExpired("the partition has moved off this node, and its view is closed")

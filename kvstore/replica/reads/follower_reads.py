@@ -67,7 +67,11 @@ class _AsLinearizable:
         self._request = request
 
     def read(self) -> ReadRequest:
-        """Returns the linearizable read. Like the original, it need not scan atomically."""
+        """Returns a linearizable read of the same keys or range.
+
+        Like the session or stale read that it replaces, a scan need not show a single point in
+        time.
+        """
         read = ReadRequest(self, 0, self._request.scan or self._request.keys)
         read.is_atomic = False
         return read
@@ -105,7 +109,8 @@ class _Reader:
         return True
 
     def meets_intent(self, request: LevelRead) -> bool:
-        """Whether `request` meets an intent whose transaction may already affect its result."""
+        """Whether a multi-partition transaction that may have committed has a pending write
+        (intent) on a key that `request` reads."""
         return bool(len(self.state.intents) and met_intents(self.state, request))
 
     def _is_new_enough(self, request: LevelRead) -> bool:
@@ -193,8 +198,8 @@ class FollowerReads(Part):
     def has_map_of(self, since_s: float) -> bool:
         """Whether the local cluster map includes every change committed by the time `since_s`.
 
-        `since_s` is on this node's clock. If unsure, requests a read index from the meta leader and
-        returns False.
+        `since_s` is on this node's clock. If that is not certain yet, returns False and requests a
+        read index from the meta group's leader, so that a later call can succeed.
         """
         replica, points = self._replicas[META_GROUP], self._map_points
         points.advance(replica.core.applied)
@@ -291,7 +296,8 @@ class FollowerReads(Part):
 
 
 def _needs_later(request: LevelRead, answered_s: float) -> bool:
-    """Whether a read index requested at `answered_s` is too old for `request`."""
+    """Whether `request` is a stale read that needs fresher data than a read index requested at
+    `answered_s` can guarantee."""
     return isinstance(request, StaleRead) and (
         request.came_s - answered_s > request.max_staleness_s
     )

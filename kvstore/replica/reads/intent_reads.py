@@ -1,9 +1,10 @@
 """Reads of keys on which a multi-partition transaction has a write intent.
 
-Only the transaction's primary partition knows whether it has committed, so such a read waits for a
-status check there. If the transaction has committed, its intent is resolved here first. Otherwise
-the current value is correct, provided that the intent still exists after this node has confirmed
-its leadership again: the primary forgets a transaction only when none of its intents is left.
+An intent is a write that is prepared but not yet applied. Only the transaction's primary partition
+knows whether the transaction has committed, so such a read waits for a status check there. If it
+has committed, its intent is resolved (applied) here first. Otherwise the current value is correct,
+provided that the intent still exists after this node has confirmed its leadership again: the
+primary forgets a transaction only when none of its intents is left.
 
 That suffices for single keys. A scan must show one point in time, so its status checks are valid
 only while nothing is written here: a write may have been caused by a transaction that committed
@@ -64,18 +65,19 @@ class IntentReads:
         return bool(unknown)
 
     def take(self, group: GroupId, name: bytes) -> list[ReadRequest]:
-        """Removes and returns the reads that wait for the transaction `name`.
+        """Removes and returns the reads that wait for the status of the transaction `name`.
 
-        The status check must start after this call, since an earlier result may be outdated.
+        The caller must check that status after this call: an earlier result may be outdated for
+        these reads.
         """
         return self._waiting.pop((group, name), [])
 
     def settle(
         self, replica: Replica, intent: Intent, requests: Sequence[ReadRequest], done_at: Index
     ) -> None:
-        """Resumes `requests` after the status check for `intent`.
+        """Resumes the reads that waited to learn whether the transaction of `intent` has committed.
 
-        `done_at` is the index of the entry that resolves the intent, or 0 if the transaction had
+        `done_at` is the index of the entry that applies the transaction's writes, or 0 if it had
         not committed.
         """
         for request in requests:
@@ -98,10 +100,11 @@ class IntentReads:
 
 
 def met_intents(state: PartitionState, request: ReadRequest) -> list[Intent]:
-    """Returns the write intents whose transactions may already affect the result of `request`.
+    """Returns the pending transaction writes (intents) that `request` may have to see.
 
-    A session that has not seen an intent's entry has not seen its transaction commit either. A
-    stale read may miss a transaction whose intent is younger than the age that the read reports.
+    Session and stale reads ignore intents logged after their minimum index. A session that has not
+    seen the intent's entry has not seen its transaction commit either. A stale read may miss such a
+    transaction, because it is newer than the age that the read reports.
     """
     intents = state.intents
     if request.scan is not None:

@@ -39,7 +39,8 @@ Read = Callable[[GroupId, ReadRequest, int], None]
 
 
 class Points:
-    """One replica's read index requests, and the latest read index (point) it has applied."""
+    """Tracks how fresh one replica is: its read index requests, and the latest index it has
+    applied."""
 
     def __init__(self) -> None:
         self._asked: dict[int, float] = {}
@@ -55,7 +56,7 @@ class Points:
         return bool(self._asked) and tick - self._asked_tick < RESEND_TICKS
 
     def ask(self, number: int, now_s: float, tick: int) -> None:
-        """Records a request, which must be sent after `now_s`."""
+        """Records read index request `number`, which must be sent after `now_s`."""
         self._asked[number] = now_s
         self._asked_tick = tick
         if len(self._asked) > REQUESTS_MAX:
@@ -76,7 +77,10 @@ class Points:
         return True
 
     def advance(self, applied: Index) -> None:
-        """Advances to the most recently requested read index that is at or below `applied`."""
+        """Updates how fresh the replica is known to be, now that it has applied index `applied`.
+
+        Of the read indexes at or below `applied`, the most recently requested one counts.
+        """
         waiting: deque[tuple[float, Index]] = deque()
         for asked_s, index in self._answered:
             if index > applied:
@@ -87,7 +91,8 @@ class Points:
 
     @property
     def newest_s(self) -> float:
-        """When the latest answered request was sent, whether or not its index is applied."""
+        """The time at which the latest answered read index request was sent, even if the replica
+        has not applied that index yet."""
         asked = [asked_s for asked_s, _ in self._answered]
         return max(asked, default=-math.inf if self.asked_s is None else self.asked_s)
 

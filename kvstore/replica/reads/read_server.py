@@ -189,7 +189,10 @@ class ReadServer:
         self._held = held
 
     def serve(self, replica: Replica) -> None:
-        """Serves the ready reads of `replica`, with a single engine read if they have few keys."""
+        """Answers the confirmed reads of `replica` whose read index is applied.
+
+        If they have few keys, one engine read serves them all.
+        """
         requests = replica.take_readable()
         if replica.state is None:
             # In the meta group, reads only serve read index requests.
@@ -273,7 +276,7 @@ def _scan(
 ) -> SectionResult | None:
     """Returns the response to a scan, or None if it has found only a long run of expired keys.
 
-    The scan then continues in the next round, in a view of the current state.
+    The scan then continues in the host's next round, on a snapshot of the current state.
     """
     source = request.view or state
     try:

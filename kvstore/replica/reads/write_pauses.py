@@ -38,7 +38,10 @@ class WritePauses(Part):
         """When each partition may pause again."""
 
     def begin(self, replica: Replica, scan: ReadRequest) -> None:
-        """Pauses the writes of `replica` until `scan` is answered, unless a pause just ended."""
+        """Pauses the writes of `replica` until `scan` is answered.
+
+        Does nothing if an earlier pause has only just ended, so that writes cannot starve.
+        """
         group, now_s = replica.group, self._monotonic_s()
         if group in self._pauses:
             self._pauses[group].scans.append(scan)

@@ -144,7 +144,7 @@ class ScrubRounds:
         self._end_if_complete(group, round_)
 
     def give_up(self, group: GroupId) -> None:
-        """Notes that this node will report no hash of its own for `group`."""
+        """Records that this node cannot hash its own replica of `group` in the running scrub."""
         round_ = self._rounds.get(group)
         if round_ is not None:
             self._set_limit(round_, self._replicas[group].me)
@@ -224,7 +224,8 @@ class ScrubRounds:
         return True
 
     def _repeat(self, group: GroupId, message: ScrubHash) -> None:
-        """Answers a hash that arrives after its scrub has ended."""
+        """Answers a hash that arrives after its scrub has ended, with the verdict if it is still
+        known."""
         result = self._results.get(group)
         if result is not None and (result.term, result.index) == (message.term, message.index):
             self._say(group, _reply_of(result, message.to, message.sender))

@@ -97,7 +97,7 @@ class Scrubber(Part):
 
     @property
     def readings(self) -> int:
-        """The number of open views."""
+        """The number of replica states that are being hashed."""
         return sum([reading.hash is None for reading in self._readings.values()])
 
     @property
@@ -116,7 +116,7 @@ class Scrubber(Part):
         return self._ticks - record.tick
 
     def add_replica(self, replica: Replica) -> None:
-        """Registers `replica`. Scrub marks that are already in its log will be ignored."""
+        """Registers `replica`. Entries already in its log will not start a scrub."""
         last = replica.log.last_index()
         self._old[replica.group] = replica.log.term(last), last
 
@@ -128,7 +128,8 @@ class Scrubber(Part):
         self.rounds.drop(group)
 
     def on_applied(self, replica: Replica, entry: Entry) -> None:
-        """Starts hashing the state if `entry`, the last applied entry, is a scrub mark."""
+        """Starts hashing the state if `entry`, the last applied entry, starts a scrub (is a
+        *mark*)."""
         if is_mark(entry):
             self._open(replica, entry)
 
@@ -150,15 +151,15 @@ class Scrubber(Part):
         self.rounds.tick()
 
     def close(self) -> None:
-        """Closes all views."""
+        """Stops all hashing, and closes the engine snapshots that it reads."""
         for group in list(self._readings):
             self._drop(group)
 
     # This replica's own state
 
     def _open(self, replica: Replica, entry: Entry) -> None:
-        """Opens a view as of the scrub mark `entry`, if a leader may still be waiting
-        for the hash."""
+        """Starts hashing the state as of `entry`, which began a scrub, unless that scrub is
+        outdated."""
         group = replica.group
         if (entry.term, entry.index) <= self._old[group] or entry.term != replica.core.term:
             return
@@ -190,7 +191,8 @@ class Scrubber(Part):
                 self._on_unreadable(*where, reading.problem)
 
     def _report(self, group: GroupId, term: Term, index: Index, found: int | None) -> None:
-        """Reports the hash to the leader, if the mark's term is still current."""
+        """Sends this replica's hash to the leader, unless the term has changed since the scrub
+        began."""
         replica = self._replicas[group]
         core = replica.core
         if core.term != term or core.leader is None:

@@ -62,7 +62,7 @@ class StateHasher:
 
 @dataclass(slots=True)
 class Reading:
-    """The progress of hashing one replica's state as of one scrub mark."""
+    """The progress of hashing one replica's state for one scrub."""
 
     group: GroupId
     term: Term
@@ -100,9 +100,9 @@ class Pace:
         self._credit_bytes = 0
 
     def tick(self, readings: Iterable[Reading]) -> list[Reading]:
-        """Hashes one tick's share of bytes. Returns the readings that have finished, or the reading
-        that hit corruption.
+        """Hashes as many bytes as one tick allows.
 
+        Returns those of `readings` that are now complete, or only the one that found corruption.
         Other engine errors propagate.
         """
         left = [reading for reading in readings if reading.hash is None]

@@ -58,9 +58,10 @@ class SnapshotInstaller(Part):
         hard_state: HardState | None,
         generation: int,
     ) -> None:
-        """Starts installing `snapshot`, whose data is in `generation`.
+        """Starts installing `snapshot`, whose data was received into the state copy `generation`.
 
-        `hard_state` comes from the same `Ready`, which must not be in the pipeline yet.
+        `hard_state` comes from the `Ready` that carries the snapshot. Call this before adding that
+        `Ready` to the log pipeline.
         """
         group = replica.group
         self.installing += 1

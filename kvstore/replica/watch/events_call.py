@@ -61,7 +61,10 @@ class FoundEvents:
 
 
 class EventsCall:
-    """A call for the events in some key ranges after given revisions. Collects the response."""
+    """A watcher's long poll for the events in some key ranges, after a revision in each partition.
+
+    It also collects the response.
+    """
 
     __slots__ = (
         "_done",
@@ -108,9 +111,9 @@ class EventsCall:
         return found
 
     def give(self, group: GroupId, events: bytes, start: int) -> None:
-        """Adds matching events, or marks the result as truncated if they do not fit.
+        """Adds encoded `events` to the response, or marks it as truncated if they do not fit.
 
-        The call must already have every event up to revision `start`.
+        The watcher must already have, or be getting, every event up to revision `start`.
         """
         found = self.of(group)
         if found.is_cut:
@@ -124,9 +127,11 @@ class EventsCall:
         found.events.append(events)
 
     def read(self, state: PartitionState, after: int, room: int) -> int:
-        """Collects matching events from about `room` bytes of history; returns the bytes read.
+        """Adds the matching events after revision `after` from the partition's history to the
+        response.
 
-        The call must already have every matching event up to revision `after`.
+        Reads about `room` bytes at most, and returns the bytes read. The watcher must already have,
+        or be getting, every matching event up to `after`.
         """
         group = state.group
         if after >= state.revision:
@@ -150,7 +155,8 @@ class EventsCall:
         return sum(map(len, page.records))
 
     def completed(self, replica: Replica, through: int, index: int) -> FoundEvents:
-        """Finishes the result for a partition that is at revision `through` and entry `index`."""
+        """Returns one partition's part of the response, marked as complete up to revision `through`
+        and log index `index` unless it was truncated."""
         found = self.of(replica.group)
         if not found.is_cut:
             found.through, found.index = max(self.after[replica.group], through), index
@@ -168,7 +174,7 @@ class EventsCall:
 
 
 class EntryEvents:
-    """The events of one log entry, decoded once and filtered for each call."""
+    """The events of one log entry, decoded once and then filtered for each watcher."""
 
     __slots__ = ("_events", "_made", "data")
 
@@ -194,8 +200,11 @@ class EntryEvents:
         ]
 
     def some(self, places: list[int], call: EventsCall) -> bytes:
-        """Encodes the events at the positions `places` for `call`. Calls with equal filters share
-        the encoded bytes."""
+        """Returns a subset of this entry's events, encoded for the watcher's long poll `call`.
+
+        `places` are their indexes in `events`. Watchers that want the same events in the same form
+        share the encoded bytes.
+        """
         events = self.events
         if (
             len(places) == len(events.revisions)

@@ -45,19 +45,19 @@ class PartitionFeed:
         self._nothing: FoundEvents | None = None
 
     def __len__(self) -> int:
-        """Returns the number of parked calls."""
+        """Returns the number of waiting long polls."""
         return len(self._takers) + len(self._pickers)
 
     def has(self, call: EventsCall) -> bool:
-        """Returns whether `call` is parked here."""
+        """Returns whether the long poll `call` waits on this partition."""
         return call in self._pickers or call in self._takers
 
     def calls(self) -> list[EventsCall]:
-        """Returns all parked calls."""
+        """Returns all long polls that wait on this partition."""
         return [*self._takers, *self._pickers]
 
     def add(self, call: EventsCall) -> None:
-        """Parks a call that has all events so far, to wait for new events."""
+        """Makes the long poll `call` wait for new events. It must have all events so far."""
         (self._takers if call.takes_all else self._pickers)[call] = None
 
     def remove(self, call: EventsCall) -> None:
@@ -72,17 +72,21 @@ class PartitionFeed:
         return True
 
     def is_known(self, after: int, ticks: int) -> bool:
-        """Whether a call at revision `after` may be parked without checking the partition.
+        """Whether a long poll for events after revision `after` can start waiting right away,
+        without a look at the partition's history.
 
-        This shortcut matters because there are many callers, and each polls again after every
+        This shortcut matters because there are many watchers, and each polls again after every
         event.
         """
         is_recent = ticks - self.looked_ticks < LOOK_TICKS
         return after >= self._through and is_recent and self._leader is not None
 
     def told_of(self, call: EventsCall) -> FoundEvents:
-        """Returns the result for `call`, with its progress. Calls without events share
-        one result."""
+        """Returns this partition's part of the response to `call`: its events, and the revision
+        reached.
+
+        All long polls without events share one result object.
+        """
         if self._group in call.found or call.after[self._group] > self._through:
             return call.completed(self.replica, self._through, self._index)
         if self._nothing is None:
@@ -93,9 +97,9 @@ class PartitionFeed:
         return self._nothing
 
     def read_on(self, waiters: PrefixIndex[EventsCall], told: dict[EventsCall, None]) -> None:
-        """Distributes new events to the parked calls, and adds the recipients to `told`.
+        """Reads the partition's new events, and gives each waiting long poll those that it wants.
 
-        `waiters` finds the calls that may want a key.
+        Adds the polls that got something to `told`. `waiters` indexes the polls by key prefix.
         """
         state = self._state
         revision, index = state.revision, state.settled_index

@@ -53,7 +53,8 @@ _PEAK_DECAY: Final = 256
 
 
 class PartitionFeeds(Part):
-    """Serves a node's long polls for events. Partitions without parked calls cost nothing."""
+    """Serves a node's long polls for watch events. A partition on which none waits costs
+    nothing."""
 
     def __init__(
         self,
@@ -90,12 +91,16 @@ class PartitionFeeds(Part):
         self._expiring: dict[int, dict[EventsCall, None]] = {}
 
     def __len__(self) -> int:
-        """Returns the number of parked calls."""
+        """Returns the number of waiting long polls."""
         return len(self._expires)
 
     def suggested_wait_ms(self, *, previous: bool) -> int:
-        """Returns how long calls should wait so that this node is not kept busy renewing them; 0 if
-        they are too few to matter. The result is in whole seconds, so it rarely changes."""
+        """Returns the timeout that watchers should give their long polls, so that renewing the
+        polls does not keep this node busy.
+
+        Returns 0 if there are too few watchers to matter. The result is a whole number of seconds,
+        so it rarely changes.
+        """
         if self._peak < CROWD_MIN:
             return 0
         safe_ms = self._histories.kept_ms(previous=previous) // _WAITS_PER_HISTORY
@@ -146,7 +151,10 @@ class PartitionFeeds(Part):
         call.settle([found or self.parked[group].told_of(call) for group, found in told])
 
     def _look(self, call: EventsCall, group: GroupId, room: int) -> tuple[FoundEvents, int]:
-        """Reads about `room` bytes of history for `call`; returns the result and bytes read."""
+        """Collects the past events of `group` that the long poll `call` wants.
+
+        Reads about `room` bytes of history at most. Returns the result and the bytes read.
+        """
         replica, state = self._here(group)
         if replica is None or state is None:
             return FoundEvents(EventsStatus.ELSEWHERE), 0
@@ -209,14 +217,15 @@ class PartitionFeeds(Part):
                 feed.replica.is_watched = False
 
     def _answer(self, calls: Iterable[EventsCall]) -> None:
-        """Answers parked calls with their events and progress."""
+        """Answers waiting long polls with their events and the revisions that they have reached."""
         for call in calls:
             answer = [self._told_of(call, group) for group in call.after]
             self._leave(call)
             call.settle(answer)
 
     def _told_of(self, call: EventsCall, group: GroupId) -> FoundEvents:
-        """Returns the result of a parked call for `group`, whose replica may have closed."""
+        """Returns the part of a waiting long poll's response for `group`, whose replica may have
+        closed."""
         feed = self.parked.get(group)
         if feed is None or not feed.has(call):
             return FoundEvents(EventsStatus.ELSEWHERE)
@@ -232,9 +241,9 @@ class PartitionFeeds(Part):
         self._news[replica.group] = None
 
     def on_leader(self, replica: Replica) -> None:
-        """Answers the parked calls of a partition if its leader has changed or is gone.
+        """Answers the long polls that wait on a partition, if its leader has changed or is gone.
 
-        The callers then look for the new leader, which sees changes first.
+        The watchers then look for the new leader, which sees changes first.
         """
         feed = self.parked[replica.group]
         if feed.note_leader():
@@ -248,7 +257,7 @@ class PartitionFeeds(Part):
         self._answer(calls)
 
     def drop(self, group: GroupId) -> None:
-        """Answers the calls parked on `group`, whose replica has closed."""
+        """Answers the long polls that wait on `group`, whose replica has closed."""
         self._deliver()
         self.recent.drop(group)
         feed = self.parked.pop(group, None)
@@ -256,7 +265,8 @@ class PartitionFeeds(Part):
             self._answer_soon(feed.calls())
 
     def tick(self) -> None:
-        """Answers the calls whose wait has ended, and some that have a new leader."""
+        """Answers the long polls that have timed out, and a limited number of those whose partition
+        has a new leader."""
         self._ticks += 1
         self._peak = max(len(self), self._peak - self._peak // _PEAK_DECAY - 1)
         self.recent.tick()
@@ -269,7 +279,8 @@ class PartitionFeeds(Part):
             self._redirect_some()
 
     def close(self) -> None:
-        """Redirects all parked and future calls to other nodes, because this node is stopping."""
+        """Redirects all waiting and future long polls to other nodes, because this node is
+        stopping."""
         self._is_closed = True
         self.parked.clear()
         self._answer(list(self._expires))
@@ -285,7 +296,7 @@ class PartitionFeeds(Part):
                 self._deliver()
 
     def _deliver(self) -> None:
-        """Reads the newly applied events, and answers the parked calls that want them."""
+        """Reads the newly applied events, and answers the waiting long polls that want them."""
         if not self._news:
             return
         news, self._news = self._news, {}
@@ -300,7 +311,8 @@ class PartitionFeeds(Part):
         self._answer_some()
 
     def _answer_some(self) -> None:
-        """Answers ANSWERS_AT_ONCE calls per turn, so that a popular key cannot block the node."""
+        """Answers up to ANSWERS_AT_ONCE long polls, and leaves the rest to later turns of the event
+        loop, so that a popular key cannot block the node."""
         self._answer(list(islice(self._told, ANSWERS_AT_ONCE)))
         if self._told and not self._is_answering:
             self._is_answering = True

@@ -5,8 +5,8 @@ A partition starts recording changes when a client asks for them. It stops when 
 for a whole retention period: a client that returned later would not find its changes anyway. So
 writers pay for the history only while it is watched.
 
-Orders are rare. Each records the current position of the history, where the history can later be
-trimmed. A partition without writes gets no orders.
+Orders are rare. Each one also records the current end of the history, as a point up to which a
+later order can trim it. A partition without writes gets no orders.
 """
 
 from __future__ import annotations
@@ -58,9 +58,9 @@ def next_order(
 ) -> HistoryOrder | None:
     """Returns the retention command (order) that a partition's history needs now, if any.
 
-    `here` is the partition's current position, and `limits` are its own share. `is_wanted` means
-    that a client has recently asked for changes, and `previous` that a client has asked for
-    previous values.
+    `here` is the partition's current position, and `limits` are its share of the retention limits.
+    `is_wanted` means that a client has recently asked for changes, and `previous` that a client has
+    asked for previous values.
     """
     if head is None:
         return HistoryOrder(keeps=True, previous=previous) if is_wanted else None
@@ -125,10 +125,11 @@ class Histories(Part):
         self._ticks = 0
 
     def ask(self, replica: Replica, *, previous: bool) -> bool:
-        """Notes that a client wants the changes of `replica`, and perhaps `previous` values.
+        """Records that a watcher wants the changes of `replica` and, with `previous`, the replaced
+        values.
 
-        A leader that does not record changes yet starts at once. Returns False if there is no
-        history and this call does not start one.
+        If the partition does not record them yet, its leader starts that at once. Returns False if
+        the partition has no history and is not about to get one.
         """
         state = replica.state
         if state is None or not replica.is_leader:
@@ -161,8 +162,12 @@ class Histories(Part):
                 self._look_at(replica)
 
     def kept_ms(self, *, previous: bool) -> int:
-        """Returns for about how long a watcher may go without a response, before the partitions
-        led here may have dropped its changes, or stopped recording `previous` values."""
+        """Returns roughly how long a watcher may stay away and still resume, in the partitions led
+        here.
+
+        After that time its changes may have been dropped or, if it wants `previous` values, those
+        may no longer be recorded.
+        """
         return min(self._kept_ms, PREVIOUS_MS) if previous else self._kept_ms
 
     def drop(self, group: GroupId) -> None:

@@ -1,9 +1,9 @@
-"""The key ranges that watch calls want, and an index from keys to those calls.
+"""The key ranges that watchers' long polls want, and an index from keys to those polls.
 
 Each range is indexed by the common prefix of its keys, so a key finds its few candidate ranges
 quickly, regardless of the total number of ranges.
 
-Calls return after each event, so this index is built for fast insertion and removal. The client's
+A poll ends after each event, so this index is built for fast insertion and removal. The client's
 index (client/watch/key_index.py) is built for fast lookups instead.
 """
 

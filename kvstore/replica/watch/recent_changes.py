@@ -1,11 +1,11 @@
-"""An index of recently changed keys, with which a call skips the history that it does not want.
+"""An index of recently changed keys, which lets a watcher skip history that has none of its keys.
 
 An idle watcher's position is as old as its last response. When a node fails, all its watchers ask
-other nodes for the changes since then. Without the index, each of these calls would decode every
+other nodes for the changes since then. Without the index, each of these requests would decode every
 event of that time.
 
-The index is only a cache of the history. A partition gets one only while calls keep asking for the
-same events, so a few watchers of a busy partition hardly pay for it.
+The index is only a cache of the history. A partition gets one only while watchers keep asking for
+the same events, so a few watchers of a busy partition hardly pay for it.
 """
 
 from __future__ import annotations
@@ -99,8 +99,10 @@ class RecentChanges:
         return sum([len(index.changes) for index in self._indexes.values()])
 
     def skip(self, state: PartitionState, ranges: Sequence[KeyRange], after: int) -> int:
-        """Returns the revision after which a call for `ranges` must read the history, if it has all
-        events up to `after`."""
+        """Returns how far a watcher of `ranges` at revision `after` can skip ahead in the history.
+
+        None of its keys has changed between `after` and the returned revision.
+        """
         since, revision = state.history.since, state.revision
         if since is None or not since <= after < revision:
             return after

@@ -73,7 +73,8 @@ class AdminService:
         return service(ADMIN, self, self._rejoining, *others)
 
     def show(self, shape: Callable[[], pb.Shape | None]) -> None:
-        """Sets the source of the partition placement that the status reports."""
+        """Sets the function that tells the status where partitions are placed and which moves are
+        pending."""
         self._shape = shape
 
     async def status(self, _request: pb.StatusRequest, _context: Context) -> pb.StatusResponse:

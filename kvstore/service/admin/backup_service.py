@@ -118,7 +118,10 @@ class BackupService:
     async def _snapshot_chunks(
         self, group: GroupId, snapshot_id: int
     ) -> AsyncGenerator[pb.BackupChunk, None]:
-        """Yields the chunks of a partition in a snapshot. May also raise SnapshotExpired."""
+        """Yields the chunks of a partition as of a cluster-wide snapshot.
+
+        Raises Unavailable, ResourceExhausted or SnapshotExpired.
+        """
         user = self._admit()
         source = partial(self._view.host.cluster_snapshots.view, current_user(), snapshot_id, group)
         try:
@@ -128,7 +131,10 @@ class BackupService:
             self._readers.remove(user)
 
     def _admit(self) -> str | None:
-        """Takes a backup slot for the caller and returns its user. Raises ResourceExhausted."""
+        """Counts a new backup against the limits per user and per node. Raises ResourceExhausted.
+
+        Returns the name of the user who asked for the backup, or None if there is none.
+        """
         context = CALLER_CONTEXT.get()
         user = None if context is None else context.caller.user
         if self._readers.count(user) >= BACKUPS_MAX:
@@ -158,8 +164,10 @@ class BackupService:
     async def _read(
         self, source: Callable[[], PartitionView]
     ) -> AsyncGenerator[pb.BackupChunk, None]:
-        """Yields the chunks of the view that `source` returns, for as long as that view
-        stays open."""
+        """Yields a partition's data in chunks, from the point-in-time view that `source` returns.
+
+        `source` is called again for each chunk, and raises if the view has been closed.
+        """
         view = source()
         position = pb.BackupPosition(
             applied_index=view.applied_index, term=view.term, revision=view.revision

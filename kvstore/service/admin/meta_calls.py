@@ -112,8 +112,10 @@ class MetaCalls:
             raise Unavailable(error.details) from None
 
     def _opener(self) -> OpenChannel:
-        """Returns a channel opener that acts as the calling user, because this node has more
-        rights."""
+        """Returns a function that opens channels for forwarding the current RPC.
+
+        The channels act as the user who sent the RPC, so that it does not gain this node's rights.
+        """
         caller_context = CALLER_CONTEXT.get()
         if (
             caller_context is None
@@ -137,7 +139,8 @@ class MetaCalls:
             await asyncio.sleep(self._tick_s)
 
     async def propose_access(self, change: AccessChange) -> None:
-        """Proposes a change of users or roles, and waits until any such change is applied."""
+        """Proposes a change of users or roles, and waits until it or a competing change is
+        applied."""
         host = self._view.host
         before = host.meta.access
         try:

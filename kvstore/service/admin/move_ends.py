@@ -32,8 +32,10 @@ class MoveEnds:
         self._under_way: dict[PartitionId, asyncio.Task[None]] = {}
 
     def tell(self, command: EndMove) -> None:
-        """Sends `command` to the leader of the meta group, which may be this node, unless an
-        earlier call for the partition is still running."""
+        """Reports a finished move to the leader of the meta group, which may be this node.
+
+        Does nothing while an earlier report for the same partition is in flight.
+        """
         if command.partition not in self._under_way:
             task = asyncio.get_running_loop().create_task(self._tell(command))
             self._under_way[command.partition] = task

@@ -152,11 +152,11 @@ class RejoinService:
                 raise Unavailable(f"{name} is changing its members")
 
     async def _take_back_vote(self, cluster_map: ClusterMap, replica: ReplicaId) -> None:
-        """If the map lists `replica` as a meta group voter but the Raft configuration does not,
-        corrects the map and tells the node to retry.
+        """Undoes an unfinished promotion of `replica` to meta group voter, and tells the node to
+        retry.
 
-        The meta group does not need such a replica, which could never become a voter without its
-        data.
+        This applies if the map lists `replica` as a voter but the Raft configuration does not.
+        Without its data, the replica could never complete the promotion.
         """
         if not cluster_map.level or replica not in cluster_map.voters:
             return

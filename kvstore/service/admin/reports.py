@@ -99,7 +99,10 @@ class StatusReports:
         }
 
     def _partition_bytes(self, leader: ReplicaId) -> int:
-        """Estimates the size of a partition on `leader`. Hashing makes partitions similar."""
+        """Estimates the size of a partition as the average on node `leader`.
+
+        Keys are hashed, so partitions have similar sizes.
+        """
         answer = self._answers[leader]
         return answer.data_bytes // max(1, len(answer.replicas) - 1)
 

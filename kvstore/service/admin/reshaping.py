@@ -112,8 +112,12 @@ class ReshapeService:
         return _DONE
 
     def _may_vote(self, cluster_map: ClusterMap, replica: ReplicaId) -> bool:
-        """Returns whether a node is a voter of the meta group, in the map or in the Raft
-        configuration. A voter must not be removed, because its vote would be ignored."""
+        """Returns whether a node may be a voter of the meta group, by the map or the Raft
+        configuration.
+
+        Such a node must not be removed from the cluster yet: the group would still count on its
+        vote, but ignore its messages.
+        """
         core = self._view.host.replicas[META_GROUP].core
         voters = map(replica_of, core.configuration.voters)
         return replica in cluster_map.voters or core.is_changing_members or replica in voters

@@ -48,8 +48,8 @@ class RevisionService:
     async def raise_revisions(
         self, request: pb.RaiseRevisionsRequest, context: Context
     ) -> pb.RaiseRevisionsResponse:
-        """Raises the revisions of the partitions that this node leads, and returns the partitions
-        that have applied the raise."""
+        """Advances the revisions of the partitions that this node leads to the requested minimum,
+        and returns the partitions that have applied it."""
         self._check(request)
         if self._calls.locked():
             raise ResourceExhausted(f"this node is already serving {CALLS_MAX} such calls")

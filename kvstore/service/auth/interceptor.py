@@ -105,7 +105,7 @@ class AuthInterceptor:
     # --- admission
 
     def _let_in(self, need: Need, answer: Any, request: Any, context: Context) -> Any:
-        """Serves a call while permissions are off, and only records its caller."""
+        """Serves an RPC without any check, as when permissions are off, but records who sent it."""
         if need is not Need.NODE:
             CALLER_CONTEXT.set(self._caller_context_of(context))
         return answer(request, context)
@@ -216,7 +216,7 @@ class AuthInterceptor:
 
     @property
     def _knows_all(self) -> bool:
-        """Whether this node knows every change of users that is older than NEWS_S."""
+        """Whether this node's copy of the users and roles is at most NEWS_S out of date."""
         return self._has_news_of(self._now_s() - NEWS_S)
 
     async def _hold_back(
@@ -256,7 +256,10 @@ class AuthInterceptor:
             context.end(as_status(reason))
 
     def _ask_for_news(self) -> None:
-        """Confirms early that the users are up to date, so that no refusal has to wait for it."""
+        """Checks in the background that this node's copy of the users and roles is up to date.
+
+        An RPC is denied only on an up-to-date copy, and so need not wait for this check.
+        """
         now_s = self._now_s()
         self._has_news_of(now_s - NEWS_S / 2)
         if self._is_catching_up:

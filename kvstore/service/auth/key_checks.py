@@ -129,16 +129,22 @@ def _check_change(key: bytes, argument: bytes, rights: Rights) -> Forbidden | No
 
 
 def _check_end(key: bytes, _argument: bytes, rights: Rights) -> Forbidden | None:
-    """Checks a step that ends a transaction. Read or write permission for the key is enough,
-    because only the nodes and the transaction's own client know its id."""
+    """Checks the permission for a step that ends a multi-partition transaction.
+
+    Read or write permission for the key is enough, because the step also needs the transaction's
+    id, which only the nodes and the transaction's own client know.
+    """
     if rights.may_end or rights.writes.has(key) or rights.reads.has(key):
         return None
     return Forbidden("read or write key", key)
 
 
 def _check_cleanup(key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
-    """Like `_check_end`, but also allows an anchor key: a made-up key that names a partition in
-    which a transaction only read ranges."""
+    """Checks the permission for a step that cleans up after a multi-partition transaction.
+
+    The user needs read or write permission for the key, unless it is an anchor key: a made-up key
+    that names a partition in which the transaction only read ranges.
+    """
     return None if key.startswith(ANCHOR_PREFIX) else _check_end(key, argument, rights)
 
 

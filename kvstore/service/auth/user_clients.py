@@ -25,7 +25,7 @@ class _Client:
         self.calls: set[asyncio.Task[Any]] = set()
 
     def used_by(self, call: asyncio.Task[Any] | None) -> AsyncClient:
-        """Returns the client, and marks it as in use until `call` ends."""
+        """Returns the client, and marks it as in use until the RPC task `call` ends."""
         if call is not None and call not in self.calls:
             self.calls.add(call)
             call.add_done_callback(self.calls.discard)

@@ -85,7 +85,8 @@ class BatchReply:
         self._left = ANSWERS_BYTES_MAX - SMALL_BYTES
 
     def settle(self, slot: int, answer: SectionResult) -> None:
-        """Implements `Reply.settle`: stores a section's result, or NO_ROOM if it does not fit."""
+        """Implements `Reply.settle`: stores one partition's result, or NO_ROOM if it does not
+        fit."""
         if len(answer.result) > self._room and not self._widen(len(answer.result)):
             answer = SectionResult(Status.NO_ROOM, detail=_NO_ROOM)
         self._room -= len(answer.result)
@@ -95,7 +96,11 @@ class BatchReply:
             self.done.set_result(None)
 
     def _widen(self, size: int) -> bool:
-        """Reserves quota for a result of `size` bytes, or for several small results at once."""
+        """Reserves response memory for a result of `size` bytes, and returns whether that
+        succeeded.
+
+        For a small result it reserves extra, so that the next few need no reservation.
+        """
         if size > self._left:
             return False
         more = min(max(size, _STEP_BYTES), self._left)
@@ -113,8 +118,11 @@ def enter(
     expires_in_ticks: int,
     rights: Rights | None = None,
 ) -> list[Request]:
-    """Validates the sections of a small call, and submits them to the host. A section that is
-    invalid or exceeds `rights` is refused at once. `rights` of None allow everything.
+    """Validates the per-partition requests (sections) of a small `Batch`, and submits them to the
+    host.
+
+    A section that is invalid or exceeds `rights` is refused at once. If `rights` is None,
+    everything is allowed.
     """
     host, partitions, limits = view.host, view.partitions, view.limits
     requests: list[Request] = []
@@ -140,7 +148,7 @@ def enter(
 
 
 def checked_partition(number: int, partitions: int) -> PartitionId:
-    """Returns the partition of a section. Raises InvalidArgument if it does not exist."""
+    """Returns the partition that a request names. Raises InvalidArgument if it does not exist."""
     if number >= partitions:
         raise InvalidArgument(f"partition is {number}; there are {partitions}")
     return PartitionId(number)
@@ -155,7 +163,7 @@ def checked_read(
     limits: Limits,
     rights: Rights | None,
 ) -> ReadRequest:
-    """Returns the request for a section that reads. Raises InvalidArgument, CodecError, Denied."""
+    """Decodes and checks a read of one partition. Raises InvalidArgument, CodecError or Denied."""
     read: ReadRequest
     if kind == pb.SECTION_KIND_FATES:
         return TransactionsRead(reply, slot, names_in(body))
@@ -194,7 +202,7 @@ def enter_read(
 
 
 def refusal_of(host: Host, problem: Exception) -> SectionResult:
-    """Returns the result for a section whose check raised `problem`."""
+    """Returns the result for a per-partition request whose validation raised `problem`."""
     if isinstance(problem, Denied):
         return _denied(host, problem)
     status = Status.UNAVAILABLE if isinstance(problem, Unavailable) else Status.INVALID
@@ -211,8 +219,7 @@ def _denied(host: Host, denial: Denied) -> SectionResult:
 def follow(
     traces: Traces, request: pb.BatchRequest, requests: list[Request], came_s: float
 ) -> list[Traced]:
-    """Starts spans for the operations that the caller traces, if their sections were submitted to
-    the host."""
+    """Starts trace spans for the submitted `requests` that the client has asked to trace."""
     by_slot = {each.slot: each for each in requests}
     followed: list[Traced] = []
     for each in request.traced[:TRACED_MAX]:

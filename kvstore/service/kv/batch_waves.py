@@ -57,7 +57,8 @@ _LATE: Final = SectionResult(
 
 
 def is_small(call: pb.BatchRequest, size: int) -> bool:
-    """Returns whether a call of `size` bytes can be submitted at once, whatever it contains."""
+    """Returns whether a `Batch` of `size` bytes is small enough to be submitted all at once,
+    whatever it contains."""
     if size > _SMALL_BYTES_MAX:
         return False
     count = len(call.kinds)
@@ -70,7 +71,8 @@ def is_small(call: pb.BatchRequest, size: int) -> bool:
 
 
 class Waves:
-    """Submits the sections of one call in waves, and passes their results on to its reply."""
+    """Submits the per-partition requests of one large `Batch` a few at a time (in waves), and
+    passes their results on to its reply."""
 
     def __init__(
         self,
@@ -101,8 +103,11 @@ class Waves:
         """Set once the response is full. Later reads are then refused without being run."""
 
     async def enter(self, call: pb.BatchRequest, entered: Callable[[list[Request]], None]) -> None:
-        """Checks each section, and either answers it or submits it to the host. Calls `entered`
-        with each submitted request at once."""
+        """Validates each per-partition request of `call`, and either refuses it or submits it to
+        the host.
+
+        Calls `entered` with each request as soon as it is submitted.
+        """
         sections = zip(call.partition_ids[:], call.kinds[:], call.bodies, strict=True)
         for slot, (number, kind, body) in enumerate(sections):
             if self._weight >= _WAVE_WEIGHT_MAX:
@@ -125,7 +130,8 @@ class Waves:
                 await self._pause(len(body) // _REFUSED_BYTES_PER_WEIGHT + 1)
 
     def settle(self, slot: int, answer: SectionResult) -> None:
-        """Implements `Reply.settle`: forwards the result of one section to the call's reply."""
+        """Implements `Reply.settle`: forwards one partition's result to the reply for the whole
+        batch."""
         self._reply.settle(slot, answer)
         given = self._reply.answers[slot]
         if given is not None and given.status is Status.NO_ROOM:
@@ -183,8 +189,10 @@ class Waves:
         return write
 
     async def _weigh(self, command: Command) -> tuple[int, int]:
-        """Returns the weight and the number of the leading operations of `command` that fit the
-        weight limit. Raises CodecError."""
+        """Finds how many of the first operations of `command` fit the work limit (codec/weight.py).
+
+        Returns their total weight and their number. Raises CodecError.
+        """
         weight, limit = 0, weight_max(command.kinds)
         for first, part in _slices(command):
             more = weight_bound(part.kinds, part.arguments)
@@ -197,7 +205,8 @@ class Waves:
         return weight, len(command.kinds)
 
     async def _check(self, command: Command, places: Sequence[int], partition: PartitionId) -> None:
-        """Checks the operations at `places`. Raises InvalidArgument, CodecError or Denied."""
+        """Validates the operations with the indexes `places`. Raises InvalidArgument, CodecError or
+        Denied."""
         is_whole = len(places) == len(command.kinds)
         timed = command.is_timed and not is_whole
         denied: dict[int, Forbidden] = {}

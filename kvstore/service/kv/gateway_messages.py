@@ -197,7 +197,8 @@ def set_record(message: pb.Record, key: bytes, record: Record) -> pb.Record:
 
 
 def set_receipt(message: pb.Receipt, receipt: Receipt) -> pb.Receipt:
-    """Fills `message` with a receipt, and returns it."""
+    """Fills `message` with a `receipt`, which says what state a request saw or produced, and
+    returns the message."""
     message.node_id = receipt.node
     message.partition_id = receipt.partition
     message.term = receipt.term

@@ -64,8 +64,10 @@ class KVService:
         await self._watches.stop()
 
     async def batch(self, request: pb.BatchRequest, context: Context) -> pb.BatchResponse:
-        """Serves each section independently. The call as a whole can fail only before any section
-        starts."""
+        """Serves the request for each partition independently.
+
+        The RPC as a whole can fail only before any of those requests has started.
+        """
         view = self._view
         if not view.partitions:
             raise Unavailable("the cluster is still starting")

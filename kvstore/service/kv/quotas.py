@@ -93,7 +93,7 @@ R = TypeVar("R", bound=Sized)
 
 @dataclass(slots=True)
 class _Place:
-    """One call's reservation."""
+    """The response memory that one RPC has reserved, and the caller that it is charged to."""
 
     caller: str
     size: int = 0
@@ -140,11 +140,12 @@ class AnswerRoom:
         *,
         keys: int = 1,
     ) -> R:
-        """Calls `answer`, a repeatable read, as soon as quota for a typical response to `keys` keys
-        is available.
+        """Runs the read `answer` once there is memory quota for its response, and returns the
+        response.
 
-        If the response turns out larger and does not fit, it is dropped, and the read is repeated
-        when there is space. Raises ResourceExhausted.
+        The quota is estimated from typical responses to `keys` keys. If the response turns out
+        larger and does not fit, it is dropped, and the read is repeated when there is space. Raises
+        ResourceExhausted.
         """
         expected = min(self._usual * keys, self._shares.bytes_max // 4)
         place = None
@@ -171,8 +172,12 @@ class AnswerRoom:
     async def once(
         self, answer: Callable[[Any, float], Awaitable[R]], request: Any, context: Context
     ) -> R:
-        """Calls `answer`, which returns values and cannot be repeated, as soon as quota is
-        available. Raises ResourceExhausted only before `answer` has started."""
+        """Runs `answer`, which returns values and cannot be repeated, once there is memory quota
+        for its response.
+
+        The response is kept even if it exceeds the quota. Raises ResourceExhausted only before
+        `answer` has started.
+        """
         place = self._place(context, caller_of(context))
         await self._enter(place, _VALUES_BYTES, context, is_guess=True)
         response = await answer(request, time_left_s(context))
@@ -190,9 +195,12 @@ class AnswerRoom:
     async def _enter(
         self, place: _Place, size: int, context: Context, *, is_guess: bool = False
     ) -> None:
-        """Waits until `size` bytes are free, and reserves them. A call with an estimated size
-        queues behind the caller's other calls. A call with an exact size has already waited once,
-        and goes first."""
+        """Waits until `size` bytes of response quota are free, and reserves them in `place`.
+
+        If `size` is an estimate (`is_guess`), the RPC queues behind the same client's other RPCs.
+        An exact size comes from a read whose first response was dropped as too large, and that
+        retry goes to the front. Raises ResourceExhausted at the RPC's deadline.
+        """
         if place.caller not in self._waiting and self._fill(place, size, is_guess=is_guess):
             return
         try:
@@ -209,8 +217,10 @@ class AnswerRoom:
             self._wake(place.caller)  # there may be space for one more
 
     def _fill(self, place: _Place, size: int, *, is_guess: bool) -> bool:
-        """Tries to reserve `size` bytes. For a caller that holds nothing, an estimate is reduced to
-        what is free, since the response may be smaller.
+        """Tries to reserve `size` bytes of response quota in `place`, and returns whether it did.
+
+        If `size` is an estimate and the client has nothing reserved, whatever is free suffices,
+        since the response may be smaller.
         """
         if is_guess and not self._shares.has(place.caller):
             size = min(size, max(1, self._shares.left_for(place.caller)))
@@ -239,7 +249,7 @@ class AnswerRoom:
                 self._wake(each)
 
     def _wake(self, caller: str) -> None:
-        """Wakes the next waiting call of `caller`."""
+        """Wakes the next RPC of the client `caller` that waits for quota."""
         turns = self._waiting.get(caller)
         while turns:
             turn = turns.popleft()

@@ -66,7 +66,8 @@ class SnapshotCalls:
         return [group_of(checked_partition(number, partitions)) for number in numbers]
 
     async def _check(self, user: str, groups: list[GroupId], left_s: float) -> pb.SnapshotResponse:
-        """Reports anything that would make a pause fail, before the client pauses any writes."""
+        """Reports whatever would make the snapshot fail on this node, before the client pauses any
+        writes."""
         self._snapshots.require_room(user)
         answers = await self._read_indexes(groups, left_s)
         me = self._view.me
@@ -84,7 +85,8 @@ class SnapshotCalls:
         return pb.SnapshotResponse(ticket=ticket)
 
     async def _open(self, user: str, request: pb.SnapshotRequest) -> pb.SnapshotResponse:
-        """Applies the transactions that have committed, and then opens the views."""
+        """Applies the multi-partition transactions that have committed, and then opens a
+        point-in-time view of each paused partition."""
         host, pause = self._view.host, (user, request.snapshot_id, request.ticket)
         snapshot = self._snapshots.paused(*pause)
         resolved_at = await self._resolver.resolve_committed(snapshot.replicas, PAUSE_S_MAX)
@@ -127,7 +129,7 @@ class SnapshotCalls:
 
 
 async def _answers(count: int, submit: Callable[[ReadRequest], None]) -> list[SectionResult]:
-    """Submits `count` reads without keys, one per slot, and returns their results."""
+    """Creates `count` reads without keys, passes each to `submit`, and waits for their results."""
     reply = BatchReply(asyncio.get_running_loop().create_future(), count)
     for slot in range(count):
         submit(ReadRequest(reply, slot, []))

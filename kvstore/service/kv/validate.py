@@ -215,7 +215,7 @@ def _check_change(change: Mutation, limits: Limits) -> bool:
 
 
 def query_of(kind: int, body: bytes, limits: Limits) -> list[bytes] | Scan:
-    """Decodes the body of a read section into keys or a scan."""
+    """Decodes the body of a read request for one partition into keys or a scan."""
     if kind == pb.SECTION_KIND_SCAN:
         return decode_scan(body)
     if kind not in (pb.SECTION_KIND_READ, pb.SECTION_KIND_LIFETIMES):
@@ -224,7 +224,7 @@ def query_of(kind: int, body: bytes, limits: Limits) -> list[bytes] | Scan:
 
 
 def keys_in(body: bytes, limits: Limits) -> list[bytes]:
-    """Decodes and checks a section that is a list of keys."""
+    """Decodes and checks a request body that is a list of keys."""
     keys, end = decode_list(body, 0, SECTION_OPERATIONS_MAX)
     if end != len(body) or not keys:
         raise CodecError("a read is a list of one key or more, and nothing else")
@@ -234,7 +234,7 @@ def keys_in(body: bytes, limits: Limits) -> list[bytes]:
 
 
 def names_in(body: bytes) -> list[bytes]:
-    """Decodes and checks a section that is a list of transaction ids."""
+    """Decodes and checks a request body that is a list of transaction ids."""
     names, end = decode_list(body, 0, SECTION_OPERATIONS_MAX)
     if end != len(body) or not names or any(len(each) != ID_BYTES for each in names):
         raise CodecError(

@@ -115,8 +115,10 @@ class PeerStream:
             backoff_s = min(2 * backoff_s, _BACKOFF_S_MAX)
 
     async def _use(self, address: str) -> bool:
-        """Sends batches to `address` for as long as streams to that address stay up. Returns
-        whether any stream stayed up."""
+        """Sends batches to `address`, reconnecting until an attempt fails or a stream ends at once.
+
+        Returns whether any stream stayed up for a while.
+        """
         dialer = self._dialer = Dialer(
             address,
             connect_timeout_s=_CONNECT_TIMEOUT_S,
@@ -237,7 +239,10 @@ class PeerTransport:
         self._closing: dict[asyncio.Task[None], None] = {}
 
     def follow(self, ways: Mapping[ReplicaId, Sequence[str]]) -> None:
-        """Keeps streams to exactly these peers, reopening those whose first address changed."""
+        """Keeps streams to exactly the peers in `ways`, which lists each peer's addresses.
+
+        A stream is reopened if its peer's first address has changed.
+        """
         before, self._streams = self._streams, {}
         for replica, known_at in ways.items():
             addresses = [self._peer_routes.get(address, address) for address in known_at]
@@ -254,7 +259,7 @@ class PeerTransport:
                 task.add_done_callback(self._closing.pop)
 
     def send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
-        """Sends one round's messages to `to`. Drops them if the peer is unknown."""
+        """Sends a batch of messages to `to`. Drops them if the peer is unknown."""
         stream = self._streams.get(to)
         if stream is not None:
             stream.send(messages)

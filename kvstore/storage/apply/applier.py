@@ -89,13 +89,14 @@ class _Part:
 def apply_round(
     engine: Engine, work: RoundWork, heads: HeadCache | None = None
 ) -> list[list[bytes]]:
-    """Applies `work` with one engine write, and returns the result of each entry, by partition.
+    """Applies the entries in `work` with one engine write, and returns the result of each entry, by
+    partition.
 
     Once ROUND_WORK_BYTES is reached, the remaining entries are not applied and have no results.
 
     Results are encoded as in codec/results.py. An empty command, a membership change or a scrub
-    mark changes no data and has an empty result. `heads` saves reads: pass the engine's one cache
-    on every call, or never.
+    mark changes no data and has an empty result. `heads` caches record headers to save reads.
+    Either pass the same cache on every call for an engine, or never pass one.
 
     Engine errors propagate. Raises InvariantViolation if an entry does not follow the applied
     index, or if a command does not decode, which no leader proposes. After an error nothing was
@@ -198,8 +199,10 @@ def _plan(work: RoundWork) -> list[_Part]:
 
 
 def _may_delete_expired_key(state: PartitionState, commands: list[Command | None]) -> bool:
-    """Returns whether a key may have to expire before a delete. The fast path cannot
-    handle that."""
+    """Returns whether `commands` may delete a key whose TTL has passed.
+
+    Such a key must expire first, which the fast apply path cannot do.
+    """
     clock_ms, looks = state.clock_ms, False
     for command in commands:
         if command is not None:

@@ -145,12 +145,12 @@ class PartitionChanges:
         return encode_results(revisions, extras if any(extras) else None)
 
     def events(self, command: Command, data: bytes, result: bytes) -> bytes:
-        """Returns the events of the last command, given its bytes (`data`) and `result`.
+        """Returns the watch events of the last command, given its bytes (`data`) and `result`.
 
-        Puts and deletes yield the same bytes as on the fast path, which other replicas may have
-        taken. The exception is a write to a key that an intent holds: that write has a detailed
-        result, and no replica takes the fast path for it. A command that only skipped revisions
-        yields no bytes.
+        For plain puts and deletes the bytes must equal those of the fast apply path, since other
+        replicas may have taken that path. A write to a key that a transaction has locked is exempt:
+        no replica takes the fast path for it. A command that only skipped revisions yields no
+        bytes.
         """
         if not len(self._journal):
             return b""
@@ -253,7 +253,8 @@ class PartitionChanges:
             raise CodecError(f"operation {kind} is not known here")
 
     def _is_held(self, kind: int, key: bytes) -> bool:
-        """Whether an intent on `key` blocks an operation of this `kind`."""
+        """Whether a prepared transaction's lock (intent) on `key` blocks an operation of this
+        `kind`."""
         if kind == OperationKind.GET:
             return self._intents.writer(key) is not None
         return kind in _WRITES_ONE and key in self._intents
@@ -293,7 +294,7 @@ class PartitionChanges:
                 self._expire(key, expiry_ms)
 
     def _expire(self, key: bytes, expiry_ms: int) -> None:
-        """Removes `key` if it has expired, unless its TTL has changed or an intent holds it."""
+        """Removes the expired `key`, unless its TTL has changed or a transaction has locked it."""
         record = self._record(key)
         if (
             record is not None
@@ -401,8 +402,12 @@ class PartitionChanges:
         return encode_transaction_answer(answer)
 
     def _check_ranges(self, transaction: Transaction) -> StepAnswer | None:
-        """Implements `two_phase.CheckRanges`. Expired keys that the check removes are never rolled
-        back."""
+        """Returns a failure if a range that `transaction` has read has changed, or is too costly to
+        check.
+
+        Implements `two_phase.CheckRanges`. The check removes the expired keys that it passes, and
+        they stay removed even if the transaction fails.
+        """
         if not transaction.ranges:
             return None
         before, checker = self.revision, self._ranges
@@ -420,7 +425,7 @@ class PartitionChanges:
     def _do_all_or_none(
         self, operations: Operations, *, keeps: bool
     ) -> tuple[list[int], list[bytes | None], ChangeAnswer | None]:
-        """Applies `operations` atomically, with the return value of `_do_all`.
+        """Applies `operations` atomically; returns their revisions, their results and any failure.
 
         All changes are rolled back if an operation fails, or if `keeps` is false.
         """
@@ -439,7 +444,10 @@ class PartitionChanges:
         return revisions, extras, failure
 
     def _attempt(self, transaction: Transaction, reason: Pass, clock_ms: int) -> StepAnswer:
-        """Implements `two_phase.Attempt`: runs a transaction's part as of `clock_ms`."""
+        """Runs this partition's share of a transaction at the time `clock_ms`.
+
+        Implements `two_phase.Attempt`. The writes are kept only for a commit or a resolve.
+        """
         is_prepared = reason is Pass.REPEAT or reason is Pass.RESOLVE
         keeps = reason is Pass.COMMIT or reason is Pass.RESOLVE
         comparisons = () if is_prepared else transaction.comparisons
@@ -476,8 +484,8 @@ class PartitionChanges:
 
 
 def _refused(answer: bytes) -> bytes:
-    """Returns the result of a transaction that was refused before it began, with the reason
-    `answer`."""
+    """Returns the encoded result of a transaction that never ran. `answer` is the encoded
+    reason."""
     return encode_transaction_answer(TransactionAnswer(Branch.FAILED, 0, answer))
 
 

@@ -73,11 +73,12 @@ class HeadCache:
         return len(self.young.keys() | self._old.keys())
 
     def load(self, keys: list[bytes]) -> list[bytes]:
-        """Moves the headers of `keys` into `young`, and returns the keys that are not cached.
+        """Moves the cached headers of `keys` into `young`, and returns the keys that are not
+        cached.
 
-        The returned keys are entered as ABSENT, for the caller to correct. So new keys are cached
-        too. Otherwise their next write would read the engine, which releases the GIL and must wait
-        to get it back.
+        Those keys are entered as ABSENT, and the caller must correct the entries of the keys that
+        exist. Caching absent keys saves their next write an engine read, which releases the GIL and
+        must wait to get it back.
         """
         young, old = self.young, self._old
         unknown: list[bytes] = []

@@ -77,7 +77,8 @@ class MetaMachine:
         return changed
 
     def after(self, entries: Iterable[Entry]) -> tuple[ClusterMap | None, Access]:
-        """Returns the map and the users that `apply` would reach, and changes nothing."""
+        """Returns the cluster map and the users as they would be after `entries`, without applying
+        them."""
         cluster_map, access = self.map, self.access
         applied_index = self.applied_index
         for entry in entries:

@@ -48,10 +48,10 @@ class RangeChecker:
     def first_failure(
         self, checks: Sequence[RangeCheck], clock_ms: int, budget: int, expire: Expire
     ) -> int | None:
-        """Returns the position of the first check that fails or exceeds `budget`, or None.
+        """Returns the index of the first of `checks` that fails or exceeds `budget`, or None.
 
-        Removes the expired keys that it passes. Scans hide expired keys, and an intent on their
-        range would make them visible again.
+        Also removes the expired keys in the checked ranges. Scans hide those keys, but would show
+        them again once the transaction locks their range, since locked keys do not expire.
         """
         self._remember(self.created)
         self.created.clear()
@@ -83,7 +83,10 @@ class RangeChecker:
         return False
 
     def _first_key(self, start: bytes, end: bytes, expected: int) -> bytes | None:
-        """Returns the first key in start ≤ key < end. `expected` sizes the engine's pages."""
+        """Returns the first existing key in start ≤ key < end, or None.
+
+        `expected` is about how many keys the range has, and sets how many are read at a time.
+        """
         keys = self._keys
         while True:
             at = bisect_left(keys, start)

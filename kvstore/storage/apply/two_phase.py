@@ -80,7 +80,10 @@ class Steps:
     def apply(
         self, kind: int, argument: bytes, index: Index, clock_ms: int, rules: int
     ) -> StepAnswer:
-        """Applies the step in the entry at `index`. `clock_ms` is the partition clock."""
+        """Applies one two-phase commit step, from the entry at `index`, and returns its response.
+
+        `clock_ms` is the partition's clock.
+        """
         if kind == OperationKind.PREPARE:
             return self._prepare(argument, index, clock_ms, rules)
         if kind == OperationKind.YIELD:
@@ -149,8 +152,11 @@ class Steps:
         return StepAnswer(StepStatus.DONE, index, writes, step.id, answer.rest)
 
     def _resolve(self, argument: bytes, rules: int) -> StepAnswer:
-        """Removes an intent, and applies its writes if the transaction committed with
-        that intent."""
+        """Ends a prepared transaction here: releases its locks (intent), and applies its writes if
+        it committed.
+
+        The writes are discarded if the commit names a different prepare of the transaction.
+        """
         step = decode_resolve(argument)
         intent = self._intents.get(step.id)
         if intent is None:

@@ -67,7 +67,10 @@ class EmptyRanges:
         self._replace(0, len(self._bounds), [], 0)
 
     def first_part(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
-        """Returns the lowest part of a range that may hold keys; if there is none, start ≥ end."""
+        """Returns the first subrange of [start, end) that is not known to be empty.
+
+        If there is none, the returned start is at or above the returned end.
+        """
         bounds = self._bounds
         place = bisect_right(bounds, start)
         if place % 2:
@@ -76,7 +79,10 @@ class EmptyRanges:
         return start, min(end, bounds[place]) if place < len(bounds) else end
 
     def last_part(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
-        """Returns the highest part of a range that may hold keys; if there is none, start ≥ end."""
+        """Returns the last subrange of [start, end) that is not known to be empty.
+
+        If there is none, the returned start is at or above the returned end.
+        """
         bounds = self._bounds
         place = bisect_left(bounds, end)
         if place % 2:

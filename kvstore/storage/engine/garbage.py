@@ -108,7 +108,8 @@ class Garbage:
             self._deletes[place] = share if known is None else known.joined(share)
 
     def add_keys(self, deleted: Sequence[bytes]) -> None:
-        """Counts deleted keys, which may have been truncated."""
+        """Counts the `deleted` keys toward the files that hold them. A key may be given by a
+        prefix."""
         keys = sorted(deleted)
         at = 0
         while at < len(keys):
@@ -164,8 +165,10 @@ class Garbage:
         return self._all_bytes * min(values, self._all_values) // max(1, self._all_values)
 
     def _is_much(self) -> bool:
-        """Whether a full compaction would be worth its cost, counting values not yet in the deepest
-        files."""
+        """Whether so much of the engine is garbage that compacting all of it would pay off.
+
+        Deleted values count even if they have not reached the deepest level yet.
+        """
         values = sum([deletes.values for deletes in self._deletes.values()])
         return _is_profitable(self.estimated_bytes(values), self._all_bytes)
 

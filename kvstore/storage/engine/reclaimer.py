@@ -163,8 +163,8 @@ class Reclaimer:
         """Whether to ask for the engine to be reopened after a failed compaction.
 
         Once RocksDB has hit a full disk, it refuses every compaction whose input exceeds the free
-        space, however small the output, until it is reopened. Only many new deletes justify that,
-        so that a node does not keep restarting when reopening does not help.
+        space, however small the output, until it is reopened. The engine is reopened only after
+        many new deletes, so that a node does not keep restarting in vain.
         """
         deleted_bytes = self._garbage.estimated_bytes(self._values_deleted)
         reserve = self._reserve_bytes

@@ -296,8 +296,11 @@ class RocksEngine:
         return view
 
     def new_batch(self) -> RocksBatch:
-        """Returns an empty batch, which records the keys of its puts if they may split empty
-        ranges."""
+        """Returns an empty batch.
+
+        If any key ranges are cached as empty, the batch lists the keys of its puts, so that `write`
+        can correct that cache.
+        """
         return RocksBatch(lists_puts=len(self._empty) > 0)
 
     def write(self, batch: WriteBatch) -> None:

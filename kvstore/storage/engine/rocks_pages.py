@@ -154,9 +154,9 @@ def _record_tombstones(
 def _seek_first(
     iterator: RocksIterator, start: bytes, end: bytes | None
 ) -> tuple[bool, bytes | None]:
-    """Seeks to the first key of the range; returns whether there is one, and the last key.
+    """Seeks to the first key of the range. Returns whether the range has keys, and its last key.
 
-    The last key is None if the iterator's own bound ends the range.
+    The last key is None if `end` is None: the iterator's own bound then ends the range.
     """
     final = None
     if end is not None:
@@ -170,7 +170,7 @@ def _seek_first(
 def _seek_last(
     iterator: RocksIterator, start: bytes, end: bytes | None
 ) -> tuple[bool, bytes | None]:
-    """Seeks to the last key of the range; returns whether there is one, and the first key.
+    """Seeks to the last key of the range. Returns whether the range has keys, and its first key.
 
     The caller must stop at the first key: one step further may cross any number of tombstones.
     """

@@ -103,7 +103,8 @@ def living_records(
 ) -> list[bytes | None]:
     """Returns `records` with None for those that have expired at `clock_ms`.
 
-    `records` may cover only the first `keys`. Keys that are `held` do not expire.
+    `records` is parallel to `keys`, but may be shorter. Keys that a transaction has locked (`held`)
+    do not expire.
     """
     return [
         None if record is None or (is_over(record, clock_ms) and keys[at] not in held) else record
@@ -114,7 +115,8 @@ def living_records(
 def living_part(page: EnginePage, clock_ms: int, cut: int, held: Container[bytes]) -> EnginePage:
     """Returns `page`, which must have values, without the keys that have expired at `clock_ms`.
 
-    `cut` is the length of the prefix before each user key. Keys that are `held` do not expire.
+    `cut` is the length of the prefix before each user key. Keys that a transaction has locked
+    (`held`) do not expire.
     """
     places = [
         at

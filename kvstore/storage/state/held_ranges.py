@@ -1,4 +1,4 @@
-"""An index of the key ranges that intents hold, which may overlap."""
+"""An index of the possibly overlapping key ranges that prepared transactions have locked."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from kvstore.codec.range_check import RangeCheck
 
 
 class HeldRanges:
-    """The key ranges that intents hold. A key is held if more ranges start at or before it than end
-    at or before it."""
+    """The key ranges that prepared transactions have locked (with their intents).
+
+    A key is locked if more ranges have started than ended at or before that key.
+    """
 
     def __init__(self) -> None:
         self._starts: list[bytes] = []
@@ -42,7 +44,8 @@ class HeldRanges:
 
 
 class HeldKeys:
-    """The keys that intents held at one moment, individually or as part of a range."""
+    """The keys that prepared transactions had locked at one moment, individually or within a
+    range."""
 
     def __init__(self, keys: frozenset[bytes], ranges: HeldRanges) -> None:
         self._keys = keys

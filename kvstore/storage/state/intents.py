@@ -103,8 +103,8 @@ class Intent:
 
 
 def meets_intent(intents: Intents, command: Command) -> bool:
-    """Whether `command` conflicts with an intent, and comes from a client too old to
-    know intents."""
+    """Whether `command` must be refused as a whole, because it needs a key or fence that a
+    transaction has locked and its client is too old to retry single operations."""
     if command.knows_intents:
         return False
     if any(key in intents for key in keys_of(command)):
@@ -183,7 +183,8 @@ class _TxnStatusForm:
 
 
 class Intents(RoundTable[Intent]):
-    """The intents of one partition by transaction id, indexed by the keys that they hold."""
+    """The prepared transactions (intents) of one partition, by id and by the keys that they
+    lock."""
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
         self._writers: dict[bytes, Intent] = {}
@@ -196,13 +197,13 @@ class Intents(RoundTable[Intent]):
         super().__init__(engine, group, generation, Keyspace.INTENTS, _IntentForm())
 
     def __contains__(self, key: object) -> bool:
-        """Whether any intent holds `key`, individually or as part of a range."""
+        """Whether a prepared transaction has locked `key`, individually or as part of a range."""
         if key in self._writers or key in self._readers:
             return True
         return isinstance(key, bytes) and key in self.ranges
 
     def held_keys(self) -> HeldKeys:
-        """Returns all keys that intents hold now."""
+        """Returns all keys that prepared transactions have locked now."""
         return HeldKeys(frozenset([*self._writers, *self._readers]), self.ranges.copy())
 
     def holder(self, key: bytes) -> Intent | None:
@@ -237,7 +238,8 @@ class Intents(RoundTable[Intent]):
         return any(tokens[-1] < token for tokens in self._fenced.get(lock, {}).values())
 
     def has_other_token(self, lock: bytes, token: int) -> bool:
-        """Whether a write under `token` must wait for a transaction with another token of `lock`.
+        """Whether a write under the fencing `token` must wait for a prepared transaction that has a
+        different token of the same `lock`.
 
         A transaction with an older token must write first, and one with a newer token may already
         have committed.
@@ -247,10 +249,11 @@ class Intents(RoundTable[Intent]):
         )
 
     def rival(self, claims: Claims) -> bytes | None:
-        """Returns the first key or lock in `claims` that conflicts with an intent, if any.
+        """Returns the first key or lock in `claims` that conflicts with a prepared transaction, if
+        any.
 
-        The intent itself is not returned: several may share a key, and their order differs between
-        replicas.
+        The conflicting transaction is not returned, because replicas could name different ones if
+        several share the key.
         """
         for key in claims.written:
             if key in self:
@@ -331,8 +334,10 @@ class TxnStatuses(RoundTable[TxnStatus]):
         return 0 if txn_status is None else txn_status.index
 
     def has_room(self, most: int) -> bool:
-        """Whether another status fits within the limit `most`. Evicts the oldest abort
-        if needed."""
+        """Makes room for another status if there are already `most`, by evicting the oldest abort.
+
+        Returns whether there is room.
+        """
         if len(self) < most:
             return True
         while self._aborts:
@@ -344,7 +349,7 @@ class TxnStatuses(RoundTable[TxnStatus]):
 
     def forget(self, name: bytes, index: int) -> None:
         """Deletes the status of transaction `name` if it was decided at `index`. Deleting an abort
-        raises `floor`."""
+        advances `floor`, so that the transaction still cannot commit."""
         txn_status = self.get(name)
         if txn_status is None or txn_status.index != index:
             return

@@ -75,10 +75,10 @@ class PartitionState:
 
     @property
     def settled_index(self) -> Index:
-        """The applied index, or the index before the oldest write intent if that is lower.
+        """The index up to which this state is certain to have every committed write.
 
-        After this index, a multi-partition transaction may have committed whose writes are not
-        applied here yet.
+        That is the applied index, or the index before the oldest prepared write (intent) if that is
+        lower. Such a write's transaction may already have committed in another partition.
         """
         first = self.intents.first_writer if len(self.intents) else 0
         return min(self.applied_index, Index(first - 1)) if first else self.applied_index
@@ -157,10 +157,10 @@ class PartitionState:
     def holders_of(
         self, keys: Sequence[bytes], clock_ms: int, partitions: int
     ) -> list[bytes | None]:
-        """Returns the encoded `Holder` (codec/steps.py) of the intent on each key; None for a free
-        key.
+        """Describes the transaction that has locked each key, as an encoded `Holder`
+        (codec/steps.py).
 
-        The age of each intent is measured at `clock_ms`.
+        A key that is not locked gives None. The age of each lock is measured at `clock_ms`.
         """
         found = [self.intents.holder(key) for key in keys]
         return [

@@ -22,7 +22,10 @@ PASSED_MAX: Final = 4 * READ_AT_ONCE
 
 
 class OnlyEnded(Exception):
-    """A scan has passed many consecutive expired keys, up to `last`, and should yield."""
+    """Interrupts a scan that has found only expired keys for a long stretch, up to the key `last`.
+
+    The caller lets other work run, and continues the scan after that key.
+    """
 
     def __init__(self, last: bytes) -> None:
         super().__init__(f"only expired keys up to {last!r}")
@@ -42,10 +45,11 @@ def read_page(
 ) -> Page:
     """Returns the page for `scan` from `source`, where user keys follow `prefix` up to `end`.
 
-    Omits keys that have expired at `over_ms`, unless an intent has `held` them; an `over_ms` of 0
-    means that no key has expired. A page never exceeds PAGE_KEYS_MAX keys or PAGE_BYTES_MAX bytes,
-    and is empty only if the range is. Raises OnlyEnded after `passed_max` expired keys, unless
-    `passed_max` is None. A counting scan instead returns the key that it has reached.
+    Omits keys that have expired at `over_ms`, unless a transaction has locked them (`held`); an
+    `over_ms` of 0 means that no key has expired. A page never exceeds PAGE_KEYS_MAX keys or
+    PAGE_BYTES_MAX bytes, and is empty only if the range is. Raises OnlyEnded after `passed_max`
+    expired keys, unless `passed_max` is None. A counting scan instead returns the key that it has
+    reached.
     """
     start, cut = prefix + scan.start, len(prefix)
     limit = read_max = min(scan.limit or PAGE_KEYS_MAX, PAGE_KEYS_MAX)
@@ -93,10 +97,10 @@ class PartitionView:
         over_ms: int,
         held: Container[bytes] = (),
     ) -> None:
-        """`view` covers the keys with `prefix`.
+        """Wraps the engine snapshot `view`, which covers the keys with `prefix`.
 
-        `over_ms` equals `clock_ms`, or is 0 if no key had expired. Keys that are `held` do not
-        expire.
+        Reads hide the keys that have expired at `over_ms`, except those that a transaction has
+        locked (`held`). `over_ms` equals `clock_ms`, or is 0 if no key had expired.
         """
         self._view = view
         self._over_ms = over_ms

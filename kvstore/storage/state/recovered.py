@@ -26,9 +26,9 @@ def jump_partition(
     """Advances a partition's log index and revision to `index`, in one engine write.
 
     Anything that refers to an earlier position then fails, instead of silently missing the lost
-    writes: watch cursors find no history, and commits are too old. Intents are kept only if their
-    transaction's public name is in `committed`. Sessions are kept, because they list exactly the
-    writes that are left. `state` must not be used afterwards.
+    writes: watch cursors find no history, and commits are too old. A prepared transaction is kept
+    only if its public name is in `committed`. Client sessions are kept, because they record exactly
+    the writes that survived. `state` must not be used afterwards.
     """
     batch = state.engine.new_batch()
     batch.delete_range(state.history.prefix, state.history.end)

@@ -119,10 +119,11 @@ class SessionTable:
         self.commit()
 
     def answer(self, request_id: RequestId, applied: Index) -> bytes | None:
-        """Returns the stored result or a refusal for a request id; None if it must be applied.
+        """Looks up a request id to detect a retry. Returns its stored result, a refusal, or None if
+        the command is new and must be applied.
 
-        `applied` is the index before the command. This changes nothing, because a command that is
-        not applied leaves no trace that a restarted replica could see.
+        `applied` is the index before the command. The lookup changes nothing: a command that is not
+        applied stores nothing, so a restarted replica could not repeat such a change.
         """
         session = self._sessions.get(request_id.client)
         if session is None:
@@ -182,8 +183,8 @@ class SessionTable:
             batch.put(self._key(client, sequence), record)
 
     def _drop(self, client: bytes, sequences: Sequence[int], below: int) -> list[int]:
-        """Drops the results of the `sequences` less than `below`. Returns the remaining sequence
-        numbers."""
+        """Drops a client's stored results with sequence numbers less than `below`. Returns the rest
+        of `sequences`."""
         left: list[int] = []
         for sequence in sequences:
             if sequence >= below:
