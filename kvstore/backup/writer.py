@@ -1,7 +1,8 @@
 """Writes backup files. A file gets its final name only when it is complete and synced.
 
-A stream cannot be rewound, so data wait in a temporary file while they may still be discarded: each
-section until that section is complete, or all sections if the backup is a snapshot.
+A stream cannot be rewound, so data wait in a temporary file while they may still be discarded. The
+data of each partition (a section) wait until that partition is complete. If the backup is one
+snapshot of the whole cluster, all data wait until the end.
 """
 
 from __future__ import annotations
@@ -104,15 +105,17 @@ class BackupWriter:
         self._frame(FrameKind.USERS, b"")
 
     def start_over(self) -> None:
-        """Discards all sections of a snapshot backup. The caller must then restart at the first
-        partition."""
+        """Discards all partitions written so far, because the cluster's snapshot was lost.
+
+        The caller must then restart at the first partition.
+        """
         if self._snapshot is None:
             raise InvariantViolation("a backup starts over that is no snapshot")
         self._return_to(self._snapshot)
         self._open, self._sections = None, []
 
     def start(self, start: SectionStart) -> None:
-        """Begins a section. If that section is already open, discards its contents so far."""
+        """Begins the section of one partition. If that section is already open, empties it."""
         if self._open is not None:
             before, mark = self._open
             if before.partition != start.partition:

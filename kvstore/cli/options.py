@@ -200,7 +200,10 @@ class Options:
 
 
 class SameIdentity(SystemRandom):
-    """A random source that gives a client the fast path's id, so a retried write applies once."""
+    """A random source that makes a new client reuse the client id of an earlier attempt.
+
+    If the CLI's fast path has already sent a write, the client's retry is then applied only once.
+    """
 
     def __init__(self, identity: bytes) -> None:
         super().__init__()

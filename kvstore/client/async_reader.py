@@ -105,7 +105,7 @@ class AsyncReader(ClientView[V]):
 
     @classmethod
     def _of(cls, core: Core, near_cache_bytes: int, traces: ClientTraces | None) -> Self:
-        """Returns a client that owns `core`."""
+        """Creates a client around the connection state `core`, which closes with the client."""
         client = object.__new__(cls)
         client._set_up(core, near_cache_bytes, traces)
         return client

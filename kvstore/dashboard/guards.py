@@ -41,7 +41,10 @@ def stranger(request: HttpRequest, name: str) -> Response | None:
 
 
 def unentitled(request: HttpRequest, secret: str | None) -> Response | None:
-    """Returns a refusal for an unauthorized change, or None. Without `secret`, all are refused."""
+    """Returns an error response if the request may not change the cluster, or else None.
+
+    If `secret` is None, the dashboard is read-only and all changes are refused.
+    """
     if secret is None:
         return refusal(
             HTTPStatus.FORBIDDEN,

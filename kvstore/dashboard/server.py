@@ -75,9 +75,10 @@ class Dashboard:
         return self._files.get(request.path, missing)
 
     def _state(self, query: Mapping[str, bytes]) -> Response:
-        """Returns the dashboard's state, with the chart rows that ended after `since`.
+        """Returns the cluster's state as JSON, for the page to show.
 
-        The response is empty if the latest poll is still number `after`.
+        The query parameter `since` limits the chart data to later intervals. The response is empty
+        if the parameter `after` is the number of the latest poll, which the page already has.
         """
         self._poller.ask()
         number, view = self._poller.number, self._poller.observer.view

@@ -121,10 +121,11 @@ def wait_caught_up(
 
 
 def entries_behind(status: ClusterStatus, node_id: str, targets: dict[int, int]) -> int:
-    """Returns how many entries the node lacks, up to each group's commit index when first seen.
+    """Returns how many log entries a node still needs to catch up, summed over its groups.
 
-    `targets` stores those indexes by group: pass the same dict, initially empty, throughout one
-    wait. A group without a leader counts as one entry, because its commit index is unknown.
+    Each group's target is its commit index at the first call. `targets` stores those indexes by
+    group: pass the same dict, initially empty, throughout one wait. A group without a leader counts
+    as one entry, because its commit index is unknown.
     """
     behind = 0
     for group in (status.meta, *status.partitions):

@@ -107,8 +107,9 @@ class Mirror:
     async def start(self, *, overwrite: bool = False) -> None:
         """Claims the target, which stops any other mirror that writes the same prefix there.
 
-        Raises InvalidArgument if the target has keys that no mirror of this source wrote, or if
-        the source was recovered since. `overwrite` accepts both, and copies everything again.
+        Raises InvalidArgument if the target has keys that no mirror of this source wrote, or if the
+        source has been through `kvstore recover` since they were written. `overwrite` accepts both,
+        and copies everything again.
         """
         source_id = await require_distinct(self._source, self._target_client)
         with naming("source"):  # change nothing in the target if the keys cannot be read
@@ -145,7 +146,11 @@ class Mirror:
             await asyncio.wait((sampling,))
 
     async def _follow_unless_recovered(self) -> NoReturn:
-        """Like `_follow`, but raises HistoryGone only if the source still has all its writes."""
+        """Applies the source's changes until an error is raised.
+
+        HistoryGone becomes InvalidArgument if the source was recovered and may have lost writes.
+        Copying again could then destroy their last copy.
+        """
         try:
             await self._follow()
         except HistoryGone:
@@ -204,10 +209,9 @@ class Mirror:
     async def _sweep(self, start: bytes) -> bytes:
         """Scans one page of the target from `start`, and deletes the keys that the source lacks.
 
-        Returns the start of the next page, or b"" after the last page.
-
-        This must run after the initial copy, which does not report keys that were deleted before it
-        reached them.
+        Returns the start of the next page, or b"" after the last page. This must run after the
+        initial copy: if a key is deleted in the source before the copy reaches it, no change
+        reports that.
         """
         page = await self._target.keys(start, SWEPT_KEYS)
         ttls = await self._ttls([key for key in page if not is_state_key(key)])

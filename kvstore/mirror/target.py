@@ -46,7 +46,10 @@ class State:
     """Identifies the source's latest recovery before the first copy; 0 if there was none."""
 
     def require_same_history(self, recovery_index: int) -> None:
-        """Raises InvalidArgument if the source, now at `recovery_index`, may have lost writes."""
+        """Raises InvalidArgument if the source was recovered after the mirror's first copy.
+
+        A recovery may lose writes. `recovery_index` identifies the source's latest recovery.
+        """
         if recovery_index > self.recovery_index:
             raise InvalidArgument(
                 "the source was recovered, so the target may have the last copy of some writes:"

@@ -57,7 +57,10 @@ def kvstore_cluster(kvstore_cluster_options: dict[str, Any]) -> Iterator[LocalCl
 
 @pytest.fixture
 def kvstore_freshness(kvstore_cluster: LocalCluster) -> Freshness:
-    """Restores nodes that an earlier test stopped or paused. The client fixtures clear the data."""
+    """Restarts or resumes the nodes that an earlier test stopped or paused.
+
+    Returns the flag by which the client fixtures empty the cluster only once per test.
+    """
     make_whole(kvstore_cluster)
     return Freshness()
 

@@ -101,7 +101,10 @@ def _status_with_shape(options: Options) -> ClusterStatus:
 
 
 def shape_of(found: ClusterStatus) -> Shape:
-    """Returns the placement that the meta group's leader reports. Raises Unavailable if missing."""
+    """Returns the placement of partitions in the status `found`.
+
+    Raises Unavailable if the meta group's leader has not reported it.
+    """
     if found.shape is None and found.meta.leader is not None:
         raise Unavailable(
             f"node {found.meta.leader} leads the meta group and runs an older release, which does"

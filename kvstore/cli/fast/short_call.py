@@ -191,7 +191,7 @@ class _Calls:
         raise NotDone("the partition does not take it")
 
     def _ask(self, partition: int, kind: int, body: bytes) -> bytes:
-        """Sends one section to the partition's leader, and returns its result."""
+        """Sends one batch of operations to the partition's leader, and returns its result."""
         cluster_id, epoch = next(fields(self._map, 1)), next(fields(self._map, 2))
         request = b"".join(
             (

@@ -47,7 +47,10 @@ async def follow(source: AsyncClient, to: Options, options: Options, typed: Name
 
 
 async def _continue_revisions(source: AsyncClient, target: AsyncClient, prefix: bytes) -> None:
-    """Keeps the target's fencing tokens above the source's, for programs that fail over."""
+    """Raises the target's revisions above the source's.
+
+    Fencing tokens then keep growing for programs that fail over to the target.
+    """
     with naming("source"):
         highest = max((await current_revisions(source, prefix)).values())
     try:

@@ -180,8 +180,8 @@ async def _load(
 async def _is_origin_in_use(client: AsyncClient, header: Header) -> bool:
     """Returns whether the backup was taken from this cluster, and the cluster has keys.
 
-    Its locks may then be held, and must stay valid. If an interrupted restore has put those keys,
-    that restore has raised the revisions already.
+    Programs may then hold locks in the cluster, whose fencing tokens must stay valid. If the keys
+    come from an interrupted restore instead, that restore has already raised the revisions.
     """
     is_origin = (await client.cluster_map()).cluster_id == header.cluster_id
     return is_origin and bool([key async for key in client.scan_keys(limit=1)])
@@ -222,7 +222,8 @@ def _rows(chunk: Chunk) -> list[Row]:
 def backup_rows(reader: BackupReader, present: frozenset[int] = frozenset()) -> Iterator[Row]:
     """Yields the rows of the file, except for the chunks whose numbers are in `present`.
 
-    The rows by which Redis gateways find unused pages come last.
+    The bookkeeping keys of Redis collections come last. Otherwise a gateway's garbage collection
+    could delete the data of a half-restored collection.
     """
     last: list[Row] = []
     for number, chunk in enumerate(reader.chunks()):

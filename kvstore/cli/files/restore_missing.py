@@ -24,9 +24,10 @@ async def put_missing(
     partitions: frozenset[int],
     advance: Callable[[int], None],
 ) -> tuple[int, int]:
-    """Puts the absent keys of the cluster's `partitions`. Returns how many were put, and kept.
+    """Puts the `rows` that belong to `partitions`, unless the cluster already has their keys.
 
-    A backup of a standby also has the state of its mirror, which is left out.
+    Returns the number of keys that were put, and the number that already existed. Skips the
+    progress record of `kvstore mirror`, which a backup of a mirror's target contains.
     """
     count = (await client.cluster_map()).settings.partitions
     put = done = 0

@@ -107,7 +107,10 @@ def _no_dump(line: int, dump: Dump, fields: Mapping[str, object]) -> LineError:
 
 
 def dump_hint(fields: Mapping[str, object], besides: Dump | None = None) -> str:
-    """Suggests --format if `fields` come from a dump other than `besides`. Otherwise returns ""."""
+    """Returns a hint to use --format if `fields` look like an etcd or Consul dump, or else "".
+
+    There is no hint for the format `besides`.
+    """
     is_response = "kvs" in fields and fields.keys() <= _ETCD_RESPONSE
     dump = Dump.ETCD if is_response else _dump_of_entry(fields)
     if dump is None or dump is besides:

@@ -119,8 +119,11 @@ class RowShape:
 
     @property
     def columns(self) -> Sequence[str] | None:
-        """The columns of CSV and TSV; None if the rows determine them. Raises ConfigurationError if
-        there is no header, and a column has a name instead of a number."""
+        """The columns to write to CSV or TSV; None if they depend on the fields of the rows.
+
+        Raises ConfigurationError if the file has no header, but --key or --value names a column
+        instead of giving its number.
+        """
         if self._value is None:
             return None
         names = dict.fromkeys((*(name for _text, name in self._parts if name), self._value))
@@ -146,8 +149,10 @@ class RowShape:
         return self._key_of(fields), value, _ttl_ms(fields)
 
     def fields(self, key: bytes, value: bytes, ttl_ms: int) -> dict[str, object]:
-        """Returns the fields that `row` converts back to these arguments. Raises ValueError if no
-        such fields exist."""
+        """Converts a key, value and TTL to the fields of a row: the inverse of `row`.
+
+        Raises ValueError if no row would convert back to them.
+        """
         found = self._pattern.fullmatch(key)
         names = (name for _text, name in self._parts if name)
         parts = map(to_json, found.groups() if found else ())
@@ -187,7 +192,7 @@ class RowShape:
 
 
 def _parts(key: str) -> list[tuple[bytes, str | None]]:
-    """Splits `key` into pieces of text, each with the name of the field after it."""
+    """Parses a --key template such as "user/{id}" into pairs of literal text and field name."""
     if "{" not in key:
         return [(b"", key)]
     try:
@@ -267,7 +272,10 @@ def _check_own(fields: Mapping[str, object]) -> None:
 
 
 def _listed(fields: Mapping[str, object]) -> str:
-    """Lists the fields for a message, and points out any with nested rows, as from a web API."""
+    """Lists the names of `fields` for an error message.
+
+    For a field that holds a list of rows, as in a web API's response, says how to extract them.
+    """
     names = []
     for whole_name, value in islice(fields.items(), _LISTED_MAX):
         name = shown(whole_name)

@@ -187,8 +187,9 @@ def _export(options: Options, typed: Namespace) -> None:
 class TtlReader:
     """Converts the expiry times of records to remaining TTLs, for files that outlive the cluster.
 
-    A record has its expiry on the clock of its partition, but not the current time of that clock.
-    Asking a node for the TTL of the first expiring key of each partition gives the clock's offset.
+    An expiry time refers to the clock of the key's partition, whose current time the client does
+    not know. So the reader asks for the TTL of one expiring key per partition, and derives the
+    clock's offset from that.
     """
 
     def __init__(self, client: AsyncClient | AsyncSnapshot[bytes], partitions: int) -> None:
@@ -198,8 +199,11 @@ class TtlReader:
         """When each partition's clock was 0; None if its nodes do not report TTLs."""
 
     async def living(self, key: bytes, record: Record) -> tuple[bytes, int] | None:
-        """Returns the key's value and remaining TTL in ms: at least 1, or 0 for no TTL. If the key
-        is found to have changed since `record`, returns its new state, or None if it is gone."""
+        """Returns the value of `key` and its remaining TTL in ms: at least 1, or 0 for no TTL.
+
+        If the key turns out to have changed since `record` was read, returns its new value and TTL,
+        or None if it is gone.
+        """
         if not record.expiry_ms:
             return record.value, 0
         partition = partition_for(key, self._partitions)

@@ -139,8 +139,11 @@ class ScanPrinter:
             self._write(self._line(key, value))
 
     async def drain(self) -> None:
-        """Prints buffered lines in full pieces. After each part of a table, which is slow to draw,
-        it lets the event loop run, so that Ctrl-C works."""
+        """Prints the buffered lines, once there are enough of them for a full write.
+
+        After each part of a table, which is slow to draw, lets the event loop run so that Ctrl-C
+        works.
+        """
         if self._output is Output.TABLE and not self._rows:
             import asyncio  # noqa: PLC0415 - not for --help
 

@@ -94,7 +94,7 @@ class Receipts:
         return {"receipt": self._described(self.taken[-1], True) if self.taken else None}
 
     def say(self) -> None:
-        """Prints the last receipt of each partition, and the token once."""
+        """Prints the last receipt of each partition. The final line also has the session token."""
         last = self._last()
         for each in last:
             said = self._described(each, each is last[-1]).items()

@@ -57,8 +57,9 @@ class GroupSurvey:
     """The map epoch at which the node last joined the group; None for an initial member."""
 
     def begin_member_epoch(self, member_epoch: MemberEpoch) -> None:
-        """Discards the group's earlier records when a member epoch begins or ends. A repeated
-        record changes nothing.
+        """Starts a new period of this node's membership in the group, or ends the current one.
+
+        The log and hard state read so far are discarded, unless `member_epoch` is unchanged.
         """
         if member_epoch != self.member_epoch:
             self.member_epoch, self.log, self.hard_state = member_epoch, LogStore(0), HardState()

@@ -116,7 +116,9 @@ def _add_load(
     callers: int = 256,
     processes: int = 1,
 ) -> None:
-    """Adds the options of all workloads. `workload` picks one, given the module of workloads and
+    """Adds the options that all `bench` commands share.
+
+    `workload` is a function that returns the command's workload, given the module `workloads` and
     the parsed arguments.
     """
     add = parser.add_argument

@@ -125,7 +125,7 @@ def look_of(view: View, status: ClusterStatus, moment: Moment | None, hot_by: Ho
 
 
 def _unanswered(status: ClusterStatus, problem: str) -> ClusterStatus:
-    """Returns the part of a status that remains valid when no node responds."""
+    """Returns the last known `status`, reduced to what stays valid when no node responds."""
     nodes = (
         NodeStatus(node.node_id, node.replica, node.address, node.problem or problem)
         for node in status.nodes

@@ -109,7 +109,10 @@ class Users:
         return first
 
     async def _add_missing(self, saved: Access, present: Access) -> int | None:
-        """Returns the epoch after the last addition, or None if a concurrent change interfered."""
+        """Adds the users and roles of `saved` that `present` lacks.
+
+        Returns the epoch after the last addition, or None if a concurrent change interfered.
+        """
         requests = [
             pb.ChangeAccessRequest(set_role=_role_message(role))
             for role in saved.roles.values()

@@ -19,7 +19,7 @@ class DrainWatch:
         """The number of partitions on the node at the last call of `left`."""
 
     def left(self, status: ClusterStatus) -> str:
-        """Describes how many partitions are left on the node, and the estimated time.
+        """Describes how many partitions are left on the node, and how long they will take.
 
         Returns "" once the node has no partitions and no vote in the meta group.
         """
@@ -40,5 +40,5 @@ class DrainWatch:
 
 
 def node_shape(status: ClusterStatus, node_id: str) -> NodeShape | None:
-    """Returns the placement on a node, or None if it is unknown or the node is not a member."""
+    """Returns a node's partitions and moves, or None if they are unknown or it is not a member."""
     return None if status.shape is None else status.shape.nodes.get(NodeId(node_id))

@@ -122,7 +122,10 @@ class Recovery:
             await asyncio.sleep(_POLL_S)
 
     def plan(self, survey: Survey) -> RecoveryPlan:
-        """Returns the plan for `survey`. Before `freeze` it is an estimate without transactions."""
+        """Returns the recovery plan for the nodes in `survey`.
+
+        Before `freeze`, the plan is only an estimate, and does not cover transactions.
+        """
         survivors = [survivor_from_wire(report) for report in survey.reports.values()]
         now_us = max(self._now_us(), *(report.attempt for report in survey.reports.values()))
         return plan_recovery(survivors, now_us, is_rolled_back=self._is_rolled_back)
@@ -228,7 +231,10 @@ class Recovery:
         ask: Callable[[str, pb.SurveyResponse], Awaitable[object]],
         is_done: Callable[[pb.SurveyResponse], bool],
     ) -> Reports:
-        """Repeats `ask` for each node until its report `is_done`, and returns those reports."""
+        """Performs one step of the recovery on all nodes, and returns their final reports.
+
+        Sends the request `ask` to each node repeatedly, until `is_done` accepts the node's report.
+        """
         done: Reports = {}
 
         async def advance(address: str) -> None:

@@ -42,7 +42,11 @@ class _RaiseRun(ChangeRun):
     async def _ask_all(
         self, request: pb.RaiseRevisionsRequest, raised: set[int], cluster_map: ClusterMap
     ) -> bool | None:
-        """Adds the finished partitions to `raised`. Returns True if all are done, else None."""
+        """Asks all nodes to raise the revisions of the partitions that they lead.
+
+        Adds the finished partitions to `raised`. Returns True if all are finished, or None to
+        retry.
+        """
         timeout_s = self._left_s() / 2  # a silent node must leave time to ask its successors
         calls = [
             asyncio.ensure_future(self._answer_of(node, RAISE_REVISIONS, request, timeout_s))

@@ -135,7 +135,7 @@ class ScrubRun:
             await asyncio.sleep(POLL_S)
 
     async def _ask_leaders(self) -> None:
-        """Asks the leaders to start on the groups that have no scrub in progress."""
+        """Asks the leaders to start a scrub in each unfinished group that has none running."""
         unasked = [group for group in self._open() if group not in self._asked]
         if not unasked:
             return

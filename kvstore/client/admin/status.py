@@ -267,9 +267,10 @@ async def ask_status(
 def _slow_nodes(
     nodes: Sequence[NodeStatus], answers: Sequence[admin_pb2.StatusResponse]
 ) -> tuple[NodeId, ...]:
-    """Returns the nodes that did not respond, but that a responding voter follows as its leader.
+    """Returns the nodes that did not respond to the status request, but are probably alive.
 
-    Unlike a learner, a voter gives up on a silent leader after an election timeout.
+    A node counts as alive if a responding voter still follows it as leader. Learners prove nothing:
+    only voters give up on a silent leader after an election timeout.
     """
     followed = {
         replica.leader_replica_id

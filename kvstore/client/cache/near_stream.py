@@ -74,7 +74,7 @@ class NearPartition:
         """`NearStream.has_changed` remembers every key that changed after this revision."""
 
     def reach(self, index: int, revision: int) -> None:
-        """Records that all changes up to `index`, which has `revision`, have been processed."""
+        """Records that the stream has processed all changes up to log `index` and `revision`."""
         if index > self.index:
             self.index, self.index_revision = index, revision
             if self.next_known[0] <= index:
@@ -117,7 +117,7 @@ class NearStream:
 
     @property
     def problem(self) -> str:
-        """Why the stream receives nothing; empty if at least one partition reports."""
+        """Why the stream receives no changes; empty if it hears from at least one partition."""
         if self._feed is None or any(each.heard_s > 0 for each in self.partitions):
             return self._problem
         return self._problem or self._feed.problem
@@ -133,7 +133,7 @@ class NearStream:
         return False
 
     def hurry(self) -> None:
-        """Schedules a poll for the partitions' progress.
+        """Asks the nodes soon how far their partitions have advanced.
 
         Changes to unwatched keys also advance a partition, and nodes do not report such changes
         immediately.

@@ -133,7 +133,10 @@ class Core:
         return f"{','.join(self.endpoints)}, {state}"
 
     def begun(self, timeout_s: float | None) -> Begun | None:
-        """Returns the result of `begin` without waiting, or None if `begin` must be awaited."""
+        """Does what `begin` does, without awaiting. Returns None if `begin` is needed instead.
+
+        This is the fast path for a client that is already connected.
+        """
         dispatcher = self.dispatcher
         if dispatcher is None or not dispatcher.is_started:
             return None
@@ -190,7 +193,10 @@ class Core:
         return part
 
     async def close(self, first: Closable | None) -> None:
-        """Closes `first` and the shared components, ends all calls and disconnects. Idempotent."""
+        """Shuts the client down: closes its components, ends all calls and disconnects.
+
+        The component `first`, if given, is closed before the others. Idempotent.
+        """
         if self.dispatcher is not None and not self._is_inherited:
             _check_loop(self.dispatcher, get_running_loop())
             if first is not None:

@@ -64,7 +64,11 @@ class Deadlines:
 
 
 def time_left(loop: AbstractEventLoop, deadline_s: float) -> Iterator[float]:
-    """Yields the timeout for each successive wait: the time left, one grace period, then 0."""
+    """Yields timeouts for repeated waits until `deadline_s`.
+
+    Each is the time that is left. Once the deadline has passed, yields one short grace period, in
+    case the event loop was blocked, and then always 0.
+    """
     while (left_s := deadline_s - loop.time()) > 0:
         yield left_s
     yield min(-left_s, CATCH_UP_S_MAX)

@@ -76,7 +76,7 @@ class Dispatcher:
         seen: tuple[str, list[int]] | None,
         behind_callers: Schedule | None,
     ) -> None:
-        """`seen` is a cluster id, and the log indexes that the session has already seen there."""
+        """`seen` continues an earlier session: its cluster id and the log indexes it has seen."""
         self.loop = asyncio.get_running_loop()
         self.behind_callers: Schedule = behind_callers or self.loop.call_soon
         """Schedules a function to run after the just-woken callers have queued more work."""
@@ -106,7 +106,7 @@ class Dispatcher:
 
     @property
     def lanes(self) -> list[Lane]:
-        """All lanes (per-node send queues), including lanes to removed nodes."""
+        """All lanes (per-node send queues), including those to nodes that have left the map."""
         return [*self._lanes.values(), *self._retiring]
 
     @property
@@ -261,7 +261,10 @@ class Dispatcher:
         return lane
 
     def resubmit(self, queue: Queue) -> None:
-        """Moves a queue, whether parked or on a lane, to the lane of its current target node."""
+        """Hands `queue` to the lane (send queue) of the node that should now serve its partition.
+
+        The queue may be waiting for a backoff, or be on the lane to another node.
+        """
         queue.unpark()
         if queue.lane is not None and queue.lane is not self._lane_for(queue):
             queue.lane.unlist(queue)
@@ -269,8 +272,10 @@ class Dispatcher:
             self._lane_for(queue).enlist(queue)
 
     def park(self, queue: Queue, at_least_s: float = 0.0) -> None:
-        """Keeps a failed queue off all lanes for `at_least_s` plus a random backoff, so that
-        clients do not all retry together."""
+        """Delays a queue after a failure, for `at_least_s` plus a random backoff.
+
+        The randomness keeps clients from all retrying together.
+        """
         if queue.lane is not None:
             queue.lane.unlist(queue)
         if queue.state is _IDLE and queue.waits:
@@ -278,9 +283,11 @@ class Dispatcher:
             queue.park(self.loop.call_later(delay_s, self.resubmit, queue))
 
     def pause(self, queue: Queue, section: WriteSection, usual_s: float) -> None:
-        """Delays writes whose keys are locked by an intent for about as long as a transaction takes
-        to finish. The delay starts at `usual_s`, the usual call latency, and doubles with each
-        retry."""
+        """Delays the retry of writes that found their keys locked by a transaction.
+
+        The delay should last about as long as a transaction takes to finish. It starts at
+        `usual_s`, the usual RPC latency, and doubles with each retry.
+        """
         held = self._held
         for future in section.futures:
             if future not in held:
@@ -369,7 +376,7 @@ class Dispatcher:
         self.is_started = not self.closed
 
     def _follow(self) -> None:
-        """Updates the fallback routes, lanes and queues for a new map."""
+        """Adapts to a new cluster map: updates the routes to nodes, and reassigns the queues."""
         routing = self.routing
         self.connections.fallback_routes.follow(self._endpoints, routing.map)
         for (replica, kind), lane in list(self._lanes.items()):
@@ -409,7 +416,10 @@ class Dispatcher:
         return earliest_s
 
     async def _release_results(self) -> None:
-        """Briefly waits for partitions to free the large write results stored for this client."""
+        """Tells partitions to free the large write results that they keep for this client.
+
+        Waits briefly for their responses.
+        """
         sessions, self.other_sessions = self.other_sessions, []
         sessions += [
             (each.partition, each.session) for each in self._queues if isinstance(each, WriteQueue)

@@ -54,7 +54,7 @@ class KeyCalls(Protocol):
     """Starts a call on a single key: `Core` on an event loop, `BlockingCalls` in a thread."""
 
     def begun(self, timeout_s: float | None) -> tuple[KeyDispatcher, float] | None:
-        """Returns the result of `begin` without waiting, or None if `begin` must be awaited."""
+        """Does what `begin` does, without awaiting. Returns None if `begin` is needed instead."""
 
     async def begin(self, timeout_s: float | None) -> tuple[KeyDispatcher, float]:
         """Returns a dispatcher that has the cluster map, and the deadline of the call."""

@@ -63,7 +63,7 @@ Parts = list[tuple[Queue, Section]]
 def batch_request(
     routing: Routing, kind: int, partitions: list[PartitionId], bodies: list[bytes]
 ) -> kv_pb2.BatchRequest:
-    """Builds a request with one section of `kind` for each partition."""
+    """Builds a Batch request with one encoded batch (section) of `kind` for each partition."""
     cluster_id, epoch = routing.header
     return kv_pb2.BatchRequest(
         cluster_id=cluster_id,
@@ -75,7 +75,7 @@ def batch_request(
 
 
 class Call:
-    """One Batch call in flight."""
+    """One Batch RPC in flight."""
 
     __slots__ = ("answer", "parts", "started_s")
 
@@ -86,8 +86,7 @@ class Call:
 
 
 class Lane(ABC):
-    """Batches one kind of operation into calls to one node. The subclass `AnsweredLane` handles the
-    responses and failures."""
+    """A send queue to one node, which batches one kind of operation into RPCs."""
 
     def __init__(
         self,
@@ -97,7 +96,7 @@ class Lane(ABC):
         node: NodeInfo,
         behind_callers: Schedule,
     ) -> None:
-        """`behind_callers` schedules a flush for after the woken callers have queued more work."""
+        """`behind_callers` defers a send until the tasks that just woke have queued more work."""
         self._routing = routing
         self._loop = asyncio.get_running_loop()
         self.kind = kind
@@ -123,17 +122,17 @@ class Lane(ABC):
 
     @property
     def under_way(self) -> Parts:
-        """All sections in flight, in the order in which they were sent."""
+        """The sections (per-partition batches) in flight, in the order in which they were sent."""
         return [part for call in self._calls for part in call.parts]
 
     def enlist(self, queue: Queue) -> None:
-        """Adds `queue` to the lane, to be sent at the end of this event loop turn if possible."""
+        """Adds a partition's `queue`, to be sent at the end of this event loop turn if possible."""
         queue.join(self)
         self._queues[queue.partition] = queue
         self._schedule_flush()
 
     def unlist(self, queue: Queue) -> None:
-        """Removes `queue` from the lane."""
+        """Removes a partition's `queue`, so that it is no longer sent to this node."""
         del self._queues[queue.partition]
         queue.leave()
 
@@ -151,7 +150,10 @@ class Lane(ABC):
 
     @abstractmethod
     def _slow(self, parts: Parts) -> None:
-        """Handles sections that have been in flight for SLOW_S. Called until they complete."""
+        """Handles the batches of an RPC that has been in flight for SLOW_S.
+
+        Called repeatedly until the RPC completes.
+        """
 
     async def close(self) -> None:
         """Cancels the calls in flight. Their callers must already have been notified."""
@@ -197,7 +199,10 @@ class Lane(ABC):
             self._watch = self._loop.call_later(self._overdue_s, self._check_overdue)
 
     def _gather(self) -> Parts:
-        """Takes the sections for the next main call from the queues, within the size limits."""
+        """Dequeues the operations for the next RPC, by partition and within the size limits.
+
+        Skips the partitions that may be stuck, because those are sent separately.
+        """
         parts: Parts = []
         room = self._bytes_max
         is_single = self.kind.is_single
@@ -217,7 +222,7 @@ class Lane(ABC):
         return parts
 
     def _pages_max(self) -> int:
-        """Returns how many pages of the maximum size fit in half a message."""
+        """Returns how many scan pages one RPC may request, so that they fit in half a message."""
         limits = self._routing.limits
         record_bytes_max = limits.value_bytes_max + limits.key_bytes_max
         return max(1, MESSAGE_BYTES_MAX // 2 // max(PAGE_BYTES_MAX, record_bytes_max))
@@ -356,7 +361,10 @@ class Lane(ABC):
     # --- call sizes
 
     def _learn_request_too_large(self, parts: Parts) -> bool:
-        """Lowers the size limit after a proxy refusal. Returns whether the call can be split."""
+        """Lowers the RPC size limit after a proxy has refused a request as too large.
+
+        Returns whether that request can be split and retried.
+        """
         first = parts[0][1]
         if len(parts) == 1 and (len(first) == 1 or first.doubt is not None):
             return False
@@ -373,6 +381,9 @@ class Lane(ABC):
             self.operations_max = min(CALL_OPERATIONS_MAX, self.operations_max * 2)
 
     def _learn_too_large(self, operations: int) -> bool:
-        """Halves the read batch size after a failed call. Returns whether the call can be split."""
+        """Halves the number of reads per RPC after an RPC with `operations` reads has failed.
+
+        Returns whether that RPC can be split.
+        """
         self.operations_max = max(1, min(self.operations_max, operations) // 2)
         return operations > 1

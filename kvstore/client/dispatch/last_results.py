@@ -27,7 +27,11 @@ RELEASE_TIMEOUT_S: Final = 1.0
 
 
 def releasing_write(session: Session, loop: AbstractEventLoop) -> WriteSection | None:
-    """Returns a no-op command, ready to send, that releases the session's large result, if any."""
+    """Returns a no-op write that lets the partition free a large result kept for `session`.
+
+    The write is ready to send. Returns None if there is no such result, or if the session still has
+    unfinished writes.
+    """
     if session.large is None or session.open:
         return None
     _, key = session.large

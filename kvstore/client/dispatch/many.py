@@ -77,7 +77,7 @@ async def get_each(
 
 
 def _full_keys(prefix: bytes, keys: Any) -> dict[bytes, bytes]:
-    """Returns the distinct `keys` with `prefix`, each with an empty argument."""
+    """Prepends `prefix` to `keys`. Returns a dict that maps each to an empty operation argument."""
     if isinstance(keys, bytes | str) or not isinstance(keys, Iterable):
         raise InvalidArgument(f"keys must be a list or another iterable, not {type(keys).__name__}")
     return dict.fromkeys([prefix + as_bytes("key", key) for key in keys], b"")

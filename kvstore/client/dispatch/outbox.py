@@ -139,7 +139,7 @@ class PartitionQueue(Generic[S]):
         self.failure = failure
 
     def succeeded(self) -> None:
-        """Records a success, which resets the backoff and relaxes `operations_max`."""
+        """Records a successful attempt: resets the backoff, and raises any batch size limit."""
         self.failures = 0
         self.failure = None
         if self.operations_max:
@@ -147,9 +147,10 @@ class PartitionQueue(Generic[S]):
             self.operations_max = doubled if doubled < len(self.section) else 0
 
     def returned(self, section: S, doubt: str | None) -> bool:
-        """Records a failed attempt, and returns whether the caller must retry or fail `section`.
+        """Records that an attempt to send the batch `section` has failed.
 
-        `doubt` is the reason why the attempt may have been applied, or None if it was not.
+        Returns True if the batch now has to be retried or failed. `doubt` is the reason why the
+        attempt may have been applied, or None if it was not.
         """
         return True
 

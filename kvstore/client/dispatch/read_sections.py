@@ -90,8 +90,11 @@ class ProvisionalReads(SessionReads):
 
 
 class AheadReads(SessionReads):
-    """Session reads at an index beyond what this client has seen. The index may not exist, so they
-    are kept apart from other reads, which must not wait for it."""
+    """Session reads that require a log index beyond what this client has seen.
+
+    The partition may never reach that index. So these reads are sent separately, and other reads do
+    not wait for them.
+    """
 
     is_single: ClassVar[bool] = True
 
@@ -139,7 +142,10 @@ class ScanSection(Section):
 
 
 class IndexScans(ScanSection):
-    """Scans that only ask for a partition's position, and do not affect later session reads."""
+    """Scans that only learn a partition's current log index and revision.
+
+    Unlike other reads, they do not raise the index that later session reads require.
+    """
 
     timeout_s: ClassVar[float] = 2.0
 
@@ -200,9 +206,10 @@ _SCANS: Final[dict[type[Section], type[Section]]] = {
 
 
 def kind_of_reads(consistency: object, min_index: object = None) -> tuple[type[Section], Bound]:
-    """Returns the section class and the bound for reads at a consistency level.
+    """Returns how to read at a consistency level: the batch class, and the freshness bound.
 
-    Raises InvalidArgument if an argument is invalid, or if the two conflict.
+    The bound is a minimum log index or a maximum age. Raises InvalidArgument if an argument is
+    invalid, or if `min_index` conflicts with `consistency`.
     """
     kind: type[Section] = SessionReads
     bound: Bound = None
@@ -225,7 +232,7 @@ def kind_of_reads(consistency: object, min_index: object = None) -> tuple[type[S
 
 
 def kind_of_scans(consistency: object, *, consistent: bool) -> tuple[type[Section], Bound]:
-    """Returns the section class and the bound for scans at a consistency level.
+    """Returns how to scan at a consistency level: the batch class, and the freshness bound.
 
     Raises InvalidArgument if a `consistent` scan is not linearizable: only a leader can open a
     snapshot.

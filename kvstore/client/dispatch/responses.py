@@ -65,7 +65,10 @@ _VERDICTS: Final[dict[int, Verdict]] = {
 
 
 class AnsweredLane(Lane):
-    """A lane that handles responses: completes the callers' futures, or requeues for a retry."""
+    """A send queue to one node (`Lane`) that also handles the node's responses.
+
+    It completes the futures of the operations, or requeues the operations for a retry.
+    """
 
     def __init__(self, dispatcher: Dispatcher, kind: type[Section], node: NodeInfo) -> None:
         connection = dispatcher.connections.to(node.address)
@@ -78,7 +81,7 @@ class AnsweredLane(Lane):
     # --- whole calls
 
     def _unreachable(self, queues: list[Queue]) -> None:
-        """Implements `Lane._unreachable`: parks the queues, to be retried on other nodes."""
+        """Handles a failed connection: the queues back off, and are then tried on other nodes."""
         detail = f"no connection to {self.name}{self.connection.advice}"
         for queue in queues:
             self._blame(queue)
@@ -90,7 +93,7 @@ class AnsweredLane(Lane):
         self._ask_for_map()
 
     def _slow(self, parts: Parts) -> None:
-        """Implements `Lane._slow`: refreshes the map, and resends writes if the leader changed."""
+        """Handles a slow RPC: refreshes the map, and resends writes whose leader has changed."""
         self._ask_for_map()
         for queue, section in parts:
             leader = self._routing.routes[queue.partition].leader
@@ -102,7 +105,7 @@ class AnsweredLane(Lane):
                     self._dispatcher.resubmit(queue)
 
     def _failed(self, parts: Parts, error: BaseException) -> None:
-        """Implements `Lane._failed`: splits an oversized call, or fails or retries each section."""
+        """Handles a failed RPC: splits it if too large, or else fails or retries its batches."""
         if not isinstance(error, CallFailed) and any(_why_not_encoded(each) for _, each in parts):
             self._not_encoded(parts)
             return
@@ -126,7 +129,7 @@ class AnsweredLane(Lane):
         self._ask_for_map()
 
     def _not_encoded(self, parts: Parts) -> None:
-        """Handles a call that was not sent because some of its sections cannot be encoded."""
+        """Handles an RPC that was not sent because some of its operations cannot be encoded."""
         for queue, section in parts:
             problem = _why_not_encoded(section)
             if problem:
@@ -135,7 +138,7 @@ class AnsweredLane(Lane):
                 self._regroup(queue, section)
 
     def _answered(self, parts: Parts, response: kv_pb2.BatchResponse) -> None:
-        """Implements `Lane._answered`: settles or retries each section independently."""
+        """Handles a response: completes or retries the batch of each partition independently."""
         statuses, results = response.statuses[:], response.results[:]
         if not len(statuses) == len(results) == len(parts):
             problem = f"{len(statuses)} sections answered of {len(parts)}"
@@ -184,7 +187,7 @@ class AnsweredLane(Lane):
     def _receipt(
         self, partition: PartitionId, response: kv_pb2.BatchResponse, number: int
     ) -> Receipt | None:
-        """Returns the receipt for section `number`, or None if the node sent no data for one."""
+        """Returns the receipt for the response's batch `number`, or None if data is missing."""
         if not len(response.indexes) == len(response.terms) == len(response.revisions):
             return None
         term, revision = response.terms[number], response.revisions[number]
@@ -233,8 +236,11 @@ class AnsweredLane(Lane):
                 self._ask_for_map()
 
     def _invalid(self, queue: Queue, section: Section, said: str) -> None:
-        """Handles an invalid section. The response does not say which operation is invalid, so the
-        section is halved until that operation fails alone."""
+        """Handles a batch that the node has rejected as invalid.
+
+        The response does not say which operation is invalid, so the batch is halved until that
+        operation fails alone.
+        """
         if len(section) > 1 and section.doubt is None:
             queue.operations_max = len(section) // 2
             self._regroup(queue, section)
@@ -244,7 +250,7 @@ class AnsweredLane(Lane):
     def _regroup(self, queue: Queue, section: Section) -> None:
         """Immediately retries the operations of an attempt that was not applied.
 
-        They are put into new sections, unless an earlier attempt may have been applied.
+        They are batched anew, unless an earlier attempt may have been applied.
         """
         if not queue.returned(section, None):
             return
@@ -255,7 +261,7 @@ class AnsweredLane(Lane):
         self._dispatcher.resubmit(queue)
 
     def _denied(self, queue: Queue, section: Section, result: bytes, reasons: list[str]) -> None:
-        """Fails the denied operations of a section with PermissionDenied, and retries the rest."""
+        """Fails the denied operations of a batch with PermissionDenied, and retries the rest."""
         failure = Failure(reasons[0], Verdict.DENIED)
         places = frozenset(decode_places(result))
         if section.doubt is not None:
@@ -319,7 +325,7 @@ class AnsweredLane(Lane):
             self._try_again(queue, section, failure, at_once=is_unknown)
 
     def _section_failed(self, queue: Queue, section: Section, failure: Failure) -> None:
-        """Fails the section's callers, or requeues the operations for a retry."""
+        """Handles a failed batch: fails its operations if `failure` is final, or retries them."""
         verdict = failure.verdict
         if not queue.returned(section, failure.detail if verdict is Verdict.UNKNOWN else None):
             if verdict in (Verdict.AGAIN, Verdict.UNKNOWN):
@@ -350,7 +356,7 @@ class AnsweredLane(Lane):
             self._dispatcher.park(queue, failure.again_in_s)
 
     def _end(self, queue: Queue, section: Section, error: Callable[[], KVStoreError]) -> None:
-        """Fails a section with `error`, or with OutcomeUnknown if it may have been applied."""
+        """Fails a batch with `error`, or with OutcomeUnknown if it may have been applied."""
         if section.doubt is not None:
             problem = error()
             if not isinstance(problem, OutcomeUnknown):
@@ -363,7 +369,7 @@ class AnsweredLane(Lane):
 
 
 def _why_not_encoded(section: Section) -> str:
-    """Returns why `section` cannot be encoded, or an empty string if it can."""
+    """Returns why the batch `section` cannot be encoded, or an empty string if it can."""
     try:
         section.body()
     except Exception as problem:  # codecs raise several kinds, such as struct.error

@@ -87,14 +87,15 @@ class Section(ABC):
 
     @abstractmethod
     def body(self) -> bytes:
-        """Returns the section encoded for the wire."""
+        """Returns this batch of operations, encoded for the wire."""
 
     @abstractmethod
     def answer(self, result: bytes) -> Section | Refusal | None:
-        """Resolves each caller's future from `result`, or raises CodecError and resolves none.
+        """Completes the futures of this batch from the node's encoded `result`.
 
-        If the whole section was refused, resolves none and returns the refusal. Otherwise returns
-        the operations that the response left out and that must be retried, if any.
+        Returns the operations that the response left out and that must be retried, if any. If the
+        whole batch was refused, returns the refusal; if `result` is malformed, raises CodecError.
+        In these two cases no future is completed.
         """
 
     @property
@@ -130,13 +131,13 @@ class Section(ABC):
         return before - self.cost_bytes()
 
     def put_before(self, newer: Section) -> None:
-        """Appends the operations of `newer`, without changing `newer`."""
+        """Appends the operations of the batch `newer` to this batch. `newer` is unchanged."""
         for mine, theirs in zip(self.columns(), newer.columns(), strict=True):
             mine.extend(theirs)
         self.wants_receipt |= newer.wants_receipt
 
     def count_that_fits(self, count_max: int) -> int:
-        """Returns `count_max`, reduced to the number of operations that a node accepts at once."""
+        """Returns how many operations of this batch a node accepts at once, at most `count_max`."""
         return count_max
 
     def split(self, cost_bytes_max: int, count_max: int) -> Self:
@@ -154,7 +155,7 @@ class Section(ABC):
         return first
 
     def without(self, done: Sequence[bool]) -> Self:
-        """Returns a new, unsent section with the operations that are not marked in `done`."""
+        """Returns a new, unsent batch with the operations that are not marked in `done`."""
         rest = type(self)()
         rest.wants_receipt = self.wants_receipt
         for mine, theirs in zip(self.columns(), rest.columns(), strict=True):
@@ -224,16 +225,19 @@ class WriteSection(Section):
 
     @property
     def doubt(self) -> str | None:
-        """Why a section that awaits a retry may have been applied, or None if it was not."""
+        """Why an earlier attempt of this batch may have been applied, or None if none was."""
         return self.resent if self.lost is None and self.under_way else self.lost
 
     def unseal(self) -> None:
-        """Drops a request id that can never be applied, so that the section may change again."""
+        """Drops the batch's request id, so that its operations may be changed again.
+
+        Call this only if no attempt under that id can ever be applied.
+        """
         self.request_id = None
         self._body = None
 
     def body(self) -> bytes:
-        """Returns the encoded command, which is cached once the section is sealed."""
+        """Returns the encoded command, which is cached once the batch has a request id."""
         if self._body is not None:
             return self._body
         kinds = bytes(self.codes)
@@ -300,7 +304,10 @@ class WriteSection(Section):
         return super().cost_bytes() + sum(map(len, self.arguments))
 
     def count_that_fits(self, count_max: int) -> int:
-        """Returns `count_max` capped at a command's limit, which counts transaction parts too."""
+        """Returns how many of the first `count_max` writes fit in one log entry.
+
+        The parts of a transaction count towards the limit too.
+        """
         if len(self.codes) == 1:
             return count_max
         return count_that_fits(bytes(self.codes[:count_max]), self.arguments[:count_max])
@@ -314,8 +321,11 @@ class LateSection(WriteSection):
 
 
 def _why_repeat(code: int, extra: bytes) -> ChangeStatus | None:
-    """Returns why an operation must be retried, or None. A step of a two-phase commit is retried
-    only if other operations used up the command's capacity."""
+    """Returns why a write must be retried, given its kind and encoded result, or else None.
+
+    A step of a two-phase commit is retried only if other operations in the same log entry used up
+    the entry's capacity.
+    """
     if code not in STEP_KINDS:
         return why_repeat(code, extra) if extra[:1] in MAY_REPEAT else None
     is_busy = extra[:1] == _STEP_FAILED and decode_step_answer(extra).rest[:1] == _BUSY
@@ -323,7 +333,7 @@ def _why_repeat(code: int, extra: bytes) -> ChangeStatus | None:
 
 
 def settle(futures: list[Future[T]], results: Iterable[T], receipt: Receipt | None = None) -> None:
-    """Gives each waiting caller the receipt, if it wants one, and then its result.
+    """Completes each pending future with its result, after handing out any requested receipt.
 
     Raises CodecError, and resolves nothing, if the numbers of results and callers differ.
     """

@@ -62,7 +62,10 @@ class Followed:
         self.sent.discard(future)
 
     def name_in(self, request: kv_pb2.BatchRequest, parts: Parts, address: str) -> None:
-        """Adds the span ids of `parts` to the request that carries them to `address`."""
+        """Adds the span ids of the traced operations in `parts` to the request that carries them.
+
+        Also records in each span that its operation is being sent to `address`.
+        """
         for place, (queue, section) in enumerate(parts):
             named: dict[bytes, None] = {}
             for future in section.futures:

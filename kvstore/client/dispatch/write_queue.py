@@ -67,15 +67,15 @@ class Session:
 
     @property
     def oldest(self) -> WriteSection | None:
-        """The unfinished section with the lowest sequence number."""
+        """The unfinished batch of writes with the lowest sequence number."""
         return next(iter(self.open.values()), None)
 
     def has_room(self) -> bool:
-        """Returns whether another sequence number may be issued."""
+        """Returns whether another write batch may start without exceeding OPEN_SEQUENCES_MAX."""
         return self._next_sequence - self.lowest < OPEN_SEQUENCES_MAX
 
     def seal(self, section: WriteSection, known_index: int) -> None:
-        """Assigns `section` its request id, just before it is sent."""
+        """Assigns the write batch `section` its request id, just before it is sent."""
         sequence = self._next_sequence
         if sequence == 1:
             # A later index makes it less likely that the session is refused as possibly forgotten.
@@ -95,9 +95,9 @@ class Session:
 
 
 class WriteQueue(PartitionQueue[WriteSection]):
-    """The write queue of one partition, which retries sections with exactly-once semantics.
+    """The write queue of one partition, which retries its batches with exactly-once semantics.
 
-    Sections waiting for a retry (`again`) are sent before the open section, oldest first.
+    Batches that wait for a retry (`again`) are sent before new writes, oldest first.
     """
 
     __slots__ = (
@@ -144,7 +144,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
         return self.again[0].cost_bytes() if self.again else self.section.first_cost_bytes()
 
     def take(self, cost_bytes_max: int, count_max: int) -> WriteSection | None:
-        """Dequeues the next section, with its request id. A retry is never split to fit limits."""
+        """Dequeues the next batch, with its request id. A retry is never split to fit limits."""
         self._drop_abandoned()
         # Settle abandoned sections that are still in flight, so their results are not kept.
         while (oldest := self.session.oldest) is not None and oldest.is_abandoned:
@@ -180,8 +180,12 @@ class WriteQueue(PartitionQueue[WriteSection]):
         return self.session.has_room()
 
     def _oldest_once_more(self) -> WriteSection | None:
-        """Returns the oldest open section, which blocks all others, to be resent. Waiting would be
-        worse, because another partition in the same call may be delaying its response."""
+        """Returns the oldest unfinished batch to resend, or None if it cannot be resent now.
+
+        Used when the session has too many unfinished sequence numbers, so that this batch blocks
+        all new writes. Resending beats waiting, because another partition in the same RPC may be
+        delaying the response.
+        """
         self.compact()
         oldest = self.session.oldest
         if oldest is None or not self.waits:
@@ -195,10 +199,11 @@ class WriteQueue(PartitionQueue[WriteSection]):
         return None
 
     def returned(self, section: WriteSection, doubt: str | None) -> bool:
-        """Records a failed attempt, and returns whether the caller must retry or fail `section`.
+        """Records that an attempt to send the batch `section` has failed.
 
-        Returns False if the section is finished, or another attempt is in flight or queued. `doubt`
-        says why the attempt may have been applied.
+        Returns True if the batch now has to be retried or failed. Returns False if it is finished,
+        or another attempt is in flight or queued. `doubt` says why the attempt may have been
+        applied.
         """
         section.under_way -= 1
         if doubt is not None:
@@ -214,7 +219,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
         return not section.under_way
 
     def give_back(self, section: WriteSection) -> None:
-        """Requeues `section`. A sealed section is retried in its original order."""
+        """Requeues a batch. Batches that have a request id are retried in their original order."""
         if section.request_id is None:  # as if it had never been sent
             super().give_back(section)
             return
@@ -226,9 +231,9 @@ class WriteQueue(PartitionQueue[WriteSection]):
         self._unseal_if_refused(section)
 
     def recall(self, section: WriteSection, doubt: str) -> bool:
-        """Requeues a section in flight, to also send it to another node.
+        """Requeues a batch that is still in flight, so that it is also sent to another node.
 
-        Returns True if requeued.
+        Returns whether the batch was requeued.
         """
         is_over = section.is_settled or section.is_abandoned
         if is_over or section.under_way != 1 or section in self.again:
@@ -249,7 +254,10 @@ class WriteQueue(PartitionQueue[WriteSection]):
             self.lane.enlist(self)
 
     def renew(self, section: WriteSection, index: int) -> None:
-        """Starts a new session, because the partition at `index` no longer knows `section`'s."""
+        """Starts a new write session, because the partition has forgotten the one of `section`.
+
+        `index` is the log index at which the partition said so.
+        """
         if section.request_id is None or section.request_id.client != self.session.client:
             return
         self.session = Session(self._random, opened_after=index)
@@ -297,14 +305,14 @@ class WriteQueue(PartitionQueue[WriteSection]):
         return section
 
     def _unseal(self, section: WriteSection) -> None:
-        """Releases the request id of a section in `again` that was definitely not applied."""
+        """Releases the request id of a batch that awaits a retry and was definitely not applied."""
         if section.request_id is not None:
             self.session.settle(section.request_id)
         section.unseal()
         self.outbox.cost_bytes -= section.drop_done()
 
     def _unseal_if_refused(self, section: WriteSection) -> None:
-        """Clears the request id of `section` if its session was replaced and it was not applied."""
+        """Releases the request id of an unapplied batch if the id belongs to a replaced session."""
         request_id = section.request_id
         if (
             request_id is not None

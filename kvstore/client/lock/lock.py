@@ -267,9 +267,9 @@ class Lock:
         await self._queue.pass_on(owner, Head() if ahead is None else await ahead)
 
     async def _finish(self, last_word: Callable[[], Awaitable[None]]) -> None:
-        """Awaits `last_word` despite a cancellation, then re-raises.
+        """Runs the cleanup `last_word` to its end, even if this task is cancelled meanwhile.
 
-        A second cancel stops waiting.
+        The cancellation is raised afterwards. A second cancellation ends the wait at once.
         """
         task = asyncio.get_running_loop().create_task(_tried(last_word))
         try:

@@ -32,10 +32,10 @@ class LockNews:
         return self._has_started and self._following is not None and not self._following.is_over
 
     async def start(self, core: Core, place: bytes, revision: int, timeout_s: float) -> None:
-        """Starts watching the entry `place`, and waits up to `timeout_s` for the watch to start.
+        """Starts watching the queue entry `place`, and waits up to `timeout_s` until that works.
 
-        The watch begins at `revision`, or at the feed's position if that is later. The waiter's
-        next attempt detects anything that happened earlier.
+        The watch begins at `revision`, or where the client's shared change stream is, if that is
+        later. The waiter's next attempt to take the lock detects anything that happened earlier.
         """
         if self._following is None or self._following.is_over:
             dispatcher, _ = await core.begin(timeout_s)

@@ -111,10 +111,10 @@ class LockQueue:
         return self._sign + b"%0*x/%s" % (_ARRIVAL_DIGITS, arrival, owner.hex().encode())
 
     def is_empty(self, sign_revision: int = 0) -> list[Compare]:
-        """Returns comparisons that hold if there are no waiters.
+        """Returns transaction comparisons that hold if the lock has no waiters.
 
-        Either the marker is absent, or it is still at `sign_revision`, at which the queue was
-        empty.
+        They require that the queue's marker key is absent, or is still at `sign_revision`, a
+        revision at which the queue was seen to be empty.
         """
         return [Compare.mod_revision(self._sign, "==", sign_revision)] if self._sign else []
 
@@ -131,7 +131,7 @@ class LockQueue:
         return [Put(place, _kept(ttl_s), ttl_s), Put(self._sign, b"", max(ttl_s, SIGN_TTL_S_MIN))]
 
     async def give_to_first(self, head: Head, timeout_s: float) -> None:
-        """Hands the lock to the first entry of `head`, if the lock is free and the entry exists."""
+        """Hands a free lock to the first waiter in `head`, if that waiter is still queued."""
         is_there, gives = self._next(head, is_free=False)
         may_give = [Compare.absent(self.name), is_there]
         with suppress(OutcomeUnknown):  # the next attempt reveals the outcome
@@ -170,7 +170,11 @@ class LockQueue:
         await self._client.delete(self.name, if_value=owner)
 
     def _next(self, head: Head, *, is_free: bool) -> tuple[Compare, list[Operation]]:
-        """Returns the condition that `head` is still valid, and the operations of the handover."""
+        """Builds the transaction that passes the lock to the first waiter in `head`, if any.
+
+        Returns a comparison that holds while `head` is still valid, and the operations. With
+        `is_free`, the waiter is only notified, and takes the lock itself.
+        """
         if not head.places:
             (is_empty,) = self.is_empty(head.sign_revision)
             return is_empty, [Delete(self._sign)]
@@ -188,7 +192,7 @@ class LockQueue:
         return Compare.exists(place.key), goes_on
 
     def call_in(self, change: Change[bytes]) -> Call | None:
-        """Returns the notification in a change of a waiter's entry, or None."""
+        """Returns the notification that a change of a waiter's queue entry carries, or None."""
         said, *words = (change.value or b"").split(b" ")
         if said == _GIVEN:
             pairs = zip(words[::2], words[1::2], strict=False)

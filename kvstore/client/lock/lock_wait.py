@@ -207,7 +207,11 @@ class Waiter:
         return await self._found(*cast("list[Record | None]", result.results[:2]))
 
     async def _found(self, lock: Record | None, sign: Record | None = None) -> int:
-        """Handles the reads of a failed attempt. Returns the token if we hold the lock, else 0."""
+        """Decides what to do after an attempt to take the lock has failed.
+
+        `lock` and `sign` are the lock's key and the queue's marker key, as that attempt read them.
+        Returns the fencing token if this waiter holds the lock after all, or else 0.
+        """
         before, self._sign_version = self._sign_version, 0 if sign is None else sign.version
         self._waiters = self._sign_version - before if before else 1
         if lock is None:
@@ -259,7 +263,10 @@ class Waiter:
         return 0
 
     async def _wait_for_room(self) -> None:
-        """Chooses the queue entry's key, and waits for one of the client's PLACES_MAX slots."""
+        """Chooses the key of this waiter's queue entry, and waits until it may create the entry.
+
+        A client keeps at most PLACES_MAX entries in the queue of one lock.
+        """
         if self._queue.is_possible:
             self._place = self._queue.last_place(self._owner)
         rooms = self._client._core.lock_rooms
@@ -281,9 +288,10 @@ class Waiter:
         return min(self._random.uniform(0.5, 1.0) * pause_s, self._left_s)
 
     async def _confirm(self, token: int) -> bool:
-        """Renews the lock with its fence and leaves the queue.
+        """Renews a newly acquired lock, and deletes this waiter's queue entry.
 
-        Returns False if the lock is lost.
+        The write carries the fencing `token`, so the partition rejects former holders from then on.
+        Returns False if the lock is already lost.
         """
         name = self._queue.name
         renews: list[Operation] = [Touch(name, self._ttl_s)]

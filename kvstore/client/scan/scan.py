@@ -175,7 +175,11 @@ class Merge:
         )
 
     def _keep_alive(self, dispatcher: Dispatcher, given: int) -> None:
-        """Renews idle snapshots. `given` is the number of entries yielded KEEP_AFTER_S ago."""
+        """Keeps the scan's snapshots open while the program reads slowly or pauses.
+
+        Runs every KEEP_AFTER_S, and stops after a pause of PAUSE_S_MAX. `given` is the number of
+        entries that had been yielded when this run was scheduled.
+        """
         self._paused_s = self._paused_s + KEEP_AFTER_S if given == self._given else 0.0
         if self._paused_s > PAUSE_S_MAX or dispatcher.closed:
             return

@@ -44,7 +44,7 @@ class PageSource(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Asking:
-    """The `PageSource` for scans and counts that use the dispatcher, with their options."""
+    """A `PageSource` that reads live data through the dispatcher, at one consistency level."""
 
     timeout_s: float
     """The timeout for each page."""
@@ -112,7 +112,11 @@ class Part:
         return None
 
     async def _waited_for(self, page: Future[Page]) -> Page:
-        """Awaits `page`, and retries once if the prefetch failed after the reader had paused."""
+        """Awaits the prefetched `page`.
+
+        If the request failed and the program has paused since it was sent, requests the page once
+        more with a fresh timeout.
+        """
         since_s = self._dispatcher.loop.time()
         try:
             return await page

@@ -66,9 +66,9 @@ async def take_snapshot(core: Core, timeout_s: float | None, extra_wait_s: float
 
 
 async def _check(views: Views, deadline_s: float) -> float:
-    """Connects to all leaders, and returns the delay that they require before pausing writes.
+    """Asks all leaders how long the client must wait before it may pause their writes.
 
-    Waits for every node's response, because each may report leader changes.
+    Returns the longest wait. Awaits every node's response, because each may report leader changes.
     """
     checks = [_check_node(views, node, deadline_s) for node in views.partitions]
     waits_s: list[float] = []

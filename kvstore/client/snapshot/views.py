@@ -126,7 +126,10 @@ class Views:
     async def _read(
         self, partition: PartitionId, kind: int, body: bytes, deadline_s: float
     ) -> bytes:
-        """Returns the result of one section, and retries until `deadline_s`."""
+        """Sends one read request to the node that has the partition's part of the snapshot.
+
+        Retries until `deadline_s`, and returns the encoded result.
+        """
         request = batch_request(self.dispatcher.routing, kind, [partition], [body])
         failure: Failure | None = None
         failures = 0

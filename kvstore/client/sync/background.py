@@ -65,9 +65,9 @@ class Background:
         return result
 
     def behind_callers(self, function: Callable[[], object]) -> None:
-        """Calls `function` once the woken threads had time to call again.
+        """Defers `function` until the threads that just got results could make their next calls.
 
-        Event loop thread only.
+        Call this only on the event loop's thread.
         """
         if self.handover is not None:
             self.handover.behind_callers(function)
@@ -79,7 +79,7 @@ class Background:
                 self._loop.call_soon_threadsafe(function)
 
     def iterate(self, source: AsyncScan[T]) -> Generator[T, None, None]:
-        """Yields the items of `source`, fetched in steps, and closes `source` at the end."""
+        """Turns the async scan `source` into a blocking iterator that closes it at the end."""
         return self._iterate(source, self.process)
 
     def _iterate(self, source: AsyncScan[T], process: object) -> Generator[T, None, None]:

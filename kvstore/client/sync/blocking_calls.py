@@ -63,7 +63,7 @@ class BlockingCalls:
         self._sessions = {}
 
     def close(self) -> None:
-        """Closes the connections, and passes the sessions to the dispatcher, which closes next."""
+        """Closes the connections, and leaves the write sessions for the dispatcher to release."""
         self._sockets.close()
         dispatcher = self._core.dispatcher
         for partition in list(self._sessions):

@@ -116,7 +116,10 @@ class OwnSockets:
     def ask(
         self, dispatcher: Dispatcher, partition: PartitionId, section: Section, deadline_s: float
     ) -> bytes:
-        """Sends one section and returns its result. Raises NotDone or InDoubt."""
+        """Sends a batch to the partition's leader, blocks, and returns the encoded result.
+
+        Raises NotDone if the batch was not executed, and InDoubt if it may have been.
+        """
         node = _leader_of(dispatcher.routing, partition)
         if node is None:
             raise NotDone
@@ -142,14 +145,17 @@ class OwnSockets:
         return response.results[0]
 
     def _opening(self, connection: BlockingConnection, node: NodeInfo) -> bytes:
-        """Returns the header block of a call to `node`."""
+        """Returns the encoded HTTP/2 headers of an RPC to `node`."""
         more = (*self._core.login.headers, (NODE_KEY, node.node_id))
         return request_block(BATCH.path, connection.authority, _TIMEOUT_MS, more, connection.scheme)
 
     def _response_in(
         self, dispatcher: Dispatcher, data: bytes, partition: PartitionId
     ) -> kv_pb2.BatchResponse:
-        """Decodes a response, and records its map and index. Raises one of _FAILURES."""
+        """Decodes a response, and passes its cluster map and log index on to the dispatcher.
+
+        Raises one of _FAILURES if the response is malformed.
+        """
         response = kv_pb2.BatchResponse.FromString(data)
         if response.HasField("map"):
             self._background.call(partial(dispatcher.adopt, response.map))
@@ -187,7 +193,10 @@ class OwnSockets:
         return connection
 
     def _connect(self, endpoint: str, place: tuple[str, int]) -> BlockingConnection:
-        """Connects to socket address `place` with the name in `endpoint`, as the loop did."""
+        """Connects to `place`, the IP address and port that the event loop uses for `endpoint`.
+
+        The connection still goes by the host name in `endpoint`.
+        """
         tls = self._core.tls
         secure = None if tls is None else partial(encrypted_to_node, tls.calling())
         host = endpoint.rpartition(":")[0].strip("[]")

@@ -168,7 +168,7 @@ class Handover:
     # --- the event loop
 
     def behind_callers(self, function: Callable[[], object]) -> None:
-        """Calls `function` when the threads that were just woken had time to call again."""
+        """Defers `function` until the threads that just got results could make their next calls."""
         self._loop.call_soon(self._call_behind, function)
 
     def _call_behind(self, function: Callable[[], object]) -> None:
@@ -219,7 +219,11 @@ class Handover:
             self._timer = self._loop.call_later(LOOK_S, self._make_up)
 
     def _make_up(self) -> None:
-        """Stops waiting for woken threads that neither call again nor wake the next thread."""
+        """Keeps calls moving if the threads that were woken with results do not act in time.
+
+        Such a thread normally wakes the next thread or the event loop. This timer callback does
+        both in its place.
+        """
         self._timer = None
         now_s, since_s = monotonic(), self._awaited_since_s
         if since_s is not None:

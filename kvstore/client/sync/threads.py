@@ -224,7 +224,7 @@ class ThreadedClient(Generic[V]):
 
 
 def _here(client: AsyncClient[V], calls: BlockingCalls | None) -> AsyncClient[V]:
-    """Returns a copy of `client` that makes blocking calls."""
+    """Returns a copy of `client` whose single-key operations block in the calling thread."""
     here = copy(client)
     if calls is not None:
         here._key_calls = calls

@@ -79,7 +79,10 @@ class SyncWatch(Generic[V]):
             self._background.run(self._source.wait(min(left_s, WAIT_STEP_S)))
 
     def _there(self, limit: int) -> list[Change[V]]:
-        """Returns the changes that have arrived. After an interrupt they stay for the next call."""
+        """Returns up to `limit` changes that have arrived, without waiting.
+
+        If Ctrl-C interrupts this call, the changes are kept for the next one.
+        """
         run, checkpoint = self._source._run, None
         if run is None:
             return []

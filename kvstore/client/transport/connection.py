@@ -132,7 +132,10 @@ class Connection:
 
     @property
     def _may_mislead(self) -> bool:
-        """Whether this is a loopback address, although the cluster may be on another machine."""
+        """Whether the node's loopback address may lead to the wrong machine.
+
+        That is possible if the user's endpoints are not the addresses in the cluster map.
+        """
         return self.address in self._fallback_routes and _LOOPBACK.match(self.address) is not None
 
     def _is_open(self) -> bool:

@@ -61,8 +61,10 @@ class FallbackRoute:
         self._is_lost = False
 
     async def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
-        """Calls the node, repeating misrouted attempts. Raises CallFailed, and marks the route as
-        lost if the attempts reach only other nodes."""
+        """Calls the node, and repeats the call if a proxy passes it to another node.
+
+        Raises CallFailed. If the attempts reach only other nodes, the route is marked as lost.
+        """
         method = method.with_header(NODE_KEY, self._node_id)
         loop = asyncio.get_running_loop()
         end_s = loop.time() + timeout_s

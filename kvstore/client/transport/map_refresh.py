@@ -50,9 +50,10 @@ class Refresher:
         """The authentication or permission error of the last refresh, if any."""
 
     def request(self, avoid: str | None = None) -> asyncio.Task[bool]:
-        """Returns the running refresh or starts one. Its result says whether a map was accepted.
+        """Starts a refresh of the map unless one is running, and returns the refresh's task.
 
-        `avoid` is an address to ask last, because its node probably knows the least.
+        The task's result says whether a map was accepted. `avoid` is an address to ask last,
+        because its node probably knows the least.
         """
         if avoid is not None:
             self._avoid.add(avoid)

@@ -117,9 +117,10 @@ async def transact(
 def _parts_of(
     dispatcher: Dispatcher, found: Mapping[bytes, Record | None], branch: Operations
 ) -> tuple[dict[PartitionId, Part], dict[PartitionId, list[int]]]:
-    """Splits `branch` by partition, on the condition that the `found` records are unchanged.
+    """Splits the operations of `branch` into one transaction part for each partition.
 
-    Returns the parts, and the positions of each part's operations in `branch`.
+    The parts require that the `found` records are unchanged. Returns the parts, and the positions
+    of each part's operations in `branch`.
     """
     parts = parts_read(dispatcher, found)
     places: dict[PartitionId, list[int]] = {}
@@ -144,9 +145,10 @@ def _reads_own_write(branch: Operations) -> bool:
 async def _find_last_revision(
     dispatcher: Dispatcher, part: Part, body: bytes, deadline_s: float
 ) -> int:
-    """Returns the revision of the last write of a committed part that a node has resolved.
+    """Finds the revision of a transaction's last write in one partition, by rereading keys.
 
-    Returns 0 if no key proves the revision. `body` holds the provisional results of the prepare.
+    This is needed if a node, and not this client, completed the commit there. `body` holds the
+    provisional results of the prepare. Returns 0 if no key reveals the revision.
     """
     provisional = ProvisionalRevisions(part, body)
     try:
@@ -178,7 +180,10 @@ async def read_records(
 
 
 async def read_ttl_ms(dispatcher: Dispatcher, key: bytes, deadline_s: float) -> int:
-    """Returns the remaining TTL of a key that had a TTL when read; 1 if it changed since."""
+    """Returns the remaining TTL in ms of a key that the transaction has read with a TTL.
+
+    The result is at least 1, even if the key has since been deleted or lost its TTL.
+    """
     head, _receipt = (await _read(dispatcher, TtlReads, 0, [key], deadline_s))[key]
     return max(1, 0 if head is None else decode_record(head).expiry_ms)
 
@@ -189,9 +194,9 @@ async def changed_key(
     deadline_s: float,
     states: set[tuple[int, int]] | None = None,
 ) -> bytes | None:
-    """Returns a key whose record differs from the one in `found`, or None.
+    """Rereads the keys of `found`, and returns one that has changed since, or None.
 
-    Adds the partition and revision of each state that was read to `states`.
+    Adds to `states` the partition and revision at which each unchanged key was reread.
     """
     answers = await _read(dispatcher, TtlReads, 0, found, deadline_s)
     for key, (stored, receipt) in answers.items():

@@ -82,7 +82,7 @@ class Turn:
         return None
 
     def end_after(self, is_free: Future[None] | None) -> None:
-        """Leaves the queues when `is_free` completes, or immediately if it is None."""
+        """Leaves the per-key queues once `is_free` completes, or immediately if it is None."""
         if is_free is None or is_free.done():
             self.end()
         else:

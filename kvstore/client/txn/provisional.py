@@ -15,7 +15,10 @@ from kvstore.codec.results import Results, decode_results
 
 
 class ProvisionalRevisions:
-    """The provisional revisions of one prepared part."""
+    """The revisions that a prepare gave to a transaction's writes in one partition.
+
+    They are provisional: the commit may shift all of them by the same amount.
+    """
 
     def __init__(self, part: Part, body: bytes) -> None:
         """`body` holds the results that the prepare returned."""

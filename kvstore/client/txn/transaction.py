@@ -72,7 +72,11 @@ class AsyncTransaction(TransactionWrites[V]):
         timeout_s: float | None,
         turn: Turn | None = None,
     ) -> None:
-        """Called by `AsyncClient.begin` and `run`. `run` passes a `turn` to queue for keys."""
+        """Called by `AsyncClient.begin` and `run`.
+
+        `run` passes a `turn`, with which the transaction waits behind this client's other
+        transactions on the same keys.
+        """
         self._client = client
         self._core: Core = client._core
         self._fence = fence
@@ -253,7 +257,7 @@ class AsyncTransaction(TransactionWrites[V]):
 
     @property
     def _keys(self) -> list[bytes]:
-        """All keys that were read or will be written, and the starts of its ranges."""
+        """The keys that the transaction has read or will write, and its ranges' start keys."""
         deleted = [start for start, _end in self._writes.deleted_ranges]
         return [*self._found, *self._writes.by_key, *self._range_starts, *deleted]
 
@@ -422,7 +426,10 @@ class AsyncTransaction(TransactionWrites[V]):
         return self._begun or self._open()
 
     async def changed(self) -> bytes | None:
-        """Returns a key that has changed since the transaction read it directly, or None."""
+        """Returns a key that has changed since the transaction read it, or None.
+
+        Keys that were read only as part of a range are not checked.
+        """
         if self._begun is None:
             return None
         dispatcher, deadline_s = self._begun
@@ -430,7 +437,7 @@ class AsyncTransaction(TransactionWrites[V]):
         return None if changed is None else self._named(changed)
 
     async def _surely_changed(self) -> bytes | None:
-        """Returns the key that caused a conflict reported by the partition, or None if unknown."""
+        """Returns the changed key that made the commit fail with a conflict; None if unknown."""
         if len(self._found) == 1 and not self._ranges:
             return self._named(*self._found)
         try:

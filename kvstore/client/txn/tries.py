@@ -29,9 +29,10 @@ T = TypeVar("T")
 
 
 class Tries(Generic[V]):
-    """The attempts of one transaction. Each begins with `next`, and ends in `commit` or `retries`.
+    """Retries one transaction until it commits.
 
-    Call `close` unless `commit` has returned True.
+    Begin each attempt with `next`. End it with `commit`, or with `retries` if it raised an error.
+    Finally call `close`, unless `commit` has returned True.
     """
 
     _last: AsyncTransaction[V]
@@ -70,9 +71,10 @@ class Tries(Generic[V]):
             self._turn.end_after(self._last._is_free)
 
     def check_finished(self, result: object, given: object) -> None:
-        """Raises InvalidArgument if the function returned an unrun coroutine or generator.
+        """Raises InvalidArgument if the user's transaction function has not actually run.
 
-        `result` is the function's return value, and `given` the transaction that was passed to it.
+        That happens if it returns a coroutine or generator. `result` is the function's return
+        value, and `given` the transaction that was passed to it.
         """
         if isinstance(result, CoroutineType):
             frame, kind = result.cr_frame, "a coroutine"

@@ -209,7 +209,10 @@ class TwoPhase:
     def _send_late(
         self, kind: OperationKind, partition: PartitionId, step: bytes, beat_s: float
     ) -> Future[Any]:
-        """Sends a step that follows the decision, with its own deadline, batched every `beat_s`."""
+        """Sends a cleanup step to `partition`, after the transaction has been decided.
+
+        The step has its own deadline. Such steps are batched, and sent every `beat_s`.
+        """
         self._dispatcher._check_open()
         deadline_s = self._dispatcher.loop.time() + _END_S
         key = self._parts[partition].key
@@ -242,9 +245,10 @@ class TwoPhase:
     async def _do_parts(
         self, answers: Mapping[PartitionId, StepAnswer], writes: int, index: int
     ) -> None:
-        """Resolves the other partitions' intents, then tells the primary to forget the transaction.
+        """Finishes a decided transaction in the partitions that have prepared it.
 
-        If `answers` is empty, the intents are discarded.
+        They apply their prepared writes, or discard them if `answers` is empty. Then the primary
+        partition, which holds the decision, is told to forget the transaction.
         """
         with contextlib.suppress(KVStoreError):  # on failure, the nodes take over
             ends: list[Awaitable[Any]] = []
@@ -274,7 +278,7 @@ def require_level(dispatcher: Dispatcher) -> None:
 
 
 def not_applied(dispatcher: Dispatcher, problem: str) -> KVStoreError:
-    """Returns the error for a step that got no response, but cannot have applied a write."""
+    """Returns the error for a commit step that got no response, but cannot have applied a write."""
     return closed() if dispatcher.closed else Unavailable(f"{problem}; nothing was applied")
 
 

@@ -48,7 +48,7 @@ class WriteBuffer:
         self._append(kind, key, argument)
 
     def delete(self, key: bytes, limits: Limits) -> None:
-        """Adds the delete of a key in a deleted range."""
+        """Adds a delete for `key`, which was found in a range that the transaction deletes."""
         kind, argument = encoded(key, self._delete, limits)
         self._append(kind, key, argument)
 
@@ -77,7 +77,10 @@ class WriteBuffer:
         return value
 
     def ttl_setter(self, key: bytes, record: Record | None) -> Mutation | None:
-        """Returns the write that decides the TTL of `key`; None if `record` keeps its expiry."""
+        """Returns the buffered write that determines the TTL of `key`.
+
+        Returns None if the key keeps the expiry of its stored `record`.
+        """
         value, setter = None if record is None else record.value, None
         for change in self.by_key.get(key, ()):
             if value is None or not keeps_expiry(change):

@@ -143,8 +143,11 @@ class Feed:
         return following
 
     def _join(self, following: Following) -> None:
-        """Adds a subscriber to the shared stream in the partitions where it is not behind. A paused
-        subscriber that is ahead polls first, because the partition may have been rolled back."""
+        """Adds a subscriber to the shared stream of each partition in which it is not behind.
+
+        A resumed subscriber that is ahead of the stream must first poll on its own, because the
+        partition may have been rolled back.
+        """
         who, through = following.who, self.subscribers.through
         for partition in () if following.is_in_doubt else who.behind & through.keys():
             is_valid = partition in following.untold or who.seen[partition] == through[partition]
@@ -301,9 +304,12 @@ class Feed:
         return all(target(PartitionId(each)).replica == replica for each in partitions)
 
     def _doubt_all(self, partitions: Iterable[int]) -> None:
-        """Handles a refusal of the shared poll. The cause may be keys between the subscribed
-        ranges, or the keys of one subscriber. So the ranges are narrowed first; after that, each
-        subscriber polls alone and gets its own error."""
+        """Handles a node's refusal of the poll that all subscribers share.
+
+        The refusal may concern keys in the gaps between the subscribed ranges, or the keys of one
+        subscriber. So the first refusal only narrows the polled ranges. After another refusal, each
+        subscriber polls alone and gets its own error.
+        """
         if self.subscribers.narrow(self._followings):
             self._arrange_soon()
             return
@@ -313,10 +319,10 @@ class Feed:
             self._read_to_each(partition)
 
     def _read_to_each(self, partition: int) -> None:
-        """Makes each subscriber read `partition` separately.
+        """Takes all subscribers off the shared stream of `partition`, so that each polls alone.
 
-        The history may have been truncated past the feed's position, but still contain a
-        subscriber's own position.
+        The partition's change history may no longer reach back to the shared position, but still
+        contain a subscriber's own position.
         """
         for who in self.subscribers.current(partition):
             self.subscribers.leave(who, [partition])

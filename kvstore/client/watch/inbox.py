@@ -78,10 +78,10 @@ class Inbox:
     # --- for the event loop
 
     def put(self, changes: Iterable[Change[Any]], index: int = 0) -> bool:
-        """Adds `changes` and returns whether there is space for more.
+        """Adds `changes`, and returns whether there is space for more.
 
-        `index` is a log index that covers all of `changes`, or 0 if the session has already seen
-        them.
+        `index` is a log index at or after all of `changes`, or 0 if the client's session has
+        already seen them.
         """
         for change in changes:
             self._put_bytes += _cost_bytes(change)
@@ -111,7 +111,11 @@ class Inbox:
         self._is_full = False
 
     def end(self, problem: Exception | None = None) -> None:
-        """Ends the stream. Queued changes can still be taken only if a `problem` is given."""
+        """Ends the stream of changes.
+
+        With a `problem`, the reader can still take the queued changes before it gets that error.
+        Without one, the inbox is closed at once.
+        """
         if problem is None:
             self.is_closed = True
             self._has_room.set()
@@ -145,7 +149,7 @@ class Inbox:
             await self._has_news.wait()
 
     def _recover(self) -> None:
-        """Resets an empty inbox's accounting, in case Ctrl-C interrupted `took`."""
+        """Resets the byte count of an empty inbox, which is wrong if Ctrl-C interrupted `took`."""
         self._put_bytes, self._is_full = self._taken_bytes, False
         if self._is_paused:
             self._make_room()

@@ -108,7 +108,10 @@ class Snapshot:
     async def _read_small(
         self, rest: Range, timeout_s: float, on_begin: Callable[[], None]
     ) -> bool:
-        """Reads one page of each partition. Returns False, delivering nothing, if there is more."""
+        """Delivers the remaining keys at once, if they fit in one page per partition.
+
+        Otherwise delivers nothing, and returns False.
+        """
         bytes_max = max(1, SMALL_BYTES // len(self._partitions))
         query = encode_scan(Scan(rest.start, rest.end, 0, bytes_max, rest.keys_only))
         deadline_s = self._dispatcher.loop.time() + timeout_s
@@ -131,7 +134,7 @@ class Snapshot:
     async def _read_large(
         self, rest: Range, timeout_s: float, on_begin: Callable[[], None]
     ) -> bool:
-        """Reads from one snapshot of each partition for a while. Returns False if keys remain."""
+        """Delivers keys from a consistent scan, for up to STINT_S. Returns False if keys remain."""
         loop = self._dispatcher.loop
         scan = begin_scan(
             self._core,
@@ -173,7 +176,7 @@ class Snapshot:
     async def _go_to(
         self, revisions: dict[int, int], timeout_s: float, on_begin: Callable[[], None]
     ) -> None:
-        """Delivers the changes up to `revisions` for the keys that were already returned."""
+        """Delivers the changes up to `revisions` of the keys that were delivered earlier."""
         before, covered = self._place.revisions, self._place.covered
         require_reached(before, revisions)
         left = {each for each, at in revisions.items() if covered and before[each] < at}

@@ -44,7 +44,7 @@ class LongPoll:
         return self.ranges
 
     def unanswered_s(self, now_s: float) -> float:
-        """Returns for how long polls have been dropped without a response."""
+        """Returns for how long polls have been sent to the node without any of them finishing."""
         return 0.0 if self._unanswered_since_s is None else now_s - self._unanswered_since_s
 
     def answered(self) -> None:

@@ -24,7 +24,7 @@ _PAUSE_SHARE: Final = 1 / 4
 
 
 class Pace:
-    """The latest suggestion of a node, and the partitions whose polls are paused."""
+    """Tracks how long nodes ask long polls to wait, and which partitions' polls are paused."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
@@ -34,25 +34,28 @@ class Pace:
 
     @property
     def is_slow(self) -> bool:
-        """Whether the latest response had a suggestion."""
+        """Whether the latest response asked this client to poll less often."""
         return self._suggested_ms > 0
 
     @property
     def suggested_s(self) -> float:
-        """The suggested wait; 0 if there is none."""
+        """How long the nodes ask a long poll to wait for events; 0 if they have no preference."""
         return self._suggested_ms / 1000
 
     def note(self, suggested_ms: int) -> None:
-        """Records the suggestion in a response; 0 if it had none."""
+        """Records the long-poll wait that a node suggested in its response; 0 for none."""
         self._suggested_ms = min(suggested_ms, SUGGESTED_MS_MAX)
 
     def wait_ms(self, least_ms: int) -> int:
-        """Returns a wait that follows the suggestion, and is at least `least_ms`."""
+        """Returns how long a poll waits for events: about as suggested, at least `least_ms`."""
         return max(least_ms, round(self._suggested_ms * self._random.uniform(_SHORTEST_SHARE, 1)))
 
     def timeout_s(self, wait_ms: int, *, is_paced: bool) -> float:
-        """Returns the timeout of a poll. All paced polls get the same one, because nodes decode
-        equal headers only once."""
+        """Returns the RPC timeout for a poll that waits `wait_ms` for events.
+
+        All polls that follow the nodes' suggested wait (`is_paced`) get the same timeout, because
+        nodes decode equal headers only once.
+        """
         longest_ms = max(wait_ms, self._suggested_ms) if is_paced else wait_ms
         return (longest_ms + self._suggested_ms * _LATE_SHARE) / 1000 + LATE_S
 

@@ -93,7 +93,10 @@ class Subscriber:
         events_only: bool,
         ranges_max: int = RANGES_MAX,
     ) -> None:
-        """Subscribes to `ranges` after the revisions in `positions`; it starts out behind."""
+        """Subscribes to `ranges` after the revisions in `positions`.
+
+        A new subscriber counts as behind in every partition, until it joins the shared stream.
+        """
         self.ranges = united(ranges, at_most=len(ranges))
         self.asked = united(ranges, ranges_max)
         """The ranges to request, which may be wider than `ranges`."""
@@ -146,11 +149,14 @@ class Subscribers:
 
     @property
     def want_progress(self) -> bool:
-        """Whether an up-to-date subscriber wants progress without events."""
+        """Whether an up-to-date subscriber wants progress reports while its keys do not change."""
         return bool(self._eager)
 
     def narrow(self, everybody: Iterable[Subscriber]) -> bool:
-        """Stops requesting the keys between subscribed ranges. Returns False if already stopped."""
+        """Makes polls stop covering the gaps between subscribed ranges, as far as possible.
+
+        Returns False if that was done before.
+        """
         if self.ranges_max == NARROW_RANGES_MAX:
             return False
         self.ranges_max, self._ranges = NARROW_RANGES_MAX, None
@@ -217,8 +223,11 @@ class Subscribers:
     def part_with_new(
         self, partitions: Iterable[int], ranges: Sequence[KeyRange]
     ) -> list[Subscriber]:
-        """Takes subscribers off the shared stream if the polled `ranges` do not cover their keys,
-        and returns them. They joined after the request, so the response may lack their changes."""
+        """Takes off the shared stream, and returns, the subscribers that a poll did not cover.
+
+        Their keys are outside the polled `ranges` because they joined after the request was sent,
+        so the response may lack their changes.
+        """
         new = [who for who in self._current if not are_within(who.asked, ranges)]
         for who in new:
             self.leave(who, who.seen.keys() & partitions)
@@ -264,7 +273,7 @@ class Subscribers:
             self.join(who, partition)
 
     def lost(self, partitions: Iterable[int]) -> None:
-        """Tells the subscribers that want progress that `partitions` are interrupted."""
+        """Tells the subscribers that want progress reports that polling `partitions` failed."""
         for partition in partitions:
             for who in list(self._eager):
                 if _is_current(who, partition):

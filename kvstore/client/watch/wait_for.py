@@ -83,7 +83,10 @@ async def _wait(
 async def _happens(
     client: KeyReader, key: bytes | str, until: Until, behind: Receipt, timeout_s: float
 ) -> Record | None:
-    """Watches `key` from the revision in the receipt `behind` until the condition holds."""
+    """Watches `key` until the condition `until` holds, and returns the key's record or None.
+
+    The watch starts after the revision in the receipt `behind`.
+    """
     since = asked_watch(client._prefix, key, None, None, None, None)
     since = replace(since, revisions={behind.partition: behind.revision})
     async with make_watch(client._core, client._prefix, None, since, False, False, None) as changes:

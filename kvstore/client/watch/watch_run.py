@@ -152,7 +152,10 @@ class WatchRun:
         return following
 
     def _probe(self, feed: Feed, positions: Mapping[int, int]) -> Following:
-        """Subscribes only to check that the partitions keep a history, or to start one."""
+        """Opens a subscription that discards its events.
+
+        It checks that the partitions keep a change history, and makes them start one if not.
+        """
         keys = (self._since.start, self._since.end)
         return feed.follow([keys], positions, lambda _news: True, lambda _problem: None)
 

@@ -50,7 +50,10 @@ class ComposeTarget(Target):
         return ",".join(each.address for each in self._containers.values())
 
     def refusal(self, part: Part) -> str | None:
-        """Refuses all faults except process faults and the isolation of a node."""
+        """Returns why faults cannot break `part`, or None if they can.
+
+        Containers allow only process faults and the isolation of a node.
+        """
         if part in (Part.PROCESSES, Part.PLUGS):
             return None
         return "containers can be killed, paused, restarted and isolated; leave --compose out"

@@ -81,7 +81,7 @@ class LocalTarget(ProcessTarget):
 
     @property
     def open_channel(self) -> OpenChannel:
-        """Opens client channels, through the proxy if the nodes use one."""
+        """The function that opens client channels, through the proxy if the nodes use one."""
         return self._channel
 
     @property

@@ -85,7 +85,7 @@ class NamespaceMesh(Mesh):
         raise InvariantViolation("asked to slow links, which iptables cannot")
 
     async def reset(self, one: str, other: str) -> None:
-        """Briefly resets all connections between the pair that are used or opened."""
+        """For a moment, answers all packets between `one` and `other` with a TCP reset."""
         rules = self._plan.resetting(one, other)
         try:
             await in_thread(self._add, rules)

@@ -44,9 +44,10 @@ class Recorder(Journal):
         return self.endings.total()
 
     def begin(self, operation: Operation, ttl_s: float | None) -> None:
-        """Records the expiry of a write with a TTL as a delete of unknown outcome.
+        """Called when an operation starts. If it sets a TTL, records the key's future expiry.
 
-        Clocks may jump, so the key may expire at any time from now on.
+        The history shows the expiry as a delete of unknown outcome. Clocks may jump, so the key may
+        expire at any time from now on.
         """
         if ttl_s is not None:
             end = Operation(

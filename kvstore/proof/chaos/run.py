@@ -198,7 +198,7 @@ class Run:
         await rounds.check()
 
     async def _survived(self, work: Awaitable[None]) -> None:
-        """Awaits `work`. If it raises the run's first KVStoreError, records that in the summary."""
+        """Awaits `work`, and catches any KVStoreError. The summary reports the run's first one."""
         try:
             await work
         except KVStoreError as problem:

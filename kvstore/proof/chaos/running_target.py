@@ -135,7 +135,11 @@ class RunningTarget(ProcessTarget):
         return self._token
 
     def refusal(self, part: Part) -> str | None:
-        """Allows only process faults, and only on an owned cluster whose folder is known."""
+        """Returns why faults cannot break `part`, or None if they can.
+
+        Only process faults are possible, and only if the user allows faults and has named the
+        cluster's folder.
+        """
         if not self._owned:
             return (
                 f"the cluster at {self._endpoints} is not this run's own, and is harmed only with "

@@ -78,7 +78,10 @@ class RunUsers:
                 await insist(partial(introduce, users, visitor))
 
     async def run(self) -> None:
-        """Runs the changes and the visitors until it is cancelled."""
+        """Keeps changing permissions, tokens and certificates while test users check their access.
+
+        Runs until it is cancelled.
+        """
         async with (
             self._target.client(timeout_s=_TIMEOUT_S) as client,
             asyncio.TaskGroup() as group,

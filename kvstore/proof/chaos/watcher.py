@@ -83,7 +83,10 @@ class Watcher:
 
 
 def needless_elections(before: Sequence[GroupStatus], now: Sequence[GroupStatus]) -> int:
-    """Counts the partitions with a new term, except where the preferred leader took over again."""
+    """Counts the partitions that held an election between two status reports.
+
+    An election that only returned leadership to the preferred node does not count.
+    """
     count = 0
     for old, new in zip(before, now, strict=False):
         has_new_term = None not in (old.term, new.term) and old.term != new.term
@@ -94,7 +97,10 @@ def needless_elections(before: Sequence[GroupStatus], now: Sequence[GroupStatus]
 
 
 class Wholeness:
-    """Checks whether a cluster has fully recovered, as of the time this object was created."""
+    """Checks whether a cluster has fully recovered from a fault.
+
+    Nodes need to catch up only with what was committed when the check began.
+    """
 
     def __init__(self, nodes: Iterable[str]) -> None:
         self._nodes = tuple(nodes)

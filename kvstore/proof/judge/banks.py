@@ -93,7 +93,7 @@ def _moves(operations: Iterable[Operation]) -> Moves:
 
 
 def _judge_account(account: int, moves: list[Valued], reads: Iterable[Read]) -> list[Finding]:
-    """Returns findings for reads that contradict an earlier one.
+    """Returns findings for reads whose balance of `account` contradicts an earlier read.
 
     After a contradiction, later reads are compared with the contradicting read.
     """

@@ -75,7 +75,7 @@ class Scope(StrEnum):
 
 @unique
 class Refusal(StrEnum):
-    """A response that changes nothing, but reveals something about the data."""
+    """Why a write was refused. A refusal changes nothing, but reveals something about the data."""
 
     CONDITION = "condition"
     NOT_A_NUMBER = "not-a-number"

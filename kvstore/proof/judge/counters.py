@@ -34,11 +34,11 @@ _EXPLAINED_MAX: Final = 10
 def explain_read(
     read: Valued, reads: Sequence[Valued], increments: Sequence[Valued]
 ) -> Finding | None:
-    """Explains a wrong `read` by the last of `reads` that ended before it, or returns None.
+    """Returns a short proof that a counter `read` is wrong, or None if there is no such proof.
 
-    All amounts must be positive. The general bounds depend on all increments, which makes a poor
-    explanation. Most wrong reads also contradict a recent read, and then a handful of operations
-    shows the error.
+    The proof compares `read` with the last of `reads` that ended before it. All amounts must be
+    positive. The general bounds depend on all increments, which makes a poor explanation. Most
+    wrong reads also contradict a recent read, and then a handful of operations shows the error.
     """
     operation, found = read
     earlier = max(

@@ -131,7 +131,7 @@ class _Judge:
         self._explain_registers()
 
     def judge_calls(self, history: History, earliest_expiry: EarliestExpiry) -> None:
-        """Judges the mixed workload."""
+        """Judges the calls of the mixed workload, which uses all features on the same keys."""
         calls = [each for each in history.operations if each.call is not None]
         limited = [each for each in calls if each.call and each.call.limit_s is not None]
         if limited:
@@ -339,9 +339,9 @@ class _Judge:
 
 
 def _each_key_first(findings: Iterable[Finding]) -> list[Finding]:
-    """Orders findings round-robin by key and guarantee.
+    """Sorts findings so that every key and guarantee appears once before any appears twice.
 
-    Within each round, findings with several operations come first.
+    Among findings of the same rank, those with several operations come first.
     """
     seen: Counter[tuple[str, bytes | None]] = Counter()
     ranked = []

@@ -47,7 +47,10 @@ class AnsweredScans:
         """The end time and position of the first scan to end, from each position on."""
 
     def telling(self, busy: Iterable[Time]) -> list[Operation]:
-        """Returns the scans that add information about a key that was in use during `busy`."""
+        """Returns the scans that are worth checking against one key; the rest are redundant.
+
+        `busy` has the time intervals of the operations on that key.
+        """
         places: set[int] = set()
         quiet_from_ns = -1
         for begin_ns, end_ns in (*_joined(busy), (_NEVER_NS, _NEVER_NS)):

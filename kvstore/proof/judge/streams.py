@@ -74,9 +74,9 @@ def judge_streams(
 
 
 def _telling(stream: Stream) -> list[Change]:
-    """Returns the changes whose revisions are meaningful.
+    """Returns the changes of `stream` that carry the true revision of their write.
 
-    A keys-only snapshot carries the revision at which it was taken, not those of its keys.
+    That excludes the entries of a keys-only snapshot, which carry the snapshot's revision.
     """
     return [each for each in stream.changes if not each.is_snapshot or each.value is not None]
 

@@ -65,9 +65,10 @@ def write_report(
 
 
 def _without_end(run: RunInfo, history: History) -> RunInfo:
-    """Extends a killed run to the end of its history, since its run.json dates from the start.
+    """Corrects the end time of a killed run to that of its last recorded operation.
 
-    Also marks `history` as incomplete, because operations in flight were never recorded.
+    The run.json of such a run was written at its start. Also marks `history` as incomplete, because
+    operations in flight were never recorded.
     """
     last_ns = max([each.returned_ns or each.invoked_ns for each in history.operations], default=0)
     if not run.interrupted or last_ns <= run.ended_ns:

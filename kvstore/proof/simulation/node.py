@@ -161,7 +161,7 @@ class SimulatedNode(Machine):
 
     @property
     def is_up(self) -> bool:
-        """Whether a node has finished starting here. It may be paused."""
+        """Whether the node on this machine has finished starting. A paused node counts as up."""
         return self.running is not None and not self.is_stranger
 
     @property
@@ -188,7 +188,7 @@ class SimulatedNode(Machine):
         )
 
     def has_waited_for_disk(self, since_ns: int) -> bool:
-        """Returns whether a disk write has timed out at or after `since_ns`."""
+        """Returns whether the disk has been unresponsive at any time since `since_ns`."""
         worker, loop = self.log_worker, self.loop
         if worker is None or loop is None:
             return False
@@ -265,7 +265,7 @@ class SimulatedNode(Machine):
             self.loop.resume()
 
     def move(self, address: str) -> None:
-        """Gives the machine a new address, of which only the machine's next process is told."""
+        """Gives the machine a new address. The node learns of it only when it next starts."""
         self.note("move", address)
         nodes = self.settings.initial_nodes
         if not self.settings.join:

@@ -40,7 +40,10 @@ class NodeProcess:
             pass
 
     async def _run_once(self, loop: ProcessLoop) -> bool:
-        """Runs the node until it stops. Returns True to restart at once, if corrupt or frozen."""
+        """Runs the node until it stops, and returns whether to restart it at once.
+
+        That is needed if its data is corrupt, or if a recovery has frozen it.
+        """
         machine = self._machine
         settings = machine.settings.model_copy(update={"rejoin": machine.rejoins})
         try:
@@ -85,7 +88,7 @@ class NodeProcess:
         self._machine.exit(loop)
 
     def _on_refused(self, problem: Exception) -> bool:
-        """Handles a failed start, and returns whether a new incarnation may begin.
+        """Handles a node that refused to start, and returns whether to start it again at once.
 
         A refusal is legitimate if the data is corrupt or may be the last copy, if the disk fails,
         or if the node was removed. Any other refusal raises Violation.
@@ -137,9 +140,9 @@ class NodeProcess:
             soundness.expect_rebuilding(machine.name)
 
     def _has_no_log_yet(self) -> bool:
-        """Returns whether a new incarnation began but failed to create its log.
+        """Returns whether the node's last start on fresh data failed before it created its log.
 
-        The next start sees a missing log, and asks for another incarnation.
+        The next start then finds the log missing, and rightly treats the data as lost.
         """
         machine = self._machine
         is_new = not machine.replica_id or machine.name in self._soundness.rebuilding

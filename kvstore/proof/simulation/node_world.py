@@ -111,9 +111,10 @@ class World:
         return machine.engine
 
     def _on_caught_up(self) -> None:
-        """Runs the checkers after a tick has applied the writes that the engine had refused.
+        """Runs the checkers after the node has applied writes that a stalled engine had refused.
 
-        No round need follow that tick, so the checkers might otherwise miss the change.
+        That happens on a timer tick, outside the processing rounds after which checkers normally
+        run.
         """
         machine = self._machine
         if machine.is_up:

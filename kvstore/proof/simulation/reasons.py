@@ -61,9 +61,10 @@ class Leadership:
             )
 
     def _may_be_chance(self, group: GroupId) -> bool:
-        """Returns whether a late or duplicate message may have woken a follower of an idle group.
+        """Returns whether network noise alone could explain an election in `group`.
 
-        That follower then hears from no leader. Only idle groups stop their heartbeats.
+        Idle groups stop their heartbeats. If a late or duplicate message wakes a follower of such a
+        group, that follower hears from no leader.
         """
         shape = self._cluster.shape
         is_busy = shape.load.is_open and self._cluster.now_s < shape.safety_s

@@ -76,7 +76,11 @@ class Rest:
         yield from self._strays(cluster_map, there)
 
     def _may_wait(self, cluster_map: ClusterMap, there: set[str]) -> bool:
-        """Returns whether too few nodes are up, a partition is lost, or several are silent."""
+        """Returns whether the cluster has a good reason not to finish rebalancing.
+
+        Good reasons are too few healthy nodes, a lost partition, or several unhealthy nodes that
+        hold replicas. `there` names the nodes that are up and have intact data.
+        """
         active = [node for node in cluster_map.nodes if not node.is_draining]
         missed = [
             node

@@ -148,7 +148,10 @@ class Run:
         return len(served) == len(newest.partitions)
 
     def _see_that_damage_is_found(self, healthy: list[str]) -> None:
-        """Checks that a requested scrub stops every damaged node that a majority can identify."""
+        """Checks that scrubs find and stop each silently damaged node.
+
+        Damage is exempt if its group lacks a majority of intact replicas to compare with.
+        """
         kernel = self.kernel
         # A node whose data was lost and cannot be rebuilt has nothing to compare.
         there = {
@@ -287,7 +290,10 @@ def _run_seed(
 
 
 def _limits(run: Run, profile: Profile) -> ExitStack:
-    """Overrides product limits until the stack is closed. Progress runs keep the real limits."""
+    """Lowers the store's limits for this run, until the returned stack is closed.
+
+    Runs that check for starvation keep the real limits.
+    """
     stack, random = ExitStack(), run.kernel.random("limits")
     if profile.guests is Guests.SOME:
         stack.enter_context(smaller_limits(random, is_busy=run.shape.load.is_open))

@@ -152,7 +152,10 @@ class Shape:
 
 
 def draw_shape(random: Random, busy_random: Random, profile: Profile) -> Shape:
-    """Draws a seed's configuration. `busy_random` draws heavy load and membership changes."""
+    """Draws the cluster, settings, network conditions and load of one run.
+
+    `busy_random` is a separate random source, which decides on heavy load and membership changes.
+    """
     is_shared = profile.guests is not Guests.SOME
     nodes = random.choice((1, 3, 3, 3, 4) if is_shared else profile.sizes)
     shape = draw_shape_of(random, profile, nodes, {})
@@ -176,7 +179,7 @@ def draw_shape(random: Random, busy_random: Random, profile: Profile) -> Shape:
 def draw_shape_of(
     random: Random, profile: Profile, nodes: int, changes: Mapping[str, float]
 ) -> Shape:
-    """Draws a plain shape with `nodes` nodes, and then applies `changes` to their settings."""
+    """Draws a basic configuration with `nodes` nodes, and applies `changes` to their settings."""
     shape = Shape(
         nodes=nodes,
         settings=_draw_settings(random, nodes),
@@ -244,7 +247,10 @@ def _for_shared_keys(random: Random, shape: Shape) -> Shape:
 
 
 def _for_crowds(shape: Shape) -> Shape:
-    """Returns `shape` with default limits and a slow network, so that few calls saturate a key."""
+    """Adapts `shape` to the starvation workload: default limits and a slow network.
+
+    On a slow network, a few concurrent calls are enough to keep a key busy.
+    """
     defaults = {name: NodeSettings.model_fields[name].default for name in _CROWD_DEFAULTS}
     slow = replace(
         shape,

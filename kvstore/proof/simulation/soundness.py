@@ -48,7 +48,7 @@ class Soundness:
             self.electorates.append(voters)
 
     def see_voters(self, meta: Replica) -> None:
-        """Drops the old sets of voters once the meta group's leader has adopted the newest."""
+        """Forgets the meta group's earlier voter sets, once its leader has adopted the newest."""
         core = meta.core
         if meta.is_leader and not core.is_changing_members and self._cluster.map is not None:
             names = {
@@ -80,7 +80,10 @@ class Soundness:
         )
 
     def may_drain(self, name: str) -> bool:
-        """Returns whether the other nodes keep a majority, even if all damage is detected."""
+        """Returns whether node `name` may be drained without endangering the majority.
+
+        The remaining nodes must keep a majority even if all damaged nodes stop.
+        """
         unsound = self.unsound()
         return not self.rebuilding or _is_majority_left(self._staying_names - {name}, unsound)
 
@@ -93,7 +96,10 @@ class Soundness:
 
     @property
     def needs_everybody(self) -> bool:
-        """Whether users cannot be created until all nodes have announced their feature level."""
+        """Whether the run cannot spare any node yet.
+
+        With auth on, users can be created only after every node has announced its feature level.
+        """
         level = 0 if self._cluster.map is None else self._cluster.map.level
         return self._cluster.shape.is_guarded and level < ELASTIC
 
@@ -124,7 +130,7 @@ class Soundness:
         )
 
     def can_be_rebuilt(self, name: str) -> bool:
-        """Returns whether the node must be rebuilt, as all its partitions have a majority."""
+        """Returns whether the node can get its data back: all its partitions have a majority."""
         cluster_map = self._cluster.newest_map()
         info = None if cluster_map is None else cluster_map.node(NodeId(name))
         if cluster_map is None or info is None or self._cluster.machines[name].state is State.LOST:
@@ -132,9 +138,11 @@ class Soundness:
         return self.given_up.isdisjoint(cluster_map.partitions_of(info.replica))
 
     def is_held_up(self, name: str) -> bool:
-        """Returns whether the node's old incarnation votes in a partition moving to a down node.
+        """Returns whether a stuck partition move delays the rebuilding of node `name`.
 
-        The planner cancels such a move only once it declares the target node silent.
+        That is so if the node's old replica id is still a voter in a partition that is moving to a
+        node that is down. The planner cancels such a move only once it declares the target node
+        silent.
         """
         cluster_map = self._cluster.newest_map()
         if cluster_map is None:
@@ -165,7 +173,10 @@ class Soundness:
         return True
 
     def _is_rebuilt(self, node: SimulatedNode) -> bool:
-        """Returns whether a new incarnation of `node` votes in its groups, per their leaders."""
+        """Returns whether `node` has intact data again, and is a voter in all its groups.
+
+        The leader of each group is asked for its voters.
+        """
         cluster_map = self._cluster.newest_map()
         info = None if cluster_map is None else cluster_map.node(NodeId(node.name))
         if info is None or cluster_map is None or not node.is_up or node.is_rotten:
@@ -194,7 +205,10 @@ class Soundness:
         replica: ReplicaId,
         wanted: Iterable[ReplicaId],
     ) -> bool:
-        """Returns whether all voters still exist, and include `replica` if it should be a voter."""
+        """Returns whether a group has finished replacing a rebuilt node's old replica by `replica`.
+
+        All `voters` must be in the cluster map, and must include `replica` if it is in `wanted`.
+        """
         is_settled = bool(voters) and all(cluster_map.replica(each) for each in voters)
         return is_settled and (replica in voters or replica not in wanted)
 

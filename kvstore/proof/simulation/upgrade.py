@@ -64,7 +64,10 @@ class Upgrade:
             self._cluster.kernel.after(self._random.uniform(*_DOWN_S), node.start)
 
     def left(self, healthy: list[str]) -> list[str]:
-        """Returns what is pending: the feature level must rise once all nodes are up and intact."""
+        """Lists what must still happen after the faults have ended.
+
+        The cluster's feature level must rise if all nodes are up and intact.
+        """
         cluster_map = self._cluster.newest_map()
         soundness = self._cluster.soundness
         everybody = soundness.member_names <= set(healthy) - soundness.unsound().keys()

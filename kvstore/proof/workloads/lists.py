@@ -32,7 +32,7 @@ class Lists(Workload):
     is_spread = True
 
     async def step(self, session: Session, random: Random) -> None:
-        """Runs one or more concurrent transactions or single operations on one object."""
+        """Runs one or more concurrent transactions or single operations on one group of keys."""
         name = self.draw_object(random)
         await self.at_once(random, lambda: self._operate(session, random, name))
 

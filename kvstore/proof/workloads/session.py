@@ -193,8 +193,8 @@ class Session:
     async def put(self, key: bytes, value: bytes, **conditions: Any) -> Receipt | None:
         """Puts a key, and returns a receipt with the revision of that write.
 
-        The client's own receipt has the revision of the state that responded. That state may
-        include later writes by others, which a session read need not see.
+        The receipt from AsyncClient has the partition's revision at the time of the response
+        instead. That may include later writes by others, which a session read need not see.
         """
         receipts: list[Receipt] = []
         revision = await self.client.put(key, value, receipts=receipts, **conditions)

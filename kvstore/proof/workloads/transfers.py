@@ -98,9 +98,10 @@ async def _rewrite(txn: Transaction, _accounts: list[bytes], changes: dict[bytes
 async def _check_and_increment(
     txn: Transaction, accounts: list[bytes], changes: dict[bytes, int]
 ) -> None:
-    """Checks the total of all accounts, then transfers.
+    """Checks that the accounts add up to zero, and then transfers money.
 
-    An exception escapes from a transaction only if its reads were consistent.
+    Raising Violation here is safe: if the reads were inconsistent, the client discards the
+    exception and retries the transaction.
     """
     held = await _balances(txn, accounts)
     if sum(held):

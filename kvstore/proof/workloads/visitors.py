@@ -59,7 +59,7 @@ class Visitor:
         return PREFIX + self.name.encode() + b"/"
 
     def role(self, *, is_its_own: bool = True) -> Role:
-        """Returns the visitor's role, which covers its own keys or else unrelated ones."""
+        """Returns the test user's role: with access to its own keys, or only to unrelated keys."""
         keys = (self.prefix if is_its_own else PREFIX + b"nobody/",)
         return Role(self.name, keys, keys)
 

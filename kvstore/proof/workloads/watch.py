@@ -176,9 +176,10 @@ async def _taken_down(
     watch: AsyncWatch[bytes],
     batches: Batches,
 ) -> Bookmark | None:
-    """Records the batches, and returns a bookmark, or None if the watch cannot be resumed.
+    """Records the changes in `batches` in the history, and returns where the watch stopped.
 
-    A snapshot that is read in several parts is recorded with the last part.
+    Returns None if the watch cannot be resumed. A snapshot that is read in several parts is
+    recorded with the last part.
     """
     began_so = is_in_snapshot(watch)
     after = watch.progress if begin is None else begin.position
@@ -223,10 +224,10 @@ def recorded_change(change: Change[bytes]) -> stream.Change:
 
 
 async def _wait_for_revision(client: AsyncClient, key: bytes) -> None:
-    """Reads `key` until a cross-partition transaction's write to it has been applied.
+    """Waits until a cross-partition transaction's write to `key` has got its revision.
 
-    The transaction's caller gets its response earlier, and the partition may meanwhile give the
-    next revision to another key.
+    Reading the key has that effect. The transaction returns earlier, and the partition could
+    meanwhile give the next revision to another key.
     """
     try:
         await client.get(key)

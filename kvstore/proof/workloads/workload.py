@@ -39,7 +39,7 @@ class Workload(ABC):
         self._operations = 0
 
     def draw_object(self, random: Random) -> bytes:
-        """Draws the object for the next operation."""
+        """Draws the object (a key or a key prefix) for the next operation, and returns its name."""
         generation = self._operations // self.operations_max
         self._operations += 1
         return self._prefix + self.object_name % (generation, random.randrange(self.objects))

@@ -75,7 +75,8 @@ async def _search(
 ) -> list[int]:
     """Returns the positions of the first `count` matches in the first `among` elements.
 
-    A limit of 0 means no limit. The batches grow, so an early match costs few reads.
+    A `count` or `among` of 0 means no limit. The list is read in growing batches, so an early match
+    costs few reads.
     """
     length = len(elements)
     among = min(among or length, length)

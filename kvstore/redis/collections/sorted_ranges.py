@@ -67,7 +67,7 @@ _RANGE_OPTIONS: Final[dict[bytes, ParseRange]] = {b"BYSCORE": _by_score, b"BYLEX
 
 @dataclass(slots=True)
 class _Query:
-    """The options of ZRANGE. Older commands preset `by` and `is_reversed`."""
+    """The options of ZRANGE. Commands such as ZREVRANGEBYSCORE preset `by` and `is_reversed`."""
 
     by: ParseRange | None
     is_reversed: bool | None

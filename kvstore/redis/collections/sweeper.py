@@ -32,7 +32,10 @@ _log: Final = structlog.get_logger("kvstore.redis")
 
 
 async def sweep_forever(store: Store) -> None:
-    """Sweeps the databases that the store's user may write, until it is cancelled."""
+    """Keeps deleting unused pages of collections, in all databases that the user may write.
+
+    Runs until it is cancelled.
+    """
     clock = asyncio.get_running_loop().time
     for number in itertools.count():
         began_s = clock()
@@ -51,7 +54,7 @@ async def sweep_forever(store: Store) -> None:
 
 
 async def sweep(kv: AsyncClient, database: bytes) -> bool:
-    """Sweeps the database with the given prefix once. Returns whether to sweep it again soon."""
+    """Deletes the unused pages in one database. Returns whether to sweep it again soon."""
     has_pages = may_delete = False
     records = kv.scan(start=database + layout.GARBAGE, end=database + layout.PAGES)
     async with aclosing(records):
@@ -71,7 +74,11 @@ async def sweep(kv: AsyncClient, database: bytes) -> bool:
 
 
 async def _may_be_garbage(kv: AsyncClient, database: bytes, record: bytes, value: bytes) -> bool:
-    """Returns whether `record` is a garbage list, or a register entry whose root seems gone."""
+    """Returns whether the bookkeeping key `record` may point to pages that can be deleted.
+
+    That is so for a list of discarded pages, and for the register entry of a collection whose key
+    no longer seems to hold it.
+    """
     if not record.startswith(database + layout.OWNERS):
         return record.startswith(database + layout.GARBAGE)
     collection_id = record.removeprefix(database + layout.OWNERS)
@@ -79,9 +86,10 @@ async def _may_be_garbage(kv: AsyncClient, database: bytes, record: bytes, value
 
 
 async def _mirror_state_key(kv: AsyncClient, database: bytes) -> bytes | None:
-    """Returns the state key of a mirror that writes the database, if the user can read one.
+    """Returns the progress key of a `kvstore mirror` that writes to the database, or None.
 
-    A mirror delivers keys in any order, so a missing root may be yet to arrive.
+    Only keys that the user may read are found. A mirror delivers keys in any order, so pages that
+    look unused may belong to a collection whose own key has yet to arrive.
     """
     for length in range(len(database) + 1):
         key = database[:length] + MIRROR_STATE_NAME
@@ -92,7 +100,10 @@ async def _mirror_state_key(kv: AsyncClient, database: bytes) -> bytes | None:
 
 
 async def _sweep_collection(kv: AsyncClient, database: bytes, record: bytes) -> None:
-    """Deletes all pages of a registered id, if its key no longer holds the collection."""
+    """Deletes all pages of a collection, if the collection was deleted or overwritten.
+
+    `record` is the collection's register entry, which names the key that should hold it.
+    """
     collection_id = record.removeprefix(database + layout.OWNERS)
 
     async def is_abandoned(txn: AsyncTransaction) -> bool:
@@ -114,7 +125,10 @@ def _is_root(stored: bytes | None, collection_id: bytes) -> bool:
 
 
 async def _sweep_list(kv: AsyncClient, database: bytes, record: bytes) -> None:
-    """Deletes the pages of a garbage list, unless a transaction may still commit them."""
+    """Deletes the pages that the garbage list `record` names, and then the list.
+
+    Does nothing while the list has a lease: a transaction may then still put these pages to use.
+    """
     name = record.removeprefix(database + layout.GARBAGE)
     lease = database + layout.LEASES + name
 

@@ -50,7 +50,7 @@ Savepoint = tuple[int, int, int]
 
 
 class Buffer:
-    """Reads through a native transaction, and holds the writes until `flush`."""
+    """Reads through a kvstore transaction (`native`), and holds the writes until `flush`."""
 
     def __init__(self, store: Store, native: AsyncTransaction) -> None:
         self.store = store
@@ -70,13 +70,17 @@ class Buffer:
     def needs_commit(self) -> bool:
         """Whether there is anything to write, or a read that only a commit can confirm.
 
-        Even a single read of a native transaction may be outdated, since it asks no majority.
+        Even a single read in a kvstore transaction may be outdated, because the leader serves it
+        without confirming its leadership.
         """
         has_unconfirmed_reads = len(self._found) > len(self._confirmed)
         return bool(self.writes or self.messages or self._stored_ttls_ms or has_unconfirmed_reads)
 
     async def fetch_confirmed(self, key: bytes) -> None:
-        """Makes the first read linearizable. If no other read or write follows, that suffices."""
+        """Reads `key` linearizably, as the transaction's first read.
+
+        If no other read or write follows, the transaction then needs no commit.
+        """
         self._found[key] = await self.store.client.get_record(key)
         self._confirmed = [key]
 
@@ -164,7 +168,7 @@ class Buffer:
         return key in self._found and value is not None and value is not self._found_value(key)
 
     async def commit_single_put(self, timeout_s: float) -> None:
-        """Commits by a conditional put, which costs less than `flush` and a native commit."""
+        """Commits the only write as a conditional put, which is cheaper than a transaction."""
         if timeout_s <= 0:
             raise DeadlineExceeded("the command took longer than the timeout; nothing was applied")
         ((key, (value, ttl_ms)),) = self.writes.items()
@@ -181,7 +185,7 @@ class Buffer:
             raise has_changed(key) from None
 
     async def flush(self) -> None:
-        """Passes the writes to the native transaction, which is then ready to commit."""
+        """Passes the writes to the kvstore transaction, which is then ready to commit."""
         # The commit confirms only what the native transaction itself has read.
         if self.needs_commit and (changed := await self._changed_confirmed(self.native)):
             raise has_changed(changed)

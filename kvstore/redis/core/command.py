@@ -68,7 +68,7 @@ class Call:
 
     @property
     def keys(self) -> Sequence[bytes]:
-        """The keys that the call declares."""
+        """The arguments that are keys, according to the command table."""
         keys = self.command.keys
         return self.arguments[keys] if isinstance(keys, slice) else keys(self.arguments)
 

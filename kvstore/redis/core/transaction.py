@@ -53,7 +53,7 @@ class Transaction:
         """Whether commands may block. False in MULTI and in scripts."""
 
     def in_database(self, database: int) -> Transaction:
-        """Returns a view of the same transaction in which commands do not block."""
+        """Returns the same transaction with `database` selected, and with blocking disabled."""
         return Transaction(self.buffer, database, self.protocol)
 
     def stored_key(self, key: bytes) -> bytes:

@@ -151,7 +151,10 @@ class Pool:
 
     @asynccontextmanager
     async def _slot(self, user: Store) -> AsyncIterator[None]:
-        """Waits for a free slot for this user. One user cannot occupy all workers."""
+        """Waits until the user may run another script, and holds that slot during the block.
+
+        Each user has a limit, so that one user cannot occupy all workers.
+        """
         own = self._slots_of.setdefault(user.client, asyncio.Semaphore(limits.WORKERS_PER_USER_MAX))
         try:
             async with asyncio.timeout(limits.WAIT_S_MAX) as waiting, own, self._slots:

@@ -102,7 +102,7 @@ class Run:
 
 
 def _as_script_error(message: str) -> RedisError:
-    """Rewords the command table's error for a request, as an error for a script."""
+    """Rewords an unknown-command or arity error the way Redis reports it inside a script."""
     if message.startswith("ERR wrong number of arguments"):
         return RedisError("ERR Wrong number of args calling Redis command from script")
     _, is_missing, topic = message.partition("': kvstore does not support ")

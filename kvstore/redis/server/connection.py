@@ -205,7 +205,7 @@ class Connection(asyncio.Protocol):
         return replies
 
     def _with_followers(self, first: Call) -> list[Call]:
-        """Returns `first` and the requests after it that can share its transaction."""
+        """Returns `first` and the pipelined commands after it that can share its transaction."""
         calls, size = [first], self._parser.request_bytes
         if can_share(self._session, first):
             while len(calls) < limits.SHARED_CALLS_MAX and size < limits.SHARED_BYTES_MAX:

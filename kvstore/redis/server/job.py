@@ -47,7 +47,7 @@ class TooSlowToShare(Exception):
 
 
 class NeedsMoreTime(Exception):
-    """A job spent much of its timeout on collection pages, and must rerun with a longer timeout."""
+    """A job has spent much of its timeout on a large collection, and must rerun with more time."""
 
 
 Result = Done | Exception
@@ -101,7 +101,10 @@ class Job:
         self.size += sum(map(len, call.arguments))
 
     async def attempt(self, buffer: Buffer, until_s: float) -> Result:
-        """Runs the commands in `buffer`. Raises TooSlowToShare if one ends after `until_s`."""
+        """Runs the job's commands in the transaction of `buffer`, and returns their result.
+
+        Raises TooSlowToShare if a command ends after `until_s`.
+        """
         work, savepoint = self.work, buffer.savepoint()
         self.written, self.has_effects = [], False
         if work.watched and await self._has_watched_changed(buffer):

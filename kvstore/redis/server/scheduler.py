@@ -100,7 +100,10 @@ class Scheduler:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _admit(self, jobs: list[Job]) -> None:
-        """Starts the `jobs` whose keys are free. The other jobs wait, in order."""
+        """Starts the `jobs` whose keys no running transaction uses. The others wait, in order.
+
+        Jobs that have keys in common are grouped into one transaction.
+        """
         batches: list[_Batch] = []
         batch_of: dict[bytes, _Batch] = {}
         for job in jobs:
@@ -131,7 +134,10 @@ class Scheduler:
         self._reserved |= job.keys
 
     def _add_latecomers(self, batch: _Batch) -> None:
-        """Adds the waiting jobs that need only keys of `batch`, and overtake no other job."""
+        """Adds waiting jobs to the running transaction `batch`, if it already has all their keys.
+
+        A job is not added if it would overtake an earlier job on one of its keys.
+        """
         jobs, self._waiting, self._reserved = self._waiting, [], set()
         for job in jobs:
             if (
@@ -195,7 +201,10 @@ class Scheduler:
         return results
 
     async def _fill(self, buffer: Buffer, batch: _Batch) -> list[Result]:
-        """Runs the commands of `batch`, and leaves their commit enough time."""
+        """Runs the commands of `batch` in `buffer`, up to the commit, and returns their results.
+
+        Raises TooSlowToShare or NeedsMoreTime if they may have left too little time for the commit.
+        """
         clock, jobs = self._loop.time, batch.jobs
         if len(batch.reads) == 1 and all(job.is_read_only for job in jobs):
             # This takes one round trip and conflicts with no writer. Nothing confirms the read

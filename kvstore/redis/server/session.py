@@ -129,8 +129,8 @@ class Session:
     def write(self, data: bytes) -> None:
         """Sends `data` in the next turn of the event loop, or at once if there is much to send.
 
-        So a turn's replies and messages share a system call. And the calls of all connections
-        follow each other, which leaves the processor's caches warm for the code between them.
+        All output of one turn then takes one system call. The system calls of all connections also
+        run back to back, so they do not evict the gateway's other code from the CPU caches.
         """
         if not self._output:
             self._loop.call_soon(self.flush)

@@ -48,7 +48,10 @@ class Subscriptions:
 
     @asynccontextmanager
     async def joining(self) -> AsyncIterator[int]:
-        """Ensures that the channels are watched, and yields the current revision for `add`."""
+        """A context in which to `add` subscriptions. Starts the watch of all channels if needed.
+
+        Yields the current revision, after which a new subscriber gets messages.
+        """
         self._joining += 1
         try:
             revision = (await self._client.read(self._prefix)).receipt.revision

@@ -20,7 +20,10 @@ Item = tuple[bytes, bytes]
 
 
 class Map:
-    """Maps names to values. An entry is the name's hash, its length, the name and the value."""
+    """Maps names to values, in a tree.
+
+    Each tree entry consists of the name's hash, the name's length, the name and the value.
+    """
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
@@ -130,9 +133,10 @@ class Set(Mapped):
 
 
 class Hash(Mapped):
-    """A hash. Values begin with a serial number, so that fields are listed in insertion order.
+    """A Redis hash.
 
-    The metadata is the last serial number.
+    Each stored value begins with a serial number, so that fields can be listed in insertion order.
+    The collection's metadata holds the last serial number that was used.
     """
 
     KIND: ClassVar[Kind] = Kind.HASH

@@ -31,7 +31,10 @@ class History(NamedTuple):
 
 
 class Stream(Structure):
-    """A stream. An entry of its tree is an id, followed by the fields encoded as a leaf."""
+    """A Redis stream.
+
+    Each tree entry is an id followed by the fields, which use the same encoding as a leaf node.
+    """
 
     KIND: ClassVar[Kind] = Kind.STREAM
     SEPARATORS: ClassVar[tuple[int, ...]] = (_ID_BYTES,)

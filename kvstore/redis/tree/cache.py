@@ -34,9 +34,10 @@ class Page(NamedTuple):
 
 
 class PageCache:
-    """Keeps the most recently used pages.
+    """Keeps the most recently used pages (stored tree nodes) of collections.
 
-    It needs no invalidation, because readers ask for the checksum that the page's parent names.
+    The cache needs no invalidation: a reader knows the page's current checksum from the parent
+    node, and gets only a version with that checksum.
     """
 
     def __init__(self, bytes_max: int = CACHE_BYTES) -> None:

@@ -1,4 +1,7 @@
-"""The buffered changes to the pages of one collection, and two ways to commit them."""
+"""The buffered changes to the pages (stored tree nodes) of one collection, and their commit.
+
+A few pages are written within the transaction; many pages are written ahead of it.
+"""
 
 from __future__ import annotations
 
@@ -59,10 +62,12 @@ class Changes:
             txn.delete(self.key(number))
 
     async def write_ahead(self, kv: AsyncClient[bytes], txn: AsyncTransaction[bytes]) -> None:
-        """Stores the changed pages now under new numbers, and updates `payload` to refer to them.
+        """Writes the changed pages before the commit, because they are too many for `txn`.
 
-        The new pages are listed as garbage with a lease. `txn` withdraws these lists, and lists the
-        old pages instead. So the sweeper deletes the right pages whether or not `txn` commits.
+        The pages get new numbers, and the root in `payload` is updated to refer to them. They are
+        first listed as garbage, under a lease that keeps the sweeper away for now. `txn` deletes
+        these lists, and lists the old pages instead. So the sweeper deletes the right pages whether
+        or not `txn` commits.
         """
         self._register(txn)
         database = self.place.database
@@ -96,7 +101,11 @@ class Changes:
             yield layout.new_list_name(self.id), pages
 
     def _renumber(self) -> None:
-        """Gives each written page a new number. The parent of a written page is written too."""
+        """Gives each changed page a new number, and updates the links to it, up to the root.
+
+        This relies on the parent of a changed page always being among the changed pages, or the
+        root.
+        """
         old, self.written = self.written, {}
 
         def renumbered(node: Node) -> Node:

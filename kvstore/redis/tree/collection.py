@@ -17,7 +17,7 @@ from kvstore.redis.tree.tree import Tree
 
 
 class Collection:
-    """The trees under one root.
+    """The B+ trees that store one Redis collection, opened for one command.
 
     Changes are private until `save`, so a failed command has no effect.
     """
@@ -25,7 +25,10 @@ class Collection:
     def __init__(
         self, pages: Pages, place: Place, payload: bytes | None, separators: Sequence[int]
     ) -> None:
-        """Opens the root `payload`, or a new collection. `separators` has one item per tree."""
+        """Opens the collection whose encoded root is `payload`, or a new one if that is None.
+
+        `separators` gives, for each tree, how many leading bytes of an entry its branches store.
+        """
         root = decode_root(payload) if payload else Root(b"", b"", [Node() for _ in separators])
         if len(root.nodes) != len(separators):
             raise UnreadableCollection("the collection is damaged: its root has the wrong type")

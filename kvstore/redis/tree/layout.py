@@ -32,17 +32,19 @@ class Place(NamedTuple):
 
 
 def guides_sweeper(key: bytes) -> bool:
-    """Returns whether `key` is a register entry or a garbage list, under any prefix.
+    """Returns whether `key` is a bookkeeping key by which the sweeper finds unused pages.
 
-    A copy of a database must write these keys last, or a sweeper would act on half of the data.
+    These are the register entries and garbage lists, under any prefix. A copy of a database must
+    write them last, or a sweeper would act on half of the data.
     """
     return _SWEPT_RECORD.search(key) is not None
 
 
 def new_id(place: Place) -> bytes:
-    """Returns a unique id, with a hash tag that puts the pages in the partition of the root.
+    """Returns a unique id for a new collection, which becomes part of the keys of its pages.
 
-    If no tag can do that, the pages at least share a partition with each other.
+    The id has a hash tag that puts the pages in the same partition as the collection's own key. If
+    no tag can do that, the pages at least share a partition with each other.
     """
     unique = _unique()
     stored = place.database + place.key
@@ -64,7 +66,7 @@ def page_key(database: bytes, collection_id: bytes, page: int) -> bytes:
 
 
 def new_list_name(collection_id: bytes) -> bytes:
-    """Returns the name of a new garbage list, which is also the name of its lease."""
+    """Returns a unique name for a list of pages to delete. The list's lease has the same name."""
     return collection_id + _unique()
 
 

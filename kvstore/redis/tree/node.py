@@ -17,7 +17,10 @@ _HEADER: Final = struct.Struct(">BI")
 
 @dataclass(slots=True)
 class Node:
-    """A leaf with entries, or a branch with one item per child in each of its lists."""
+    """A node of a B+ tree: a leaf with entries, or a branch.
+
+    In a branch, each of the parallel lists has one item per child.
+    """
 
     height: int = 0
     """The node's height in the tree; 0 for a leaf."""

@@ -30,7 +30,10 @@ Link = tuple[int, int]
 
 
 class NewRoot(NamedTuple):
-    """Tells the transaction to store `new` under a key, if the key still holds `old`."""
+    """Tells the transaction to replace a collection's encoded root `old` by `new`.
+
+    This applies only if the key at `place` still holds `old`.
+    """
 
     place: Place
     old: bytes
@@ -38,10 +41,11 @@ class NewRoot(NamedTuple):
 
 
 class Pages:
-    """Reads pages and buffers changes to them until `flush`.
+    """Reads the pages (stored tree nodes) of collections, and buffers changes until `flush`.
 
-    Pages are read outside the transaction, which therefore compares only roots. That is safe
-    because every change rewrites the root, and each node holds the checksums of its children.
+    Pages are read outside the transaction, so its commit validates only the root of each
+    collection. That is safe because every change rewrites the root, and each node holds the
+    checksums of its children.
     """
 
     def __init__(self, kv: AsyncClient[bytes], cache: PageCache, value_bytes_max: int) -> None:
@@ -96,7 +100,7 @@ class Pages:
         self.edits.append(edit)
 
     def rename(self, payload: bytes, source: Place, target: Place) -> None:
-        """Records that the root `payload` moves to another key of the same database."""
+        """Records that the collection with root `payload` moves to another key of its database."""
         if collection_id := decode_root(payload).id:
             self.write(Edit(collection_id, source, target, payload, {}, ()))
 
@@ -117,9 +121,10 @@ class Pages:
         return payload
 
     async def flush(self, txn: AsyncTransaction[bytes]) -> list[NewRoot]:
-        """Adds the buffered changes to `txn`, and returns the roots that this has changed.
+        """Adds the buffered page changes to `txn`, and returns the roots that must be replaced.
 
-        Roots change only if there are too many pages for one commit.
+        If there are too many pages for one commit, they are written beforehand under new numbers.
+        Only then does the root of a collection change here.
         """
         edits_by_id: dict[bytes, list[Edit]] = {}
         for edit in self.edits:

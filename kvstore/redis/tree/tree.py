@@ -154,7 +154,10 @@ class Tree:
         self.root = root if root.entries else Node()
 
     async def _splice(self, node: Node, start: int, stop: int, entries: Sequence[bytes]) -> None:
-        """Edits `node`, which may become empty or too large. Its children become neither."""
+        """Replaces the entries from `start` to `stop` in the subtree of `node`.
+
+        Children are split or merged as needed. `node` itself may be left empty or too large.
+        """
         if not node.height:
             node.entries[start:stop] = entries
             return
@@ -177,9 +180,10 @@ class Tree:
         node.replace(first, last + 1, parent)
 
     async def _merge(self, rest: Node, branch: Node, first: int, last: int) -> tuple[int, int]:
-        """Adds a neighbor of the children `first` to `last` to `rest`, if both fit one page.
+        """Merges the small node `rest` with a neighboring child of `branch`, if both fit one page.
 
-        Returns the range of children that `rest` now replaces.
+        `rest` replaces the children `first` to `last`. Returns that range, extended by any neighbor
+        that was merged.
         """
         index = first - 1 if first else last + 1
         if index == len(branch.pages):
@@ -192,7 +196,10 @@ class Tree:
         return min(first, index), max(last, index)
 
     def _adopt(self, children: list[Node], height: int, reusable: list[int]) -> Node:
-        """Returns a branch over `children`, which replace the pages `reusable`."""
+        """Stores `children` as pages, and returns a branch that links to them.
+
+        The page numbers in `reusable` are used first, and pages that are left over are deleted.
+        """
         self._delete(reusable[len(children) :])
         branch = Node(height)
         for index, child in enumerate(children):
@@ -236,7 +243,10 @@ class Tree:
 
 
 def _children_between(branch: Node, start: int, stop: int) -> tuple[int, int, int]:
-    """Returns the first and last child that hold a range, and the first child's position."""
+    """Returns the first and last child of `branch` with entries from `start` to `stop`.
+
+    The third result is the position of the first of these children's first entry.
+    """
     ends = list(accumulate(branch.counts))
     first = min(bisect_right(ends, start), len(ends) - 1)
     return first, max(first, bisect_left(ends, stop)), ends[first] - branch.counts[first]

@@ -39,7 +39,7 @@ class Begun:
 
 @dataclass(frozen=True, slots=True)
 class Scene:
-    """The cluster on which a fault acts, and the round that was drawn for it."""
+    """What a fault acts on: the cluster, and the random parameters drawn for this fault."""
 
     target: Target
     round: Round

@@ -18,13 +18,13 @@ _RESET_EVERY_S: Final = (0.05, 0.5)
 
 
 class _Cut(Fault):
-    """The base of faults that cut or slow some directions between nodes."""
+    """The base class of faults that cut or slow the links between nodes."""
 
     breaks = Part.LINKS
     nodes_min = 2
 
     async def heal(self) -> None:
-        """Restores all directions."""
+        """Restores all links, in both directions."""
         await self.scene.mesh.clear()
 
 
@@ -99,7 +99,7 @@ class Slow(_Cut):
     breaks = Part.SPEED
 
     async def begin(self) -> Begun:
-        """Slows one node's links, according to the round's strength."""
+        """Slows one node's links, by an amount that the fault's random strength determines."""
         victim, *others = self.round.nodes
         strength = self.round.strength
         delay_s = _DELAY_S[0] + strength * (_DELAY_S[1] - _DELAY_S[0])

@@ -35,7 +35,7 @@ class _LeadingNode(_OneNode):
     """The base of faults that hit the node that leads the most partitions."""
 
     async def choose(self) -> str:
-        """Returns the leading node, or the first drawn node if there is no leader."""
+        """Returns the node that leads the most partitions, or a random node if none leads."""
         return await self.scene.leading() or self.round.nodes[0]
 
 

@@ -48,7 +48,10 @@ class MixedJudgement:
 
 
 def at_any_time(operation: Operation, _ttl_s: float) -> int:
-    """Implements EarliestExpiry for histories whose clocks may have jumped."""
+    """Returns the start of `operation` as the earliest time at which its TTL can expire.
+
+    This is the EarliestExpiry for histories whose clocks may have jumped.
+    """
     return operation.invoked_ns
 
 
@@ -120,15 +123,15 @@ class _Judge:
             self._settle()
 
     def _is_whole(self, call: Call) -> bool:
-        """Returns False if the call may have more changes after the recorded change stream ends."""
+        """Returns whether the recorded change stream runs long enough to cover all of `call`."""
         placed = self._writes.placed(call)
         return placed is None or placed.moment.latest_ns < self._reference.complete_ns
 
     def _linearizable_reads(self, operation: Operation, call: Call) -> list[tuple[Read, Moment]]:
-        """Returns the reads of a call that took effect.
+        """Returns the reads of `call` that must be linearizable, each with its linearization point.
 
-        A write that is missing from the change stream counts as a read that matches no state of its
-        key.
+        An acknowledged write that is missing from the change stream counts as a read that matches
+        no state of its key.
         """
         placed = self._writes.placed(call)
         if placed is not None:
@@ -139,7 +142,10 @@ class _Judge:
         return list(with_moments(reads_of(operation, call, self._writes), self._schedule))
 
     def _check_unplaced(self, operation: Operation, call: Call) -> None:
-        """Checks refusals and stale reads, which only need to match some state of their key."""
+        """Checks refused writes and stale reads, which get no linearization point.
+
+        Their responses only need to match some state that the key had in the allowed period.
+        """
         start_ns, end_ns = operation.invoked_ns, operation.returned_ns or inf
         if call.refusal in (Refusal.CONDITION, Refusal.NOT_A_NUMBER):
             check_any(reads_of(operation, call, self._writes), start_ns, end_ns, "during the call")

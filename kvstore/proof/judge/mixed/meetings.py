@@ -20,7 +20,10 @@ PAIRS: Final = frozenset(_pair(*each) for each in combinations_with_replacement(
 
 
 def meetings(operations: Iterable[Operation]) -> Counter[str]:
-    """Returns how often successful concurrent calls used each of PAIRS on the same key."""
+    """Counts, for each pair of features, how often they were used concurrently on one key.
+
+    Only successful calls count.
+    """
     counts: Counter[str] = Counter()
     under_way: list[tuple[int, set[bytes], tuple[Feature, ...]]] = []
     for each in sorted(operations, key=lambda each: each.invoked_ns):

@@ -33,7 +33,10 @@ class Read:
     accesses: Sequence[Access]
 
     def fitting(self, positions: range, end_ns: float) -> Iterator[int]:
-        """Yields the `positions` whose key states match the response, if read by `end_ns`."""
+        """Yields the `positions` in the key's timeline whose state could explain this read.
+
+        `end_ns` is the latest time at which the read can have happened.
+        """
         timeline, call = self.timeline, self.call
         if timeline.partition in call.revisions:
             stated = timeline.at_revision(call.revisions[timeline.partition])
@@ -87,9 +90,10 @@ def with_moments(reads: Sequence[Read], schedule: Schedule) -> Iterator[tuple[Re
 
 
 def place(reads: Iterable[tuple[Read, Moment]]) -> list[tuple[Read, Moment]]:
-    """Orders each read between the first and the last key state that match its response.
+    """Constrains the linearization point of each read to the key states that explain it.
 
-    Returns the reads that also have non-matching states in that interval. Raises Contradiction.
+    The point must lie between the first and the last matching state. Returns the ambiguous reads:
+    those with a non-matching state in between. Raises Contradiction.
     """
     ambiguous = []
     for read, moment in reads:

@@ -42,7 +42,7 @@ class Reference:
             self.partitions.setdefault(partition, []).append(entry)
 
     def covers(self, operation: Operation) -> bool:
-        """Returns whether `operation` succeeded, and the stream has all that it read and wrote."""
+        """Returns whether `operation` succeeded before the end of the recorded change stream."""
         return operation.is_ok and (operation.returned_ns or 0) < self.complete_ns
 
     def between(self, partition: int, after: int, through: int) -> list[Change]:

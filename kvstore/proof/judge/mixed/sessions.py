@@ -63,7 +63,11 @@ def _written(
 
 
 def _read(read: Read, floors: Mapping[_Place, _Floor]) -> tuple[_Place, int]:
-    """Returns the partition of `read`, and the oldest matching revision that the session allows."""
+    """Checks that a session read is no older than what its session had seen (`floors`).
+
+    Returns the read's partition, and the oldest revision that explains the read. Raises
+    Contradiction if there is none.
+    """
     timeline, end_ns = read.timeline, read.operation.returned_ns or inf
     floor = max(floors[timeline.partition], floors[read.accesses[0].key], key=lambda x: x.revision)
     first, end = timeline.at_revision(floor.revision).start, timeline.between(-inf, end_ns).stop

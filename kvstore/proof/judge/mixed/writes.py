@@ -134,7 +134,7 @@ class Writes:
         timeline.append(State(None, change.revision, moment, change))
 
     def _hide(self, timeline: Timeline) -> None:
-        """Adds the state in which the key's last value has expired, if that value has a TTL."""
+        """If the key's last value has a TTL, appends a state in which that value has expired."""
         last = timeline.states[-1]
         if last.expires_ns != inf:
             moment = self._schedule.add()

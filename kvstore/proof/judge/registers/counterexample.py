@@ -38,7 +38,10 @@ def find_counterexample(
 
 
 def _as_known_at(operations: Sequence[Operation], at_ns: int) -> dict[int, Operation]:
-    """Returns `operations` by position, with the responses after `at_ns` made unknown."""
+    """Returns the history as it was known at `at_ns`, by position in `operations`.
+
+    Operations that began later are left out, and those still in flight have an unknown outcome.
+    """
     known: dict[int, Operation] = {}
     for place, operation in enumerate(operations):
         returned_ns = operation.returned_ns
@@ -185,11 +188,12 @@ class _Shrinker:
         effects: Sequence[Effect],
         leaving: Collection[int],
     ) -> bool:
-        """Returns whether no step in `needing` can have read the value of this write.
+        """Returns whether the write at `place` can be removed without removing its value's readers.
 
-        Each such step must have ended before the write, or follow a later write that is kept. The
-        last write of a value always counts as a source, so that the counterexample shows where the
-        value came from.
+        `needing` lists the operations that require the value. None of them can have read this write
+        if each ended before the write, or follows a later write that is kept. The last remaining
+        write of a value is never removed alone, so that the counterexample shows where the value
+        came from.
         """
         write, value = self._kept[place], effects[place].writes
         if write.returned_ns is None or len(needing) > _NEEDING_MAX:
@@ -214,7 +218,10 @@ class _Shrinker:
         return True
 
     def _without(self, places: Sequence[int]) -> list[Operation]:
-        """Returns the operations minus those at `places`; all of them if removal is invalid."""
+        """Returns the kept operations without those at `places` and those that depend on them.
+
+        Returns all kept operations if the removal could make a valid history look invalid.
+        """
         effects = self._effects()
         by_need: dict[object, list[int]] = {}
         for place, effect in enumerate(effects):

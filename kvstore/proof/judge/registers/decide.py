@@ -79,7 +79,11 @@ def _sources(steps: Steps) -> list[int]:
 
 
 def _clusters(steps: Steps) -> list[tuple[int, int]] | None:
-    """Returns (first_end, last_start) by cluster; None if a step ends before its value exists."""
+    """Groups each write with the reads of its value, and returns each group's time bounds.
+
+    The bounds are the earliest end and the latest start in the group. Returns None if a read ends
+    before the write of its value begins.
+    """
     sources = _sources(steps)
     first_end = {steps.initial: _BEFORE_ALL_NS}
     last_start = {steps.initial: _BEFORE_ALL_NS}

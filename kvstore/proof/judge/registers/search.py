@@ -209,9 +209,10 @@ class Search:
         return step < self._base or bool(self._bits >> (step - self._base) & 1)
 
     def _place_what_changes_nothing(self) -> list[int] | None:
-        """Places non-writing steps until none fits.
+        """Appends to the order all steps that write nothing and fit the current value.
 
-        Returns the unplaced certain steps that may come next, or None if all are placed.
+        Returns the steps that certainly took effect and may come next, or None if all such steps
+        are already in the order.
         """
         steps = self._steps
         while True:
@@ -273,7 +274,11 @@ class Search:
         return [*reversed(optional), *certain]
 
     def _may_overwrite(self, step: int) -> bool:
-        """Returns whether steps that need the current value can still get it after `step`."""
+        """Returns whether the write `step` may come next without destroying a value still needed.
+
+        That is so if no other remaining step needs the current value, or if it can be written
+        again.
+        """
         value, writes = self._value, self._steps.writes[step]
         if writes == value or self._writers[value]:
             return True
@@ -309,7 +314,10 @@ class Search:
         return True
 
     def _optional(self, until: int) -> Iterator[int]:
-        """Yields the first unused optional step of each effect, if it was invoked by `until`."""
+        """Yields the steps of unknown outcome that are worth trying next, if invoked by `until`.
+
+        Of several such steps with the same effect, only the first unused one is considered.
+        """
         steps = self._steps
         for (requires, avoids, writes), members in self._classes.items():
             if requires not in (ANY, self._value) or avoids == self._value:

@@ -113,7 +113,7 @@ class _Explained:
         return told
 
     def _by_time(self, link: Link, own: bytes, written: bytes) -> str:
-        """Explains how real time shows that `written` came later than `own`."""
+        """Explains by start and end times why the value `written` is newer than `own`."""
         earlier, later = self._versions[link.key, own], self._versions[link.key, written]
         one, other = "it", self.name(link.after)
         if earlier.first_to_end != link.before:
@@ -123,7 +123,7 @@ class _Explained:
         return f"{one} had ended before {other} began"
 
     def _with(self, number: int, version: Version, value: bytes) -> str:
-        """Names a transaction and how it knew a version, such as `the 3rd, which read "1",`."""
+        """Names a transaction and its use of `value`, such as `the 3rd, which read "1",`."""
         knew = "wrote" if number == version.writer.transaction else "read"
         return f'{self.name(number)}, which {knew} "{to_cell(value)}",'
 

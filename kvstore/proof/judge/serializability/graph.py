@@ -121,7 +121,10 @@ class Graph:
         return _closed_by_time(path)
 
     def _knots(self, component: Sequence[int]) -> Iterator[list[Link]]:
-        """Yields the shortest cycle of each subcomponent, using the simplest kinds of edge."""
+        """Yields short cycles in a strongly connected `component`, preferring the simplest anomaly.
+
+        Tries write-write edges alone first, then adds write-read, read-write and real-time edges.
+        """
         for kinds in (WW, WW | WR, WW | WR | RW):
             inner = self._within(component, kinds)
             knots = [knot for knot in components(inner) if len(knot) > 1]

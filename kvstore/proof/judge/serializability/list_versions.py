@@ -101,7 +101,10 @@ def _by_version(elements: Sequence[bytes], reads: Sequence[Use]) -> list[list[Us
 def _replace(
     of: KeyUses, graph: Graph, last: Use | None, readers: Sequence[Use], writers: Sequence[Use]
 ) -> None:
-    """Records that `writers` come after `last`, the writer of a version, and its `readers`."""
+    """Adds edges to `graph` that order `writers` after one version of a list.
+
+    They come after `last`, which wrote that version, and after the version's `readers`.
+    """
     before = [(reader.transaction, RW) for reader in readers]
     if last is not None:
         before.append((last.transaction, WW))

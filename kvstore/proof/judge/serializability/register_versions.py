@@ -93,7 +93,10 @@ def _order_by_time(key: bytes, versions: Sequence[Version], graph: Graph) -> Non
 
 
 def _next(version: Version, by_begin: Sequence[Version], place: int) -> Iterator[Version]:
-    """Yields the versions from `place` on that no other such version precedes in real time."""
+    """Yields the versions that may directly follow `version` in real time.
+
+    The candidates are `by_begin[place:]`. A candidate is left out if another one precedes it.
+    """
     first_end_ns = inf
     for other in islice(by_begin, place, None):
         if other.last_begin_ns > first_end_ns:

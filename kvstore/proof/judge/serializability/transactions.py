@@ -81,7 +81,11 @@ class _Known:
             of_key[value] = use
 
     def _find_effective(self) -> set[int]:
-        """Returns the acknowledged transactions, plus unknown ones that a committed one read."""
+        """Returns the transactions that took effect.
+
+        These are the acknowledged ones, and those of unknown outcome whose writes were read by a
+        transaction that took effect.
+        """
         effective = {number for number, each in enumerate(self._transactions) if each.is_ok}
         open_ones = {
             number
@@ -101,9 +105,10 @@ class _Known:
         return effective
 
     def _values_found(self, key: bytes, found: bytes, longest: dict[bytes, bytes]) -> list[bytes]:
-        """Returns the values in `found`.
+        """Returns the written values that a read of `key` with the result `found` has observed.
 
-        For a list, returns only new elements, since nearly all reads are prefixes of the longest.
+        For a list, returns only the elements beyond the `longest` read so far, since nearly all
+        reads are prefixes of that one.
         """
         if key not in self.lists:
             return [found]

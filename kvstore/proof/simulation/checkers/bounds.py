@@ -33,7 +33,7 @@ class BoundedHosts(Checker):
     """
 
     def on_round(self, node: Node) -> None:
-        """Checks the admitted requests, the open scrub views and the pending disk writes."""
+        """Checks the bounds on admitted requests, snapshots open for scrubs, and pending writes."""
         host = node.host
         admission, limits = host.admission, host.admission.limits
         if admission.requests < 0 or admission.bytes < 0:
@@ -77,7 +77,7 @@ class BoundedHosts(Checker):
 
 
 class BoundedReplicas(ReplicaChecker):
-    """Checks the bounds of a replica: its proposals, windows, reads and uncommitted entries.
+    """Checks a replica's bounds on proposals, unacknowledged appends, reads and uncommitted data.
 
     A small run never reaches high bounds. So this also checks that each count returns to zero when
     nothing is left to count: a count that leaks is a queue that will one day stay full.
@@ -93,7 +93,7 @@ class BoundedReplicas(ReplicaChecker):
         self._config = node.host.config
 
     def on_change(self, change: Change) -> None:
-        """Checks the pending proposals and, on a leader, the reads and windows."""
+        """Checks pending proposals and, on a leader, waiting reads and unacknowledged appends."""
         key = (change.node, change.group)
         highest = int(change.now.last_index)
         if change.before is not None:

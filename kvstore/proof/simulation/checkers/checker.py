@@ -76,10 +76,10 @@ class Checker:
     """
 
     def on_start(self, node: Node) -> None:
-        """Called when `node` has started, before the first round of its host."""
+        """Called when `node` has started, before it processes any input."""
 
     def on_round(self, node: Node) -> None:
-        """Called after each round of the node's host."""
+        """Called after each round, in which the node processes all input that has arrived."""
 
     def on_send(self, node: Node, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
         """Called when the node hands `messages` to the network."""
@@ -116,7 +116,7 @@ class View(NamedTuple):
 
 @dataclass(slots=True)
 class Change:
-    """The changes that a round made in one replica."""
+    """How one replica has changed since the checkers last saw it."""
 
     node: MemberId
     """The member of the group. A node that left and came back is a different member."""
@@ -148,7 +148,7 @@ class ReplicaChecker(Checker):
     """A checker that inspects one replica at a time, whenever that replica changes."""
 
     def on_change(self, change: Change) -> None:
-        """Called once for all the changes that a round or a start made in one replica."""
+        """Called when a replica has started or changed, with all changes since the last call."""
 
 
 class _Known:
@@ -181,14 +181,14 @@ class _Known:
 
 
 class ReplicaWatch(Checker):
-    """Scans the replicas once per round, and reports each one's changes to `checkers`."""
+    """Detects changes of replicas after each round of a node's work, and tells `checkers`."""
 
     def __init__(self, checkers: Sequence[ReplicaChecker]) -> None:
         self._checkers: Final = checkers
         self._known: dict[ReplicaId, dict[GroupId, _Known]] = {}
 
     def on_start(self, node: Node) -> None:
-        """Forgets the node's previous views, and reports all of its replicas as new."""
+        """Forgets what was last seen of the node's replicas, and reports all of them as new."""
         for known in self._known.setdefault(node.replica_id, {}).values():
             known.view = None
         self.on_round(node)
@@ -220,7 +220,7 @@ class ReplicaWatch(Checker):
 
 
 def electorate(replica: Replica) -> Electorate:
-    """Returns the sets of voters in the configuration of `replica`."""
+    """Returns the voters of the replica's configuration: one set, or two in joint consensus."""
     configuration = replica.core.configuration
     if configuration.outgoing:
         return (configuration.voters, configuration.outgoing)

@@ -126,7 +126,7 @@ class DiskRecord(Checker):
         self.on_round(node)
 
     def on_round(self, node: Node) -> None:
-        """Creates a DiskLog for each new replica, whose log holds what was found on disk."""
+        """Starts a DiskLog for each new replica, from the log that the replica loaded from disk."""
         seen, replicas = self._seen[node.replica_id], node.host.replicas
         if seen != replicas:
             self._seen[node.replica_id] = dict(replicas)

@@ -97,11 +97,12 @@ class StateMachineSafety(ReplicaChecker):
 
 
 class AppliedBeforeAnswered(ReplicaChecker):
-    """Checks that a write is applied, or is an intent of a decided transaction, before its ack.
+    """Checks that some replica has applied each write before the write is acknowledged.
 
-    A leader responds only after it has applied the entry, so the entry is seen before the response.
-    The history alone reveals a lost acknowledged write only if someone reads the key before the
-    next write. Writes must be unique: clients write each value once.
+    A write also counts as applied if it is prepared as part of a transaction. A leader responds
+    only after it has applied the entry, so the entry is seen before the response. The history alone
+    reveals a lost acknowledged write only if someone reads the key before the next write. Writes
+    must be unique: clients write each value once.
     """
 
     def __init__(self) -> None:

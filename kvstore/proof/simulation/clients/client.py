@@ -178,7 +178,7 @@ class SimulatedClient(Machine):
             self.loop.spawn(self._limited(self.operate(Kind.GET, key)))
 
     async def _operate_plainly(self, op: Kind, key: bytes, address: str) -> None:
-        """Runs one operation as a gateway call, as a caller without the client library would."""
+        """Runs one operation as a plain Get, Put or Delete RPC, without the client library."""
         value, channel = self._value_for(op), self.open_channel(self._cluster, address)
         try:
             with self.session.asking(op, key, value) as answer:

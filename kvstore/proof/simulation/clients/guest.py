@@ -132,7 +132,7 @@ class Guest(Machine):
 def draw_guests(
     cluster: Cluster, journal: RunJournal, profile: Profile
 ) -> tuple[list[Guest], list[Workload]]:
-    """Draws the guests of a seed and their workloads."""
+    """Chooses the short-lived clients (guests) of a run, and the workloads that they run."""
     random = cluster.kernel.random("guests")
     if profile.guests is Guests.MIXED:
         guests, sessions = random.choice(((2, 2), (3, 1), (4, 1)))

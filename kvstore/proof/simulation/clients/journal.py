@@ -153,9 +153,10 @@ def ends_of(ttls: Sequence[Ttl], fastest: float, jumps: Jumps) -> list[Operation
 
 
 def _may_be_last(ttls: Sequence[Ttl]) -> list[Ttl]:
-    """Returns the writes whose TTL may be in effect, because no later write is known.
+    """Returns the writes of one value whose TTL may have been the last to be set.
 
-    A renewal always follows the put of its value.
+    A write is ruled out if a successful renewal is known to follow it. A renewal always follows the
+    put of its value.
     """
     renewals = [each for each, _ttl_s in ttls if each.op is Kind.CAS and each.applied]
     return [

@@ -45,7 +45,7 @@ class Keeper(Machine):
         """When set, the keeper makes no more changes."""
 
     def caller(self) -> Caller:
-        """Returns the identity of a member node: the keeper has the nodes' certificates."""
+        """Returns the identity that this machine presents: it uses a member node's certificate."""
         node = min(self._cluster.soundness.member_names, default=None)
         return Caller(f"{self.name}:1", node=node)
 
@@ -113,10 +113,10 @@ class Keeper(Machine):
         return max(led, key=_term, default=None)
 
     def _reaches(self, term: int, name: str, since_s: float) -> bool:
-        """Returns whether a node must know of a change acknowledged at `since_s` in `term`.
+        """Returns whether node `name` must by now know of a permission change.
 
-        The node must know if that term's leader still leads and nothing has disturbed the two nodes
-        or their links.
+        The change was acknowledged at `since_s`, in `term` of the meta group. The node must know if
+        that term's leader still leads, and nothing has disturbed the two nodes or their links.
         """
         leader, node = self._meta_leader(), self._cluster.machines[name]
         now_ns, loop = self.kernel.now_ns, asyncio.get_running_loop()

@@ -37,7 +37,11 @@ def swapped_addresses(scene: Scene) -> Undo | None:
 
 
 def _movable(scene: Scene) -> list[SimulatedNode]:
-    """Returns the nodes whose feature level allows a new address; none while any node is moved."""
+    """Returns the running nodes that may be given a new address.
+
+    Their feature level must support that. Returns none while any node is away from its original
+    address.
+    """
     machines = scene.cluster.machines.values()
     if any(node.settings.advertised_address != node.original_address for node in machines):
         return []

@@ -45,7 +45,11 @@ def copied_data(scene: Scene) -> Undo | None:
 
 
 def _can_be_copied(node: SimulatedNode) -> bool:
-    """Excludes nodes with damaged data: the copy would ask to replace the node, and succeed."""
+    """Returns whether a copy of `node` may be started.
+
+    The node's data must be intact. A copy of damaged data would ask to replace the original node,
+    and succeed.
+    """
     return (
         node.is_up
         and not node.is_rotten

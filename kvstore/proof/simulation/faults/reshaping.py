@@ -87,7 +87,7 @@ def pause_balance(scene: Scene) -> Undo | None:
 
 
 def _strike_soon(scene: Scene, node: SimulatedNode) -> None:
-    """Sometimes cuts the power of `node` or of a leader in the middle of the change."""
+    """Sometimes schedules a power cut of `node` or a leader, to hit a membership change."""
     random, kernel = scene.random, scene.cluster.kernel
     if random.random() > _STRUCK:
         return

@@ -78,7 +78,11 @@ class Ledger:
                     write.must_stay = write.must_stay or _has(node, write.receipts[0])
 
     def judge(self, found: Collection[bytes], at_risk: Collection[PartitionId]) -> None:
-        """Checks the keys `found` after a recovery that reported the partitions `at_risk`."""
+        """Checks that a recovery has lost only writes that it was allowed to lose.
+
+        `found` has the keys that exist afterwards, and `at_risk` the partitions for which the
+        recovery announced possible losses. Raises Violation.
+        """
         for write in self.writes:
             missing = [key for key in write.keys if key not in found]
             may_be_lost = write.era < self.era and any(

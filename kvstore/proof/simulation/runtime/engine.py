@@ -110,7 +110,7 @@ class SilentDamage:
         self._write(engine, 0)
 
     def _copies(self, engine: SimulatedEngine) -> dict[bytes, Events]:
-        """Returns the events that replaced the damaged record, by engine key."""
+        """Returns the change history entries with a copy of the damaged record, by engine key."""
         start, end = _bounds(self.group, self._generation, Keyspace.EVENTS)
         page = engine.scan(start + b"\0", end, limit=1 << 20, bytes_max=1 << 30)
         entries = zip(page.keys, map(decode_events, page.values), strict=True)

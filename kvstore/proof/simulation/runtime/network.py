@@ -137,7 +137,10 @@ class Network:
     # Traffic
 
     def send_round(self, source: str, target: str, deliver: Deliver) -> str:
-        """Sends a peer message batch, which may be lost. Returns its fate, for the trace."""
+        """Sends a batch of messages from one node to another. The batch may be lost.
+
+        Returns a label for the trace, such as "lost", or "" for a normal delivery.
+        """
         state = self.link(source, target)
         state.rounds += 1
         if state.cuts:

@@ -111,7 +111,7 @@ class SimulatedLinks:
             self._broke(to, stream)
 
     def _encode(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> tuple[bytes, int]:
-        """Returns an encoded round and its hash. Empty rounds are common, so they are cached."""
+        """Returns an encoded message batch and its hash. Caches the frequent empty batches."""
         introduction = self._introduce(to)
         if not messages:
             greeting = self._greetings.get(to)

@@ -93,9 +93,9 @@ class Context:
 
 
 class RoundsContext(Context):
-    """The context of a stream of rounds, which passes each round to the handler as it arrives.
+    """The context of a peer's stream, which passes each message batch (round) to the handler.
 
-    Rounds are the most frequent event, so their handler has no task. Its coroutine is resumed only
+    Batches are the most frequent event, so their handler has no task. Its coroutine is resumed only
     when the stream ends.
     """
 
@@ -220,8 +220,8 @@ class SimulatedServer:
     ) -> None:
         """Starts a unary call, and passes its result to `answer` unless the call is cancelled.
 
-        Must be called on this server's loop. `call` identifies the call for `cancel`, and `callers`
-        belongs to the connection.
+        Must be called on this server's loop. `call` identifies the call for `cancel`. `shown` has
+        the client's credentials, and `callers` is the connection's cache of client identities.
         """
         if not self.is_open:
             answer(CallFailed(Code.UNAVAILABLE, "the server is stopping"))

@@ -123,7 +123,7 @@ class Failure:
         return cls(invariant, detail, "".join(lines), tuple(recent))
 
     def readable(self, count: int) -> list[Event]:
-        """Returns the last `count` events, omitting frequent ones such as rounds and messages."""
+        """Returns the last `count` events, without frequent kinds such as peer messages."""
         return [event for event in self.recent if event.kind not in _FREQUENT][-count:]
 
 

@@ -51,7 +51,7 @@ class Actor:
         return feature in self.features and self.random.random() < share
 
     def some_keys(self, most: int) -> list[bytes]:
-        """Returns the actor's key and up to `most` others, from any partitions."""
+        """Returns the key assigned to this actor, and up to `most` others from any partitions."""
         random = self.random
         others = [
             random.choice(self.space.keys if random.random() < _OTHER_KEY else self.hot)
@@ -67,7 +67,11 @@ class Actor:
 
     @contextmanager
     def calling(self, call: Call) -> Iterator[None]:
-        """Records the call that the block makes. A refusal ends the block and is its result."""
+        """Records in the history the client call that the `with` block makes.
+
+        A failed condition, a non-numeric value or a fence rejection ends the block, and is recorded
+        as the call's result.
+        """
         call.limit_s = self.limit_s
         with self.session.asking(Kind.MIXED, self.space.prefix, call=call):
             try:

@@ -115,7 +115,10 @@ def _writes_in(steps: list[_Step]) -> list[Access]:
 async def _body(
     steps: list[_Step], call: Call, miscounts: list[str], transaction: AsyncTransaction[bytes]
 ) -> None:
-    """The transaction body. Records the last complete attempt in `call`, or only the writes."""
+    """Runs `steps` as one attempt of a transaction, and records its accesses in `call`.
+
+    If the attempt does not reach its end, `call` has only the planned writes.
+    """
     call.accesses, accesses = _writes_in(steps), []
     miscounts.clear()
     for step in steps:

@@ -41,7 +41,10 @@ async def transact(actor: Actor, feature: Feature) -> None:
 
 
 async def _overtake(actor: Actor, key: bytes, feature: Feature) -> None:
-    """Writes to the partition of `key` right after a transaction, whose intents may still exist."""
+    """Writes another key in the partition of `key`, racing a transaction that just committed.
+
+    That partition may not have applied the transaction's prepared writes yet.
+    """
     access = draw_write(actor, Action.PUT, actor.random.choice(actor.space.beside(key)))
     if feature is Feature.FENCED_TRANSACTION and Feature.FENCE in actor.features:
         await write(actor, access, actor.random.choice(actor.space.fences))
@@ -96,7 +99,10 @@ def _draw_accesses(actor: Actor, keys: Sequence[bytes]) -> list[Access]:
 
 
 async def _body(call: Call, transaction: AsyncTransaction[bytes]) -> None:
-    """The transaction body. Every attempt makes the same writes; `call` keeps the last reads."""
+    """Runs the accesses of `call` as one attempt of a transaction.
+
+    Every attempt makes the same writes, and `call` keeps the values that the last attempt read.
+    """
     for access in call.accesses:
         if access.action is Action.GET:
             access.value = await transaction.get(access.key)

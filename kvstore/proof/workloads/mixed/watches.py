@@ -40,7 +40,10 @@ async def watch(actor: Actor) -> None:
 
 
 async def _mirror(actor: Actor, prefix: bytes, seconds: float) -> None:
-    """Keeps a copy with `snapshot_and_watch`, and records it as a read at the final revisions."""
+    """Keeps a local copy of the keys with `prefix` for a while, using `snapshot_and_watch`.
+
+    Records the final copy as a read of all these keys, at the revisions that the watch reached.
+    """
     call = Call((Feature.WATCH,), scope=Scope.KEY)
     with actor.calling(call):
         async with actor.client.snapshot_and_watch(prefix=prefix) as changes:

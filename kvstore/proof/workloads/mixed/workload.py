@@ -33,7 +33,11 @@ from kvstore.proof.workloads.workload import Workload
 
 
 async def _read_through_near_cache(actor: Actor) -> None:
-    """Uses another feature and reads the key at once, while a second task keeps the cache full."""
+    """Tests that the near cache serves no outdated value right after another kind of call.
+
+    One task uses a random feature and then reads the key, while a second task keeps rereading the
+    key so that it stays cached.
+    """
     others = [each for each in actor.features if each is not Feature.NEAR_CACHE]
 
     async def use_and_read() -> None:
@@ -111,7 +115,10 @@ class Mixed(Workload):
         return [self._space.prefix]
 
     async def step(self, session: Session, random: Random) -> None:
-        """Runs several actors at the next common start time, or records part of the stream."""
+        """Runs several concurrent calls, starting at the same instant as other clients.
+
+        Some steps record the next part of the change stream instead.
+        """
         if not await self._is_ready(session):
             return
         await asyncio.sleep((-session.journal.now_ns() % _BEAT_NS) / 1e9)

@@ -36,7 +36,11 @@ it from any sum.
 
 
 def draw_action(actor: Actor, *, is_named: bool = False) -> Action:
-    """Draws an enabled kind of write; with `is_named`, one whose change identifies its call."""
+    """Draws one of the enabled kinds of write.
+
+    With `is_named`, draws only kinds with a unique operand, so that the change stream reveals which
+    call made the write.
+    """
     actions = [
         action
         for action, feature in _FEATURES.items()
@@ -161,7 +165,7 @@ async def write_under_lock(actor: Actor) -> None:
 
 
 async def draw_fence(actor: Actor) -> Fence:
-    """Returns the fence of a recent holder. Sometimes the actor becomes the next holder."""
+    """Returns the fence of a recent lock holder. Sometimes takes the lock to get a new fence."""
     if actor.space.fences and actor.random.random() < 0.75:
         return actor.random.choice(actor.space.fences)
     async with _locked(actor) as lock:

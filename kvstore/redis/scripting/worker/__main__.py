@@ -25,7 +25,10 @@ def confine() -> None:
 
 
 def limit_cpu_time(seconds: float) -> None:
-    """Has the kernel enforce a CPU limit of `seconds`, even in C code or without a gateway."""
+    """Has the kernel kill this process after `seconds` of CPU time.
+
+    That works even while C code runs, or after the gateway has died.
+    """
     if sys.platform != "win32":
         signal.setitimer(signal.ITIMER_PROF, seconds)
 

@@ -54,7 +54,10 @@ def _refuse_extension(_code: int, _data: bytes) -> None:
 
 
 def _unpack_limit(packed: Any, limit: Any, offset: Any = 0) -> tuple[Any, ...]:
-    """Returns the offset of the rest, or -1 if there is none, and at most `limit` values."""
+    """Unpacks at most `limit` values from `offset` on.
+
+    Returns the offset of the remaining data, or -1 if there is none, followed by the values.
+    """
     data, count, start = string(packed), int(number(limit)), int(number(offset))
     if start < 0 or count < 0:
         raise ScriptError(f"Invalid request to unpack with offset of {start} and limit of {count}.")

@@ -1,4 +1,4 @@
-"""The worker's end of its pipes. Without a gateway the worker exits, even inside a script."""
+"""The worker's end of its pipes. If the gateway is gone, the worker exits, even mid-script."""
 
 from __future__ import annotations
 
