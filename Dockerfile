@@ -1,12 +1,12 @@
-# One node, or the command line: `docker run --network … kvstore get …`.
+# Runs one node, or the CLI: `docker run --network … kvstore get …`.
 
-# The image is interpreted, and builds in a minute. --build-arg KVSTORE_FORM=compiled gives nodes that
-# are up to 1.3 times as fast, and takes five minutes more whenever the source has changed.
+# By default the image has the interpreted build, and takes a minute. --build-arg KVSTORE_FORM=compiled
+# makes nodes up to 1.3 times as fast, and adds five minutes whenever the source has changed.
 FROM python:3.11 AS build
 ARG KVSTORE_FORM=interpreted
 
-# Where pip needs a mirror or other certificates: --build-arg PIP_INDEX_URL=… and the like. Build
-# arguments can be read from the image's history: no passwords.
+# If pip needs a mirror or other certificates, pass --build-arg PIP_INDEX_URL=… and so on. Do not
+# include passwords: build arguments can be read from the image's history.
 ARG PIP_INDEX_URL
 ARG PIP_EXTRA_INDEX_URL
 ARG PIP_FIND_LINKS
@@ -18,7 +18,7 @@ COPY pyproject.toml README.md LICENSE ./
 COPY tools/build_wheel.sh tools/
 COPY cluster cluster
 COPY kvstore kvstore
-# The environment gets no pip of its own, which would only make the build slower.
+# The virtual environment has no pip, because installing it would only slow down the build.
 RUN case "$KVSTORE_FORM" in \
     interpreted) package=. ;; \
     compiled) python -m venv /opt/build && /opt/build/bin/pip install --no-cache-dir build \
@@ -35,7 +35,7 @@ RUN groupadd --gid 10001 kvstore \
 COPY --from=build /opt/kvstore /opt/kvstore
 ENV PATH=/opt/kvstore/bin:$PATH PYTHONUNBUFFERED=1
 
-# By number, so that Kubernetes can verify runAsNonRoot.
+# A numeric id, so that Kubernetes can verify runAsNonRoot.
 USER 10001:10001
 RUN mkdir /var/lib/kvstore/data
 VOLUME /var/lib/kvstore/data
@@ -44,7 +44,7 @@ EXPOSE 7001
 
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 \
     CMD ["kvstore", "health", "127.0.0.1:7001"]
-# SIGTERM makes a node hand its leaderships over before it ends.
+# On SIGTERM, a node transfers its leaderships before it exits.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["kvstore"]
 CMD ["serve"]

@@ -1,17 +1,17 @@
-# Three nodes. From this machine: kvstore put greeting hello. With KVSTORE_ENDPOINTS set to
-# 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 that works while n1 is down, too.
+# A cluster of three nodes. Try it from the host: kvstore put greeting hello. With KVSTORE_ENDPOINTS
+# set to 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003, commands also work while n1 is down.
 #
-# More nodes join by docker-compose up -d --scale more=2. docs/operating.md says how to take them
-# away again. KVSTORE_MORE=2 in the file .env is the same for every docker-compose up.
+# To add nodes: docker-compose up -d --scale more=2. KVSTORE_MORE=2 in the file .env applies this to
+# every docker-compose up. docs/operating.md explains how to remove the nodes again.
 #
 # docker-compose --profile redis up -d adds the Redis gateway, on port 6379 or KVSTORE_REDIS_PORT.
 #
-# Other nodes and clients are told the containers' own addresses. Where those cannot be reached, as
-# with Docker Desktop, a client goes to each node by its published port.
-# KVSTORE_NET chooses another network when 172.28.70.0/24 is taken, also later.
+# Nodes advertise their container addresses. If a client cannot reach these, as with Docker Desktop,
+# it falls back to each node's published port.
+# If 172.28.70.0/24 is taken, KVSTORE_NET selects another network, also for an existing cluster.
 #
-# The image is interpreted. KVSTORE_FORM=compiled docker-compose up -d --build compiles kvstore, which
-# takes five minutes and makes nodes up to 1.3 times as fast.
+# The default build is interpreted. KVSTORE_FORM=compiled docker-compose up -d --build compiles
+# kvstore, which takes five minutes and makes nodes up to 1.3 times as fast.
 version: "3.8"
 
 x-node: &node
@@ -49,7 +49,7 @@ services:
     scale: ${KVSTORE_MORE:-0}
     environment:
       <<: *environment
-      # The second container is more-2, with a directory of its own in the volume that all share.
+      # The second container is more-2, with its own directory in the shared volume.
       KVSTORE_NODE_ID: more-{number}
       KVSTORE_DATA_DIR: /var/lib/kvstore/data/more-{number}
     ports: ["127.0.0.1:7004-7009:7001"]
@@ -74,5 +74,5 @@ volumes:
 networks:
   cluster:
     ipam:
-      # Other addresses than the fixed ones above go to the containers of `more`.
+      # The containers of `more` get addresses from a range without the fixed ones above.
       config: [{subnet: "${KVSTORE_NET:-172.28.70}.0/24", ip_range: "${KVSTORE_NET:-172.28.70}.128/25"}]
