@@ -1,1 +1,1 @@
-"""Measurements that anyone can repeat; see docs/benchmarks.md."""
+"""Reproducible benchmarks; see docs/benchmarks.md."""

@@ -1,9 +1,9 @@
-"""What a put costs the nodes, by how many callers there are: rounds, messages, syncs, processor.
+"""Measures the rounds, messages, syncs and CPU time per put, for several numbers of callers.
 
-Three nodes with their defaults on this machine, leaders spread over them and then gathered on one.
-Rounds, messages and syncs are counted by the nodes themselves, processor time by the system; all
-three nodes together, per put. What a cluster does without any load is in it. Of several runs, each
-figure is the median.
+Runs three local nodes with default settings, first with leaders spread over all nodes and then with
+all leaders on one. The nodes count rounds, messages and syncs, and the operating system measures
+CPU time. Figures are per put, for all three nodes together, and include the cluster's idle work.
+Each figure is the median of several runs.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _COLUMNS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Counts:
-    """Of all nodes, since they started."""
+    """Counters summed over all nodes, since they started."""
 
     rounds: int
     messages: int
@@ -38,7 +38,7 @@ class Counts:
 
     @classmethod
     def of(cls, status: ClusterStatus) -> Counts:
-        """Raises SystemExit where a node did not answer."""
+        """Sums the counters in `status`. Raises SystemExit if a node did not respond."""
         if not all(node.is_reachable for node in status.nodes):
             raise SystemExit("a node does not answer")
         return cls(
@@ -51,9 +51,9 @@ class Counts:
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("costs", __doc__)
-    parser.add_argument("--callers", default="1,64,256,1024", help="(1,64,256,1024)")
-    parser.add_argument("--runs", type=int, default=3, help="of each (3)")
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each run (5)")
+    parser.add_argument("--callers", default="1,64,256,1024", help="caller counts (1,64,256,1024)")
+    parser.add_argument("--runs", type=int, default=3, help="runs per case (3)")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of a run (5)")
     given = parser.parse_args(arguments)
     callers = [int(each) for each in given.callers.split(",")]
     found: dict[str, dict[str, dict[str, float]]] = {}
@@ -80,7 +80,7 @@ def main(arguments: Sequence[str]) -> None:
 
 
 def run(cluster: LocalCluster, client: Client, callers: int, seconds: float) -> dict[str, float]:
-    """One load of puts, and what it cost per put."""
+    """Runs one load of puts, and returns the costs per put."""
     load = plan(PUT, callers, seconds, warm_up_s=0.0)
     before = Counts.of(client.status())
     measured = measure(kvstore_clients(cluster.endpoints, load), 0.0, seconds, pids(cluster))

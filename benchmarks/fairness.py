@@ -1,11 +1,12 @@
-"""What a modest client notices of greedy ones, and of a partition that everybody wants.
+"""Measures how greedy clients, a hot key and a slow follower affect other clients.
 
-Three nodes with their defaults on this machine. A client with four callers puts: alone, beside
-greedy clients (two processes, 1,024 callers each, all keys), and beside a hot key (the same, but
-all of them put the same one). Four equal clients put at the same time: what the least of them gets,
-of what the most gets. And with all leaders on one node, 256 callers put while all nodes are well,
-and while a follower stands still for nine tenths of the time. By turns, several rounds; of each
-figure the median.
+Runs three local nodes with default settings. A modest client with four callers puts keys: alone,
+next to greedy clients (two processes with 1,024 callers each, on all keys), and next to the same
+clients on one hot key. Four equal clients then put at the same time, and the slowest one's
+throughput is compared with the fastest one's.
+
+Finally, with all leaders on one node, 256 callers put while all nodes are healthy, and while a
+follower is paused 90% of the time. The cases alternate over several rounds. Figures are medians.
 """
 
 from __future__ import annotations
@@ -45,19 +46,19 @@ _BESIDE: Final[Mapping[str, int | None]] = {
     "all keys": KEYS,
     "a hot key": 1,
 }
-"""How many keys the greedy clients put; None: there are none."""
+"""The number of keys that the greedy clients put, or None for no greedy clients."""
 _WELL: Final = "256 callers, nodes well"
 _SLOW: Final = "256 callers, a follower slow"
 
 Runs = dict[str, list[dict[str, float]]]
-"""By name, figures of each run."""
+"""The figures of each run, by case name."""
 
 
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("fairness", __doc__)
-    parser.add_argument("--rounds", type=int, default=5, help="of each (5)")
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each run (5)")
+    parser.add_argument("--rounds", type=int, default=5, help="runs per case (5)")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of a run (5)")
     given = parser.parse_args(arguments)
     with LocalCluster(nodes=3) as cluster:
         about = facts(cluster.data_dir) | {"rounds": given.rounds, "seconds": given.seconds}
@@ -80,7 +81,8 @@ def main(arguments: Sequence[str]) -> None:
 
 
 def beside_others(cluster: LocalCluster, rounds: int, seconds: float) -> tuple[Runs, list[float]]:
-    """The modest client and its greedy ones, and what the least of equal clients gets."""
+    """Returns the runs of the modest and greedy clients, and for each round the ratio of the
+    slowest to the fastest of the equal clients."""
     runs: Runs = {}
     shares: list[float] = []
     for _ in range(rounds):
@@ -101,7 +103,7 @@ def beside_others(cluster: LocalCluster, rounds: int, seconds: float) -> tuple[R
 
 
 def with_a_slow_follower(cluster: LocalCluster, rounds: int, seconds: float) -> Runs:
-    """Many callers, one leader for all: with nodes that are well, and with a slow one."""
+    """Runs many callers against one leading node, with and without a slow follower."""
     runs: Runs = {_WELL: [], _SLOW: []}
     lead_all_on(cluster)
     many = plan(PUT, MANY_CALLERS, seconds)
@@ -113,13 +115,13 @@ def with_a_slow_follower(cluster: LocalCluster, rounds: int, seconds: float) -> 
 
 
 def lead_all_on(cluster: LocalCluster) -> None:
-    """All partitions are led by the first node."""
+    """Moves the leaders of all partitions to the first node."""
     with Client(cluster.endpoints) as client:
         client.gather_leaders(next(iter(cluster.node_ids)))
 
 
 def follower_pid(cluster: LocalCluster) -> int:
-    """Of the last node, which leads nothing then."""
+    """Returns the process id of the last node, which leads nothing after `lead_all_on`."""
     pid = cluster.status()[-1].pid
     assert pid is not None
     return pid
@@ -127,7 +129,7 @@ def follower_pid(cluster: LocalCluster) -> int:
 
 @contextlib.contextmanager
 def slowed(pid: int) -> Iterator[None]:
-    """Lets a process stand still for most of the time."""
+    """Keeps a process paused for most of the time, with SIGSTOP and SIGCONT."""
     over = threading.Event()
 
     def stop_and_go() -> None:
@@ -147,7 +149,7 @@ def slowed(pid: int) -> Iterator[None]:
 
 
 def run(endpoints: str, loads: Sequence[LoadPlan]) -> list[Outcome]:
-    """All of `loads` at the same time; what came of each client process, in order."""
+    """Runs all `loads` concurrently, and returns the outcome of each client process, in order."""
     clients: list[ClientProcess] = []
     try:
         for load in loads:
@@ -164,7 +166,7 @@ def run(endpoints: str, loads: Sequence[LoadPlan]) -> list[Outcome]:
 
 
 def figures(outcomes: Sequence[Outcome]) -> dict[str, float]:
-    """Of some clients together."""
+    """Returns the combined throughput, latency and failures of several clients."""
     whole = outcomes[0]
     for other in outcomes[1:]:
         whole.add(other)

@@ -29,7 +29,7 @@ def main(arguments: Sequence[str]) -> int:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("mirror", __doc__)
     parser.add_argument("--rate", type=int, default=2000, help="puts per second (2000)")
-    parser.add_argument("--seconds", type=float, default=30.0, help="(30)")
+    parser.add_argument("--seconds", type=float, default=30.0, help="duration of the load (30)")
     given = parser.parse_args(arguments)
     with LocalCluster(3, partitions=16) as source, LocalCluster(3, partitions=64) as target:
         about = facts(source.data_dir) | vars(given)

@@ -1,8 +1,8 @@
-"""Clients keep working while a new node takes over its share: how fast, and how soon answered.
+"""Measures client throughput and latency while partitions move to and from a new node.
 
-Three nodes on this machine hold the keys. The same load runs again and again: first alone, then
-while a fourth node joins, at rest, and while that node is drained. All nodes share the processors
-with the load, so a run is compared with as many nodes at rest.
+Three local nodes hold the keys. The same load runs repeatedly: on three nodes, while a fourth
+joins, on four nodes without moves, and while the fourth is drained. All nodes share the CPUs with
+the load, so runs with moves are compared with the runs on four nodes without moves.
 """
 
 from __future__ import annotations
@@ -43,8 +43,8 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--value-bytes", type=int, default=256)
     parser.add_argument("--callers", type=int, default=64)
-    parser.add_argument("--seconds", type=float, default=8.0, help="of each run (8)")
-    parser.add_argument("--setting", action="append", default=[], help="of the nodes: NAME=VALUE")
+    parser.add_argument("--seconds", type=float, default=8.0, help="duration of a run (8)")
+    parser.add_argument("--setting", action="append", default=[], help="node setting: NAME=VALUE")
     given = parser.parse_args(arguments)
     settings = dict(each.split("=", maxsplit=1) for each in given.setting)
     with LocalCluster(nodes=3, settings=settings) as cluster:
@@ -61,7 +61,7 @@ def main(arguments: Sequence[str]) -> None:
 
 
 def compared(rows: Sequence[Row], state: str) -> str:
-    """Compares the load in `state` with the same load on as many nodes at rest."""
+    """Compares the runs in `state` with the runs on four nodes without moves."""
     there, at_rest = ([row for row in rows if row.state == each] for each in (state, FOUR))
     rate, p99 = (
         middle([column(row) for row in there]) / middle([column(row) for row in at_rest])
@@ -73,7 +73,7 @@ def compared(rows: Sequence[Row], state: str) -> str:
 def run(
     cluster: LocalCluster, callers: int, seconds: float, keys: int, value_bytes: int
 ) -> Iterator[Row]:
-    """The same load again and again, in each state of the cluster."""
+    """Repeats the same load in each phase of the cluster, and yields a row per run."""
     number = count()
 
     def load(state: str) -> Row:

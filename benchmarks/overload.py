@@ -1,13 +1,14 @@
-"""Offers a cluster ten times what it can do, and says what it does then, and how it comes back.
+"""Offers a cluster ten times its peak load, and measures how it copes and recovers.
 
-Three nodes with their defaults on this machine. First its peak is found: several client processes
-whose callers ask again as soon as they are answered, with few callers and with many; the best
-counts. Then an open loop of as many processes is due to put `--times` as much, whatever is
-answered, with far more callers, so that operations time out. At the end the peak is measured once
-more: what a machine can do is not the same from minute to minute. Reported: what was delivered in
-comparison with the mean of both peaks, how calls failed, elections held (terms that began, in all
-groups), the nodes' memory, and the time after the end until puts take as long as before: the first
-of 20 in a row that each take no more than twice the 99th percentile of before.
+Runs three local nodes with default settings. The peak is the best throughput of several client
+processes in a closed loop, tried with few and with many callers. The same number of processes then
+offer `--times` the peak in an open loop, with far more callers, so that operations time out. The
+peak is measured again at the end, because a machine's speed varies from minute to minute.
+
+Reports the delivered throughput relative to the mean of both peaks, the failures by kind, the
+elections (new terms in all groups), the nodes' memory, and the recovery time. Recovery lasts from
+the end of the overload to the first of 20 consecutive puts that each take at most twice the earlier
+99th percentile.
 """
 
 from __future__ import annotations
@@ -33,17 +34,17 @@ PROBES: Final = 200
 RECOVERY_S_MAX: Final = 120.0
 _LOOK_EVERY_S: Final = 0.2
 _PEAK_SHARES: Final = (64, 16, 4)
-"""Of the callers of the overload, which part finds the peak."""
+"""The peak is measured with the overload's number of callers divided by each of these."""
 
 
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("overload", __doc__)
-    parser.add_argument("--seconds", type=float, default=30.0, help="of overload (30)")
-    parser.add_argument("--times", type=float, default=10.0, help="the peak (10)")
+    parser.add_argument("--seconds", type=float, default=30.0, help="duration of overload (30)")
+    parser.add_argument("--times", type=float, default=10.0, help="multiple of the peak load (10)")
     parser.add_argument("--processes", type=int, default=4, help="client processes (4)")
-    parser.add_argument("--callers", type=int, default=16_384, help="in each process (16384)")
-    parser.add_argument("--peak-seconds", type=float, default=10.0, help="of each peak (10)")
+    parser.add_argument("--callers", type=int, default=16_384, help="callers per process (16384)")
+    parser.add_argument("--peak-seconds", type=float, default=10.0, help="per peak run (10)")
     given = parser.parse_args(arguments)
     with LocalCluster(nodes=3) as cluster, Client(cluster.endpoints, timeout_s=60) as client:
         about = facts(cluster.data_dir) | {
@@ -57,7 +58,7 @@ def main(arguments: Sequence[str]) -> None:
 
 
 def run(cluster: LocalCluster, client: Client, given: argparse.Namespace) -> dict[str, object]:
-    """All of it."""
+    """Measures the peak, the overload and the recovery, and returns the figures by name."""
     nodes = pids(cluster)
     some = [max(1, given.callers // share) for share in _PEAK_SHARES]
     peak_per_s, callers = max((peak_of(cluster, given, each), each) for each in some)
@@ -67,7 +68,7 @@ def run(cluster: LocalCluster, client: Client, given: argparse.Namespace) -> dic
     with Watch(lambda: max(map(resident_bytes, nodes))) as watch:
         measured = offer(cluster, given, given.times * peak_per_s, given.callers)
     over = measured.outcome
-    # The offer ends before its last calls do.
+    # The last calls finish after the load has ended.
     since_s = measured.ended_s - max(0.0, over.elapsed_s - given.seconds)
     waited_s = time.monotonic() - since_s
     recovery_s = recover(client, 2 * normal_p99_ns)
@@ -100,7 +101,7 @@ def run(cluster: LocalCluster, client: Client, given: argparse.Namespace) -> dic
 def offer(
     cluster: LocalCluster, given: argparse.Namespace, rate_per_s: float | None, callers: int
 ) -> Measured:
-    """A load of puts by all processes; a closed loop where there is no rate."""
+    """Runs puts in all client processes: at `rate_per_s`, or in a closed loop if that is None."""
     load = plan(
         PUT,
         callers,
@@ -113,18 +114,18 @@ def offer(
 
 
 def peak_of(cluster: LocalCluster, given: argparse.Namespace, callers: int) -> float:
-    """Puts a second of a closed loop of so many callers in each process."""
+    """Returns the puts per second of a closed loop with `callers` in each process."""
     return offer(cluster, given, None, callers).outcome.operations_per_s
 
 
 def delivered(timeline: Sequence[int], seconds: float) -> float:
-    """Operations a second while the load was offered; what ended later is left out."""
+    """Returns the operations per second during the load, ignoring those that finished later."""
     whole = max(1, int(seconds))
     return sum(timeline[:whole]) / whole
 
 
 def put_one(client: Client, number: int) -> int | None:
-    """How long one put takes, in nanoseconds; None: it failed."""
+    """Returns the latency of one put in nanoseconds, or None if it failed."""
     began_ns = time.perf_counter_ns()
     try:
         client.put(key_of(number), b"probe", timeout_s=5)
@@ -134,7 +135,7 @@ def put_one(client: Client, number: int) -> int | None:
 
 
 def probe(client: Client) -> Histogram:
-    """Puts, one after the other."""
+    """Returns the latencies of PROBES sequential puts."""
     histogram = Histogram()
     for number in range(PROBES):
         latency_ns = put_one(client, number)
@@ -150,7 +151,8 @@ def recover(
     put: Callable[[Client, int], int | None] = put_one,
     clock_s: Callable[[], float] = time.monotonic,
 ) -> float | None:
-    """Seconds until the first of IN_A_ROW puts that take `normal_ns` at most; None: never."""
+    """Returns the seconds until the first of IN_A_ROW consecutive puts that each take at most
+    `normal_ns`, or None if that does not happen within RECOVERY_S_MAX."""
     began_s = since_s = clock_s()
     in_a_row = 0
     for number in range(1_000_000):
@@ -170,7 +172,7 @@ def recover(
 
 
 class Watch:
-    """The most that something was while it was watched."""
+    """Samples a value in a background thread, and keeps the maximum."""
 
     def __init__(self, look: Callable[[], int]) -> None:
         self._look = look

@@ -1,11 +1,11 @@
-"""The path of one put and of one get by time, of a program that makes one after the other.
+"""Shows the timeline of a put and a get, for a program that makes one call at a time.
 
-Three nodes on this machine, 256-byte values. Some operations are traced (docs/traces.md); each time
-is the median of those, counted from the moment when the program called. To trace an operation takes
-time, too, so the last line has the median of all the others.
+Runs three local nodes, with 256-byte values. A share of the operations is traced (docs/traces.md).
+Each time is the median over the traced operations, counted from the start of the call. Tracing adds
+latency, so the last row has the median latency of all calls, most of which are not traced.
 
-In front of that stands what this machine needs for the parts of a put: an echo between two event
-loops, and a write of 4 KiB with an fdatasync. A put waits for two echoes and one such write.
+The first table shows what the parts of a put cost on this machine: an echo between two event loops,
+and a 4 KiB write with an fdatasync. A put waits for two echoes and one such write.
 """
 
 from __future__ import annotations
@@ -41,18 +41,18 @@ KEYS: Final = 1000
 TRIES: Final = 2000
 _PAGE: Final = 4096
 EXPORT_S: Final = 6.0
-"""Nodes and clients send their spans within this time."""
+"""Nodes and clients export their spans within this time."""
 
 
 class Collector(ThreadingHTTPServer):
-    """Takes spans by OTLP, and keeps them by trace."""
+    """Receives spans over OTLP, and stores them by trace id."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
         self.traces: defaultdict[bytes, list[Span]] = defaultdict(list)
 
     def take(self, body: bytes) -> None:
-        """Keeps the spans of an export."""
+        """Stores the spans of one export request."""
         for resource in ExportTraceServiceRequest.FromString(body).resource_spans:
             for scope in resource.scope_spans:
                 for span in scope.spans:
@@ -74,8 +74,8 @@ class _Handler(BaseHTTPRequestHandler):
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("path", __doc__)
-    parser.add_argument("--seconds", type=float, default=10.0, help="of puts, and of gets (10)")
-    parser.add_argument("--share", type=float, default=0.05, help="of operations traced (0.05)")
+    parser.add_argument("--seconds", type=float, default=10.0, help="duration of each load (10)")
+    parser.add_argument("--share", type=float, default=0.05, help="fraction to trace (0.05)")
     given = parser.parse_args(arguments)
     tables = [markdown_table(("of this machine", "µs"), _limits())]
     collector = Collector()
@@ -93,7 +93,7 @@ def main(arguments: Sequence[str]) -> None:
 
 
 def _limits() -> list[tuple[str, str]]:
-    """The medians of an echo and of a small write."""
+    """Returns the median times of an echo and of a small synced write."""
     ours, theirs = multiprocessing.Pipe()
     server = multiprocessing.get_context("spawn").Process(target=_serve_echoes, args=(theirs,))
     server.start()
@@ -141,7 +141,7 @@ async def _echoes(port: int) -> list[float]:
 
 
 async def _load(endpoints: str, operation: str, seconds: float, share: float) -> list[float]:
-    """Loads with one caller; gives the time of each operation."""
+    """Runs one caller, and returns the latency of each operation."""
     provider = TracerProvider(sampler=TraceIdRatioBased(share))
     provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter()))
     took_s: list[float] = []
@@ -157,7 +157,7 @@ async def _load(endpoints: str, operation: str, seconds: float, share: float) ->
 
 
 def _steps(operation: str, traces: list[list[Span]]) -> Iterator[tuple[str, str, str]]:
-    """The steps of an operation in order, with the medians of their beginnings and ends."""
+    """Yields the steps of an operation in order, with their median start and end times."""
     begins: defaultdict[str, list[float]] = defaultdict(list)
     ends: defaultdict[str, list[float]] = defaultdict(list)
     for spans in traces:
@@ -172,7 +172,7 @@ def _steps(operation: str, traces: list[list[Span]]) -> Iterator[tuple[str, str,
 
 
 def _named(spans: list[Span]) -> Iterator[tuple[str, Span]]:
-    """Spans by what they are of: those of the followers' logs in the order of their ends."""
+    """Yields each span with a label. The followers' log writes are labeled in finishing order."""
     leader = next((_node(span) for span in spans if span.name == "commit"), "")
     followers = iter(("the first follower", "the second follower"))
     for span in sorted(spans, key=lambda span: span.end_time_unix_nano):
@@ -185,6 +185,6 @@ def _named(spans: list[Span]) -> Iterator[tuple[str, Span]]:
 
 
 def _node(span: Span) -> str:
-    """The name of the node that a span is of."""
+    """Returns the name of the node that recorded `span`."""
     named = [each.value.string_value for each in span.attributes if each.key == "kvstore.node"]
     return "".join(named)

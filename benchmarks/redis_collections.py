@@ -32,7 +32,7 @@ FILL_STEP: Final = 250_000
 ROUND: Final = 100
 """Commands between two readings of the clocks."""
 TIMEOUT_S: Final = 600
-"""For each command, which lets the gateway add a whole step at once, and for the sweeper."""
+"""The timeout of the sweeper and of each command, long enough to add FILL_STEP members at once."""
 
 Words = Callable[[int], list[bytes]]
 """Returns the arguments that add the member with a given number."""
@@ -77,8 +77,8 @@ class _Connection:
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("redis-collections", __doc__)
-    parser.add_argument("--members", type=int, default=1_000_000, help="when large (1000000)")
-    parser.add_argument("--rounds", type=int, default=5, help=f"of {ROUND} commands (5)")
+    parser.add_argument("--members", type=int, default=1_000_000, help="large size (1000000)")
+    parser.add_argument("--rounds", type=int, default=5, help=f"rounds of {ROUND} commands (5)")
     given = parser.parse_args(arguments)
     os.environ["KVSTORE_TIMEOUT"] = str(TIMEOUT_S)
     changes: list[Sequence[str]] = []

@@ -30,8 +30,8 @@ PAUSE_S: Final = 3.0
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("restart", __doc__)
-    parser.add_argument("--entries", type=int, default=50_000, help="before the crash (50000)")
-    parser.add_argument("--runs", type=int, default=3, help="of each (3)")
+    parser.add_argument("--entries", type=int, default=50_000, help="entries to write (50000)")
+    parser.add_argument("--runs", type=int, default=3, help="runs per case (3)")
     given = parser.parse_args(arguments)
     cases = {
         "of an empty cluster": (0, 0.0),
@@ -51,7 +51,7 @@ def main(arguments: Sequence[str]) -> None:
 
 
 def _crash_after(entries: int, pause_s: float) -> tuple[float, float]:
-    """The seconds until all partitions serve again, and a node's processor time until it rests."""
+    """Returns the seconds until all partitions serve again, and a node's CPU time until idle."""
     keys = {partition_of_hash(key_hash(key), PARTITIONS): key for key in map(key_of, range(1000))}
     items = dict.fromkeys(keys.values(), VALUE)
     with LocalCluster(nodes=NODES, partitions=PARTITIONS) as cluster:

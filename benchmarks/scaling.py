@@ -1,9 +1,9 @@
-"""What partitions, keys and the size of values cost: two clusters that differ in one of them.
+"""Compares two clusters that differ in their partition count, key count or value size.
 
-Three nodes each, on this machine, under load one after the other, again and again; who begins
-changes from pair to pair. Before the first run what loading the keys left to be compacted is done;
-what the runs leave is part of them. The ratio is of the second to the first, as its median over the
-pairs.
+Each cluster has three local nodes. They take the load in turn, in pairs of runs whose order
+alternates. The benchmark waits for the compactions from loading the keys before the first run;
+compactions caused by the runs count toward them. The ratio is that of the second cluster to the
+first, as the median over all pairs.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from kvstore.proof.bench.workloads import GET, PUT, Workload
 
 CALLERS: Final = 256
 PEAK_CALLERS: Final = 4096
-"""So many that more would not bring more."""
+"""Enough callers to saturate the cluster."""
 FIELDS: Final = (
     *("operations_per_second", "bytes_per_second", "p50_ms", "p99_ms"),
     "server_cpu_s_per_1000",
@@ -33,7 +33,7 @@ FIELDS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    """One of the two."""
+    """The parameters of one of the two clusters."""
 
     name: str
     partitions: int = 16
@@ -43,7 +43,7 @@ class Side:
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """Two that differ in one thing."""
+    """Two clusters that differ in one parameter."""
 
     name: str
     first: Side
@@ -53,7 +53,7 @@ class Comparison:
 
 
 def comparisons(many_keys: int) -> dict[str, Comparison]:
-    """By name."""
+    """Returns all comparisons by name."""
     few, many = Side("4 partitions", partitions=4), Side("64 partitions", partitions=64)
     made = (
         Comparison("partitions", few, many),
@@ -68,8 +68,8 @@ def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("scaling", __doc__)
     parser.add_argument("--pairs", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=10.0, help="of each run (10)")
-    parser.add_argument("--warm-up", type=float, default=2.0, help="seconds before that (2)")
+    parser.add_argument("--seconds", type=float, default=10.0, help="duration of a run (10)")
+    parser.add_argument("--warm-up", type=float, default=2.0, help="seconds before each run (2)")
     parser.add_argument("--only", default="", help="partitions, partitions-peak, keys, values")
     parser.add_argument("--many-keys", type=int, default=1_000_000)
     given = parser.parse_args(arguments)
@@ -101,7 +101,7 @@ def main(arguments: Sequence[str]) -> None:
 def compare(
     comparison: Comparison, given: argparse.Namespace, about: dict[str, object]
 ) -> dict[str, object]:
-    """Both clusters, new, and the runs of each workload."""
+    """Starts both clusters, runs each workload on them, and returns the summaries."""
     sides = (comparison.first, comparison.second)
     with (
         LocalCluster(nodes=3, partitions=sides[0].partitions) as one,
@@ -134,7 +134,7 @@ def compare(
                         f" {run['operations_per_second']} operations/s, p99 {run['p99_ms']} ms",
                         flush=True,
                     )
-            # The second to the first.
+            # Ratios are of the second cluster to the first.
             summary = Pairs(runs[1], runs[0]).summary(FIELDS)
             for each in summary.values():
                 each["first"], each["second"] = each["second"], each["first"]
@@ -145,7 +145,7 @@ def compare(
 
 
 def run_one(load: LoadPlan, cluster: LocalCluster) -> dict[str, Any]:
-    """One run."""
+    """Runs `load` once, and returns its figures."""
     clients = kvstore_clients(cluster.endpoints, load)
     found = measure(clients, load.warm_up_s, load.seconds, pids(cluster)).summary()
     rate = found["operations_per_second"]

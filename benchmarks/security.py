@@ -1,10 +1,11 @@
-"""What encryption costs, and what permissions cost beside it.
+"""Measures the cost of encryption, and the additional cost of permission checks.
 
-Three clusters of three nodes run at the same time on this machine: `plain`, `tls` (all connections
-are encrypted), and `permissions` (the same with --auth on). They get the same load in turn, each
-round in another order. Ratios are to the first of them in the same round; figures are medians.
+Three clusters of three local nodes run at the same time: `plain`, `tls` (all connections are
+encrypted), and `permissions` (TLS and --auth on). They take the same load in turn, in a different
+order each round. Ratios are relative to the first-named cluster in the same round. Figures are
+medians.
 
-`--only plain,leases --workloads get` measures reads by lease instead.
+`--only plain,leases --workloads get` measures lease reads instead.
 """
 
 from __future__ import annotations
@@ -36,11 +37,11 @@ _COLUMNS: Final = ("", "cluster", "per second", "ratio", "CPU of nodes and clien
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("security", __doc__)
-    parser.add_argument("--rounds", type=int, default=7, help="(7)")
-    parser.add_argument("--seconds", type=float, default=4.0, help="of each run (4)")
-    parser.add_argument("--callers", type=int, default=256, help="(256)")
-    parser.add_argument("--only", default=_USUAL, help=f"({_USUAL})")
-    parser.add_argument("--workloads", default="put,get", help="(put,get)")
+    parser.add_argument("--rounds", type=int, default=7, help="runs per case (7)")
+    parser.add_argument("--seconds", type=float, default=4.0, help="duration of a run (4)")
+    parser.add_argument("--callers", type=int, default=256, help="concurrent callers (256)")
+    parser.add_argument("--only", default=_USUAL, help=f"clusters to compare ({_USUAL})")
+    parser.add_argument("--workloads", default="put,get", help="workloads to run (put,get)")
     given = parser.parse_args(arguments)
     kinds, workloads = given.only.split(","), given.workloads.split(",")
     runs: dict[str, list[tuple[float, float]]] = {}
@@ -73,7 +74,7 @@ def main(arguments: Sequence[str]) -> None:
 
 
 def run(cluster: LocalCluster, workload: str, callers: int, seconds: float) -> tuple[float, float]:
-    """Operations a second, and processor time of each in microseconds."""
+    """Returns the operations per second, and the CPU time per operation in microseconds."""
     load = plan(_WORKLOADS[workload], callers, seconds, warm_up_s=_WARM_UP_S)
     clients = kvstore_clients(cluster.endpoints, load, 60.0, cluster.tls)
     measured = measure(clients, _WARM_UP_S, seconds, pids(cluster))

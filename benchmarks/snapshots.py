@@ -1,8 +1,8 @@
-"""Measures what snapshots cost writers, on three local nodes.
+"""Measures how cluster snapshots slow down writers, on three local nodes.
 
-Callers put back to back: first alone, then while another process takes snapshots without end.
+Callers put back to back: first alone, then while another process takes snapshots continuously.
 Between the two runs of each pair, that process times single snapshots under the same load. Taking a
-snapshot includes its pause, so that time is an upper bound of the pause.
+snapshot includes its write pause, so that time is an upper bound on the pause.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ _COLUMNS = (
     "longest (ms)",
 )
 _APART_S = 0.5
-"""Snapshots that are this far apart do not wait for their turn."""
+"""Snapshots that are this far apart are not throttled."""
 
 
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("snapshots", __doc__)
-    parser.add_argument("--callers", default="1,64", help="(1,64)")
-    parser.add_argument("--partitions", type=int, default=16, help="(16)")
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each run (5)")
-    parser.add_argument("--pairs", type=int, default=3, help="of runs (3)")
+    parser.add_argument("--callers", default="1,64", help="caller counts (1,64)")
+    parser.add_argument("--partitions", type=int, default=16, help="partition count (16)")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of a run (5)")
+    parser.add_argument("--pairs", type=int, default=3, help="pairs of runs (3)")
     given = parser.parse_args(arguments)
     with (
         LocalCluster(3, partitions=given.partitions) as cluster,
@@ -76,7 +76,7 @@ async def _row(
 
 
 async def _put(kv: AsyncClient, caller: int, until: asyncio.Future[list[float]]) -> int:
-    """Puts until `until` is done, and returns how often."""
+    """Puts until `until` is done, and returns the number of puts."""
     puts = 0
     while not until.done():
         await kv.put(f"key/{caller}/{puts % 100}", bytes(256))

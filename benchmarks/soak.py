@@ -1,9 +1,9 @@
-"""Runs a mixed load for half an hour, and fails where memory, files, disk or latency are not flat.
+"""Runs a mixed load for half an hour, and fails if memory, files, disk use or latency keep growing.
 
-Three nodes with their defaults on this machine, one client process. Once a minute their memory,
-files and disks are looked at. Flat is what, in the last third of the samples, has a median that is
-not beyond the median of the second third by more than LIMITS say; the first third is for logs,
-tables and caches to reach their sizes.
+Runs three local nodes with default settings and one client process, and samples the nodes once a
+minute. A figure is flat if its median over the last third of the samples exceeds that over the
+second third by no more than its entry in LIMITS. The first third lets logs, tables and caches reach
+their steady size.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ LIMITS: Final[Mapping[str, float]] = {
     "p50_ms": 0.25,
     "p99_ms": 0.50,
 }
-"""By how much of what it was in the second third each may be more in the last one."""
-# What counts are is small, and one more is no trend.
+"""The allowed growth of each figure from the second third to the last, as a fraction."""
+# These counts are small, so a few more files are not a trend.
 _SLACK: Final[Mapping[str, float]] = {"open_files": 3.0, "files": 3.0}
 
 MIX: Final = Workload(
@@ -45,7 +45,7 @@ MIX: Final = Workload(
 
 @dataclass(frozen=True, slots=True)
 class Trend:
-    """How one figure went."""
+    """How one figure changed from the second third of the samples to the last."""
 
     field: str
     second_third: float
@@ -55,7 +55,7 @@ class Trend:
 
 
 def trends(samples: Sequence[Mapping[str, float]]) -> list[Trend]:
-    """Of each figure that has a limit; raises ValueError where there are too few samples."""
+    """Returns the trend of each figure in LIMITS. Raises ValueError for too few samples."""
     if len(samples) < SAMPLES_MIN:
         raise ValueError(f"there are {len(samples)} samples; a trend needs {SAMPLES_MIN}")
     third = len(samples) // 3
@@ -69,10 +69,10 @@ def trends(samples: Sequence[Mapping[str, float]]) -> list[Trend]:
 
 
 def main(arguments: Sequence[str]) -> None:
-    """The command line; exit code 1 where something is not flat."""
+    """Runs the benchmark, and exits with code 1 if a figure is not flat."""
     parser = parser_for("soak", __doc__)
-    parser.add_argument("--seconds", type=float, default=1800.0, help="in all (1800)")
-    parser.add_argument("--sample-seconds", type=float, default=60.0, help="per sample (60)")
+    parser.add_argument("--seconds", type=float, default=1800.0, help="total duration (1800)")
+    parser.add_argument("--sample-seconds", type=float, default=60.0, help="sample interval (60)")
     parser.add_argument("--callers", type=int, default=64)
     parser.add_argument("--keys", type=int, default=10_000)
     parser.add_argument("--value-bytes", type=int, default=256)
@@ -113,7 +113,7 @@ def main(arguments: Sequence[str]) -> None:
 
 
 def sample(cluster: LocalCluster, load: LoadPlan) -> dict[str, float]:
-    """Does `load`, and looks at the nodes, all together, when it is done."""
+    """Runs `load`, and returns its figures and the resource use of all nodes afterwards."""
     outcome = measure(kvstore_clients(cluster.endpoints, load), 0.0, load.seconds).outcome
     files, taken = usage(cluster.data_dir)
     nodes = pids(cluster)

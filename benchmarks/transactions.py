@@ -1,13 +1,13 @@
-"""What transactions over several partitions cost, and how fair they are.
+"""Measures the cost and the fairness of cross-partition transactions.
 
-Three nodes with their defaults on this machine, and one client in one process. By turns, several
-rounds: a put by one caller, two puts in one transaction, and a transfer between two accounts of
-10,000, which reads both. Puts and transactions are also measured with a pause after each: without
-one, the end of a transaction takes processor time from the next.
+Runs three local nodes with default settings and one client process. One caller alternates over
+several rounds between a put, two puts in one transaction, and a transfer that reads and writes two
+of 10,000 accounts. The first two are also measured with a pause after each operation, because
+otherwise the cleanup of one transaction takes CPU time from the next.
 
-Then 64 callers with transfers among 10,000 accounts, and among 10. For comparison, they do the
-least that a transfer consists of, without a transaction: two gets, and then three increments. Of
-each figure the median.
+Then 64 callers run transfers among 10,000 accounts, and among 10. As a baseline, they run the
+minimum work of a transfer without a transaction: two gets, then three increments. Figures are
+medians.
 """
 
 from __future__ import annotations
@@ -31,16 +31,16 @@ PAUSE_S: Final = 0.01
 _TIMEOUT_S: Final = 60.0
 
 Work = Callable[[Random], Awaitable[int]]
-"""One operation of a caller; gives how many tries it took."""
+"""One operation of a caller. Returns the number of attempts that it took."""
 Runs = dict[str, list[dict[str, float]]]
-"""By name, figures of each run."""
+"""The figures of each run, by case name."""
 
 
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("transactions", __doc__)
-    parser.add_argument("--rounds", type=int, default=3, help="of each (3)")
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each run (5)")
+    parser.add_argument("--rounds", type=int, default=3, help="runs per case (3)")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of a run (5)")
     given = parser.parse_args(arguments)
     with LocalCluster(nodes=3) as cluster:
         about = facts(cluster.data_dir) | {"rounds": given.rounds, "seconds": given.seconds}
@@ -57,7 +57,7 @@ def main(arguments: Sequence[str]) -> None:
 
 async def _measure(endpoints: str, rounds: int, seconds: float) -> Runs:
     async with AsyncClient(endpoints, timeout_s=_TIMEOUT_S) as kv:
-        while not (await kv.cluster_map()).level:  # noqa: ASYNC110 - a cluster that has just begun
+        while not (await kv.cluster_map()).level:  # noqa: ASYNC110 - the cluster has just started
             await asyncio.sleep(0.1)
         await kv.put_many({_account(number): "1000" for number in range(ACCOUNTS)})
 
@@ -129,7 +129,7 @@ async def _transfer(txn: Any, source: int, target: int) -> None:
 async def _load(
     operation: Work, callers: int, pause_s: float, seconds: float, seed: int
 ) -> dict[str, float]:
-    """All callers at work for so long. Each pauses after each operation."""
+    """Runs `callers` for `seconds`. Each sleeps for `pause_s` after every operation."""
     took_s: list[list[float]] = [[] for _ in range(callers)]
     tries = 0
     until_s = time.perf_counter() + seconds

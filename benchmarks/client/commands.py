@@ -1,8 +1,7 @@
-"""How long `kvstore get`, `put` and `delete` take as whole processes, beside `python -c pass`.
+"""Measures `kvstore get`, `put` and `delete` as whole processes, relative to `python -c pass`.
 
-Three nodes on this machine: without TLS, with a user's certificate, and with a token. Each round
-runs the bare interpreter before every command. The table has the medians of these ratios, by the
-wall clock.
+Runs three local nodes: without TLS, with a user's certificate, and with a token. Each round runs
+the bare interpreter before every command. The table has the median ratios of wall-clock time.
 """
 
 from __future__ import annotations
@@ -48,7 +47,7 @@ context.wrap_socket(socket.create_connection((host, int(port))))
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("commands", __doc__)
-    parser.add_argument("--rounds", type=int, default=21, help="(21)")
+    parser.add_argument("--rounds", type=int, default=21, help="runs per command (21)")
     given = parser.parse_args(arguments)
     rounds = given.rounds
     with LocalCluster(nodes=3) as cluster:
@@ -65,7 +64,7 @@ def main(arguments: Sequence[str]) -> None:
 
 
 def _with_certificate(cluster: LocalCluster) -> dict[str, str]:
-    """The variables of the cluster's admin."""
+    """Returns the environment variables with which the cluster's admin connects."""
     tls = cluster.tls
     assert tls is not None
     files = {"CA": tls.ca, "CERT": tls.cert, "KEY": tls.key}
@@ -74,7 +73,7 @@ def _with_certificate(cluster: LocalCluster) -> dict[str, str]:
 
 
 def _with_token(folder: Path, admin: Mapping[str, str]) -> dict[str, str]:
-    """The variables of a new user, whose client file names the cluster and a token."""
+    """Adds a user with a token, and returns the environment that selects its client config."""
     for command in (
         "role set all --read= --write=",
         "user add ada",
@@ -92,7 +91,7 @@ def _with_token(folder: Path, admin: Mapping[str, str]) -> dict[str, str]:
 
 
 def _measure(commands: Sequence[str], variables: Mapping[str, str], rounds: int) -> dict[str, str]:
-    """The ratio and the time of each command."""
+    """Returns the median ratio and duration of each command, as a table cell."""
     environment = os.environ | variables
     pairs: dict[str, list[tuple[float, float]]] = {each: [] for each in commands}
     for _ in range(rounds):

@@ -1,7 +1,7 @@
-"""How often one thread reads a key from the near cache of its client.
+"""Measures how many reads per second one thread gets from its client's near cache.
 
-Three nodes on this machine, one key of 256 bytes, plain loops of 300,000 reads. The best of five
-runs each, by the thread's processor time and by the clock.
+Runs three local nodes, and reads one key with a 256-byte value in loops of 300,000 reads. Reports
+the best of five runs, by the thread's CPU time and by wall-clock time.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def _sync_reads(endpoints: str, level: Level) -> list[str]:
 
 
 def _times() -> Callable[[], tuple[float, float]]:
-    """Tells the processor time and the time since now."""
+    """Returns a function that returns the CPU time and wall-clock time elapsed since this call."""
     cpu_s, wall_s = time.thread_time(), time.perf_counter()
     return lambda: (time.thread_time() - cpu_s, time.perf_counter() - wall_s)
 

@@ -1,7 +1,7 @@
-"""`Client` beside `AsyncClient`: gets and puts by one caller, and by many threads or tasks.
+"""Compares `Client` with `AsyncClient`: gets and puts by one caller, and by many threads or tasks.
 
-Three nodes on this machine, 256-byte values, 1,000 keys for each caller. Both clients run in turn,
-so that the machine's speed does not matter. The last two columns are medians of pairs.
+Runs three local nodes, with 256-byte values and 1,000 keys per caller. The clients run in turn, so
+that changes in the machine's speed cancel out. The last two columns are medians over pairs of runs.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from kvstore import AsyncClient, Client, LocalCluster
 VALUE: Final = bytes(256)
 KEYS: Final = 1000
 Latencies = list[float]
-"""In seconds, of all callers of one run."""
+"""The latencies of all callers in one run, in seconds."""
 
 
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("threads", __doc__)
-    parser.add_argument("--callers", default="1,32", help="(1,32)")
-    parser.add_argument("--pairs", type=int, default=7, help="of each (7)")
-    parser.add_argument("--seconds", type=float, default=3.0, help="of each run (3)")
+    parser.add_argument("--callers", default="1,32", help="caller counts (1,32)")
+    parser.add_argument("--pairs", type=int, default=7, help="pairs of runs per case (7)")
+    parser.add_argument("--seconds", type=float, default=3.0, help="duration of a run (3)")
     given = parser.parse_args(arguments)
     rows = []
     with LocalCluster(nodes=3) as cluster:

@@ -1,1 +1,1 @@
-"""kvstore and etcd, the same work, alternately; see docs/benchmarks.md."""
+"""Runs the same workloads on kvstore and etcd in turn; see docs/benchmarks.md."""

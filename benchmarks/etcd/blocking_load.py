@@ -1,6 +1,6 @@
 """A client process with one `Client` and one call at a time, like a worker of a web server.
 
-Speaks the lines of `kvstore.proof.bench.processes` on standard input and output.
+Uses the line protocol of `kvstore.proof.bench.processes` on standard input and output.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from typing import Final
 _LIBRARY: Final = Path("/usr/share/gocode")
 _SOURCES: Final = tuple(Path(__file__).parent.glob("*.go"))
 BUILD: Final = Path(__file__).parents[1] / ".build"
-"""Ignored by the repository."""
+"""The build directory, which git ignores."""
 
 
 def missing_packages() -> list[str]:

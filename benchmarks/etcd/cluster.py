@@ -15,13 +15,13 @@ from kvstore.local.plan import free_ports
 _HOST: Final = "127.0.0.1"
 _READY_TIMEOUT_S: Final = 30.0
 _STOP_TIMEOUT_S: Final = 10.0
-# etcd keeps every revision until it is told otherwise, and stops taking writes at 2 GiB: what is
-# measured here must not run into that.
+# etcd keeps every revision until it is compacted, and by default rejects writes at 2 GiB. The
+# benchmark must not hit that quota.
 _QUOTA_BYTES: Final = 8 << 30
 
 
 class EtcdCluster:
-    """Used with `with`; data and logs are in `folder`."""
+    """A context manager that runs a local etcd cluster, with data and logs in `folder`."""
 
     def __init__(self, folder: Path, nodes: int = 3) -> None:
         self._folder = folder
@@ -31,12 +31,12 @@ class EtcdCluster:
 
     @property
     def endpoints(self) -> str:
-        """As clients take them."""
+        """The client addresses, separated by commas."""
         return ",".join(self.addresses)
 
     @property
     def pids(self) -> list[int]:
-        """Of the nodes."""
+        """The process ids of the nodes."""
         return [process.pid for process in self._processes]
 
     def __enter__(self) -> Self:

@@ -1,4 +1,4 @@
-"""The least that a call and a write cost on this machine, without any of kvstore's own work."""
+"""Measures the minimum cost of a call and a write on this machine, without kvstore's own work."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _WAKINGS: Final = 200
 
 
 def floor_us(folder: Path, keys: int, value_bytes: int) -> dict[str, float]:
-    """Medians in µs, by what was measured. Files are made in `folder`."""
+    """Returns the median of each measurement in µs, by name. Creates files in `folder`."""
     value = os.urandom(value_bytes)
     return {
         "echo over TCP, by an event loop in another process": _echo_us(value),
@@ -67,7 +67,7 @@ def _echo_us(value: bytes) -> float:
 
 
 def _await_us() -> float:
-    """Every caller of an asyncio client pays for this: its task waits for a future, and wakes."""
+    """Returns the cost of awaiting a future and waking up, which every asyncio caller pays."""
     took_us = []
     asked: list[asyncio.Future[None]] = []
 

@@ -72,7 +72,7 @@ type plan struct {
 	seed                               int64
 }
 
-// What one caller saw.
+// The latencies, throughput and failures of one caller.
 type seen struct {
 	latencies *histogram
 	perSecond []uint64
@@ -202,8 +202,8 @@ func main() {
 	flag.IntVar(&p.keys, "keys", 10000, "bench/00000000 and on")
 	flag.IntVar(&p.valueBytes, "value-bytes", 256, "size of a value")
 	flag.IntVar(&p.txnPuts, "txn-puts", 64, "puts in one transaction")
-	flag.DurationVar(&p.timeout, "timeout", 5*time.Second, "of one call")
-	flag.Int64Var(&p.seed, "seed", 0, "of the choice of keys")
+	flag.DurationVar(&p.timeout, "timeout", 5*time.Second, "timeout of one call")
+	flag.Int64Var(&p.seed, "seed", 0, "seed for choosing keys")
 	preload := flag.Bool("load", false, "put every key first")
 	flag.Parse()
 	if p.op != "put" && p.op != "get" && p.op != "txn" {
@@ -230,7 +230,7 @@ func main() {
 	out, in := json.NewEncoder(os.Stdout), bufio.NewReader(os.Stdin)
 	out.Encode(map[string]bool{"ready": true})
 	if line, _ := in.ReadString('\n'); line != "go\n" {
-		return // nobody is there any more
+		return // the parent process has exited
 	}
 	out.Encode(map[string]interface{}{"outcome": p.run(clients, value)})
 	in.ReadString('\n')

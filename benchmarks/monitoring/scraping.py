@@ -1,8 +1,8 @@
-"""Measures a scrape of a node, and for how long all else waits, by the number of partitions.
+"""Measures how long a metrics scrape takes and blocks the event loop, by number of partitions.
 
-One node that runs in this process and leads all partitions. Each has been written to and read from.
-Times are processor time. While a report is written, another task takes its turns on the event loop,
-and notes the longest time between two of them. Each figure is the median over the scrapes.
+One node runs in this process and leads all partitions, each of which has served writes and reads.
+Times are CPU time. While the node renders its metrics, another task runs in every turn of the event
+loop, and records the longest gap between two turns. Each figure is the median over the scrapes.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ _KEYS_PER_PARTITION = 20
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("scraping", __doc__)
-    parser.add_argument("--partitions", default="16,256,1024", help="(16,256,1024)")
-    parser.add_argument("--scrapes", type=int, default=50, help="of each (50)")
+    parser.add_argument("--partitions", default="16,256,1024", help="counts to try (16,256,1024)")
+    parser.add_argument("--scrapes", type=int, default=50, help="scrapes per case (50)")
     given = parser.parse_args(arguments)
     structlog.configure(processors=[_say_nothing])
     rows = []
@@ -51,7 +51,7 @@ def _say_nothing(*_logged: object) -> str:
 
 
 async def _scrape(partitions: int, scrapes: int) -> tuple[int, str, str]:
-    """Lines of a report, how long it takes, and for how long others wait at the most."""
+    """Returns the number of lines of a scrape, its duration, and the event loop's longest stall."""
     with tempfile.TemporaryDirectory() as folder:
         node = await _start(partitions, Path(folder))
         took_ms, waits_ms, lines = [], [], 0

@@ -1,8 +1,8 @@
-"""Measures what it costs to look at a cluster under load.
+"""Measures how much `kvstore top` slows down a cluster under load.
 
-One cluster of three nodes gets the same puts by turns, alone and with `kvstore top` beside it. That
-asks all nodes for their status, all their metrics and their hot keys every two seconds. Figures are
-medians, and ratios are those of each round.
+A cluster of three nodes takes the same puts alternately with and without `kvstore top`, which polls
+all nodes for their status, metrics and hot keys every two seconds. Figures are medians, and ratios
+are computed within each round.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from kvstore import LocalCluster
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("top", __doc__)
-    parser.add_argument("--rounds", type=int, default=9, help="(9)")
-    parser.add_argument("--seconds", type=float, default=4.0, help="of each run (4)")
-    parser.add_argument("--callers", type=int, default=256, help="(256)")
+    parser.add_argument("--rounds", type=int, default=9, help="pairs of runs (9)")
+    parser.add_argument("--seconds", type=float, default=4.0, help="duration of a run (4)")
+    parser.add_argument("--callers", type=int, default=256, help="concurrent callers (256)")
     given = parser.parse_args(arguments)
     alone: list[tuple[float, float]] = []
     watched: list[tuple[float, float]] = []
@@ -51,7 +51,7 @@ def main(arguments: Sequence[str]) -> None:
 
 @contextmanager
 def top(cluster: LocalCluster) -> Iterator[None]:
-    """Somebody looks at the cluster."""
+    """Runs `kvstore top` against the cluster."""
     looks = subprocess.Popen(
         [sys.executable, "-m", "kvstore", "top", "--interval", "2s", "--output", "json"],
         env=os.environ | {"KVSTORE_ENDPOINTS": cluster.endpoints},

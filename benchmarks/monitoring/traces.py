@@ -1,9 +1,9 @@
-"""Measures what traces cost: processor time of a put, by how many requests are sampled.
+"""Measures the CPU time of a put with tracing, by the share of sampled requests.
 
-Two clusters of three nodes run at the same time on this machine, one of them with --traces on. They
-get the same puts in turn, each round in another order. Each put is a request of its own, as in a
-program that decides for each whether to sample it; that decision is a part of what is measured. The
-collector takes all spans and forgets them; its processor time does not count.
+Two clusters of three local nodes run at the same time, one of them with --traces on. They take the
+same puts in turn, in a different order each round. Each put is its own trace, so the measurement
+includes a sampling decision per put. The collector discards all spans, and its CPU time is not
+counted.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from kvstore import AsyncClient, ClientTraces, LocalCluster
 
 _WARM_UP_S: Final = 1.0
 _KINDS: Final[dict[str, float | None]] = {"off": None, "0%": 0.0, "1%": 0.01, "100%": 1.0}
-"""The share of requests that is sampled; None: without traces."""
+"""The share of requests that is sampled, or None for tracing off."""
 
 
 class _Collector(BaseHTTPRequestHandler):
@@ -69,16 +69,16 @@ async def _puts(
 
 
 def _load(endpoints: str, share: float | None, callers: int, seconds: float) -> tuple[int, float]:
-    """How many puts, and the processor time of the client."""
+    """Returns the number of puts, and the client's CPU time."""
     return asyncio.run(_puts(endpoints, share, callers, seconds))
 
 
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("traces", __doc__)
-    parser.add_argument("--rounds", type=int, default=7, help="(7)")
-    parser.add_argument("--seconds", type=float, default=3.0, help="of each run (3)")
-    parser.add_argument("--callers", type=int, default=128, help="(128)")
+    parser.add_argument("--rounds", type=int, default=7, help="runs per case (7)")
+    parser.add_argument("--seconds", type=float, default=3.0, help="duration of a run (3)")
+    parser.add_argument("--callers", type=int, default=128, help="concurrent callers (128)")
     given = parser.parse_args(arguments)
     runs: dict[str, list[tuple[float, float]]] = {kind: [] for kind in _KINDS}
     with ExitStack() as stack:
@@ -96,7 +96,7 @@ def main(arguments: Sequence[str]) -> None:
                 before_s = cpu_seconds_of(nodes)
                 asked = (cluster.endpoints, _KINDS[kind], given.callers, given.seconds)
                 done, client_s = client.submit(_load, *asked).result()
-            # The nodes' time includes that of the warm-up, and so do their puts, nearly.
+            # The nodes' CPU time includes the warm-up, so add an estimate of its puts.
             puts = done * (1 + _WARM_UP_S / given.seconds)
             nodes_s = cpu_seconds_of(nodes) - before_s
             runs[kind].append((nodes_s / puts * 1e6, client_s / done * 1e6))

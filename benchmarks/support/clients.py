@@ -1,6 +1,7 @@
-"""Client processes: started, begun together, measured from outside, ended.
+"""Starts client processes, runs them simultaneously, measures their CPU time, and stops them.
 
-Whoever loads speaks the lines of `kvstore.proof.bench.processes`, whatever is loaded.
+Every load generator uses the line protocol of `kvstore.proof.bench.processes`, whichever store it
+targets.
 """
 
 from __future__ import annotations
@@ -25,15 +26,15 @@ _GRACE_S: Final = 120.0
 
 
 class ClientFailed(Exception):
-    """A client process did not do what it was asked for."""
+    """A client process exited early, timed out or sent an unexpected line."""
 
 
 class ClientProcess:
-    """One of them. What it says on standard error is passed on."""
+    """One load generator process. It inherits this process's standard error."""
 
     def __init__(self, line: Sequence[str], plan: str = "") -> None:
-        """Starts `line`; `plan` is what it is told first, where it takes anything."""
-        # A session of its own: Ctrl-C is for us, who then end it.
+        """Starts the command `line`, and sends `plan`, if any, as its first line of input."""
+        # In its own session, the child does not get Ctrl-C. This process does, and stops the child.
         self._process = subprocess.Popen(
             line,
             stdin=subprocess.PIPE,
@@ -47,27 +48,27 @@ class ClientProcess:
 
     @property
     def pid(self) -> int:
-        """Of the process."""
+        """The process id."""
         return self._process.pid
 
     def wait_ready(self) -> None:
-        """Returns when it is connected."""
+        """Waits until the client has connected."""
         if self._hear(_READY_TIMEOUT_S) != {"ready": True}:
             raise ClientFailed("a client process did not get ready")
 
     def go(self) -> None:
-        """Lets it begin."""
+        """Starts the load."""
         self._say("go")
 
     def outcome(self, timeout_s: float) -> Outcome:
-        """What came of it, once it is done; the process stays, so that it can be looked at."""
+        """Waits for the load's outcome. The process keeps running, so its CPU time can be read."""
         while True:
             said = self._hear(timeout_s)
             if "outcome" in said:
                 return Outcome.from_wire(said["outcome"])
 
     def end(self) -> None:
-        """Ends it."""
+        """Kills the process."""
         self._process.kill()
         self._process.communicate()
 
@@ -115,16 +116,16 @@ def kvstore_clients(
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """One run; processor times are of the time that was measured."""
+    """The result of one run. CPU times exclude the warm-up."""
 
     outcome: Outcome
     server_cpu_s: float
     client_cpu_s: float
     ended_s: float
-    """On the monotonic clock: when the last client was done."""
+    """When the last client finished, on the monotonic clock."""
 
     def summary(self) -> dict[str, object]:
-        """With processor time per 1,000 operations, in seconds."""
+        """Returns the outcome's summary, plus the CPU seconds per 1,000 operations."""
         thousands = self.outcome.operations / 1000
         return self.outcome.summary() | {
             "server_cpu_s_per_1000": _per(self.server_cpu_s, thousands),
@@ -142,7 +143,7 @@ def measure(
     seconds: float,
     servers: Collection[int] = (),
 ) -> Measured:
-    """Lets `clients` do their load at the same time; raises ClientFailed. They are ended."""
+    """Runs the loads of all `clients` at once, then kills the clients. Raises ClientFailed."""
     try:
         for client in clients:
             client.wait_ready()

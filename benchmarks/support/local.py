@@ -1,4 +1,4 @@
-"""What the measurements of a cluster on this machine share."""
+"""Helpers for benchmarks that run a local cluster."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ _BYTES_AT_ONCE = 4 << 20
 _TIMEOUT_S = 60.0
 _SETTLES_WITHIN_S = 60.0
 _AT_REST_CPU_S_PER_S = 0.2
-"""Of three nodes together; without any work they take 0.05."""
+"""Below this CPU use, three nodes together count as idle. Without any work they use 0.05."""
 
 
 def pids(cluster: LocalCluster) -> list[int]:
-    """Of the nodes that run."""
+    """Returns the process ids of the running nodes."""
     return [report.pid for report in cluster.status() if report.pid is not None]
 
 
@@ -40,8 +40,10 @@ def settle(
     cpu_s: Callable[[Sequence[int]], float] = cpu_seconds_of,
     sleep: Callable[[float], None] = time.sleep,
 ) -> bool:
-    """Waits until nodes rest, by their processor time: what a load left to be compacted is done.
-    Whether they did `within_s`."""
+    """Waits until the nodes' CPU use shows that they are idle, so that compactions have finished.
+
+    Returns whether that happened in `within_s` seconds.
+    """
     before_s = cpu_s(nodes)
     for _ in range(int(within_s)):
         sleep(1.0)
@@ -64,7 +66,7 @@ def plan(
     processes: int = 1,
     seed: int = 0,
 ) -> LoadPlan:
-    """A plan by the names of what matters here."""
+    """Returns a LoadPlan with the benchmarks' defaults."""
     return LoadPlan(
         workload,
         callers,
@@ -79,12 +81,12 @@ def plan(
 
 
 def terms(status: ClusterStatus) -> dict[int, int]:
-    """By group: the term of its leader, where there is one."""
+    """Returns the leader's term for each group that has a leader."""
     groups = (status.meta, *status.partitions)
     return {group.group: group.term for group in groups if group.term is not None}
 
 
 def elections(before: ClusterStatus, after: ClusterStatus) -> int:
-    """How many terms have begun meanwhile, in all groups that had a leader both times."""
+    """Returns the number of new terms, summed over the groups that had a leader both times."""
     then = terms(before)
     return sum(term - then[group] for group, term in terms(after).items() if group in then)

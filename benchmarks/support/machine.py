@@ -1,4 +1,4 @@
-"""On what something was measured."""
+"""Describes the hardware and software on which a benchmark runs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvstore.system.machine import installed_form
 
 
 def facts(folder: Path | None = None) -> dict[str, object]:
-    """The machine, the versions, and the file system of `folder` or of temporary files."""
+    """Returns the hardware, the versions, and the file system of `folder` (default: temp files)."""
     folder = folder or Path(tempfile.gettempdir())
     return {
         "when": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
@@ -33,13 +33,13 @@ def facts(folder: Path | None = None) -> dict[str, object]:
 
 
 def _build() -> str:
-    """Whether the interpreter is known to be optimized, which makes it up to 1.5 times as fast."""
+    """Returns ", optimized" for an optimized interpreter, which is up to 1.5 times as fast."""
     options = sysconfig.get_config_var("CONFIG_ARGS") or ""
     return ", optimized" if "--enable-optimizations" in options else ""
 
 
 def cpu() -> str:
-    """The processor's name."""
+    """Returns the CPU's model name."""
     for line in Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines():
         name, _, value = line.partition(":")
         if name.strip() == "model name":
@@ -48,7 +48,7 @@ def cpu() -> str:
 
 
 def file_system(folder: Path) -> str:
-    """The kind of file system of `folder` or of temporary files."""
+    """Returns the type of the file system that holds `folder`."""
     folder = folder or Path(tempfile.gettempdir())
     best, kind = "", "unknown"
     place = str(folder.resolve())
@@ -61,8 +61,10 @@ def file_system(folder: Path) -> str:
 
 
 def revision() -> str:
-    """The commit that is measured, with "-dirty" where there are changes other than results; or the
-    version where there is no repository."""
+    """Returns the current commit, with "-dirty" if files other than results have changed.
+
+    Outside a git repository, returns the package version.
+    """
     here = Path(__file__).parents[1]
     try:
         commit = _git(here, "describe", "--always")

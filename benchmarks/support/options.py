@@ -12,5 +12,5 @@ def parser_for(name: str, description: str) -> argparse.ArgumentParser:
         description=description,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--name", default=name, help=f"of the result file ({name})")
+    parser.add_argument("--name", default=name, help=f"name of the result file ({name})")
     return parser

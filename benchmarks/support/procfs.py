@@ -1,4 +1,4 @@
-"""What the system says of processes and folders (proc(5))."""
+"""Reads the resource use of processes (proc(5)) and directories."""
 
 from __future__ import annotations
 
@@ -11,30 +11,30 @@ _TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 
 
 def cpu_seconds(pid: int) -> float:
-    """Processor time of all threads of a process so far, in user and kernel mode."""
-    # The command's name stands in parentheses and may hold anything: fields count from behind it,
-    # the first there is the third. Of interest are the fourteenth and fifteenth.
+    """Returns the user and kernel CPU time that all threads of a process have used."""
+    # The command name is in parentheses and may contain any character, so split after it. That
+    # makes field 3 the first item. Fields 14 and 15 are utime and stime.
     fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / _TICKS_PER_S
 
 
 def cpu_seconds_of(pids: Iterable[int]) -> float:
-    """The same of several together."""
+    """Returns the total CPU time of several processes."""
     return sum(map(cpu_seconds, pids))
 
 
 def resident_bytes(pid: int) -> int:
-    """Memory of a process that is in RAM."""
+    """Returns the resident memory of a process."""
     return _memory(pid, "VmRSS")
 
 
 def peak_bytes(pid: int) -> int:
-    """The most memory that a process had in RAM since it started, or since `forget_peak`."""
+    """Returns the peak resident memory of a process since its start, or since `forget_peak`."""
     return _memory(pid, "VmHWM")
 
 
 def forget_peak(pid: int) -> None:
-    """Lets `peak_bytes` begin anew (proc(5), clear_refs)."""
+    """Resets `peak_bytes` (proc(5), clear_refs)."""
     Path(f"/proc/{pid}/clear_refs").write_text("5", encoding="ascii")
 
 
@@ -47,12 +47,12 @@ def _memory(pid: int, field: str) -> int:
 
 
 def open_files(pid: int) -> int:
-    """File descriptors that a process holds."""
+    """Returns the number of open file descriptors of a process."""
     return len(os.listdir(f"/proc/{pid}/fd"))
 
 
 def usage(folder: Path) -> tuple[int, int]:
-    """Files below `folder`, and the bytes that they take on the disk."""
+    """Returns the number of files below `folder`, and their size on disk in bytes."""
     files = taken = 0
     for path, _folders, names in os.walk(folder):
         for name in names:

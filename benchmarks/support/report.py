@@ -1,4 +1,4 @@
-"""Pairs of runs, their ratios, and tables of them."""
+"""Summarizes pairs of runs, and writes results as Markdown tables."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ RESULTS: Final = Path(__file__).parents[1] / "results"
 
 @dataclass(frozen=True, slots=True)
 class Pairs:
-    """Runs of two things, one after the other, again and again."""
+    """The figures of alternating runs of two alternatives."""
 
     first: Sequence[Mapping[str, Any]]
     second: Sequence[Mapping[str, Any]]
 
     def ratios(self, field: str) -> list[float]:
-        """Of the first to the second, pair by pair; of what the second has none, nothing."""
+        """Returns first / second for each pair, skipping pairs in which the second is 0."""
         pairs = zip(self.first, self.second, strict=True)
         return [round(one[field] / two[field], 4) for one, two in pairs if two[field]]
 
     def summary(self, fields: Sequence[str]) -> dict[str, dict[str, Any]]:
-        """For each of `fields` the medians of both and of the ratios, and the ratios' range."""
+        """Returns for each field both medians, the ratios, and their median and range."""
         return {field: self._of(field) for field in fields}
 
     def _of(self, field: str) -> dict[str, Any]:
@@ -40,12 +40,12 @@ class Pairs:
 
 
 def middle(values: Sequence[float]) -> float:
-    """The median; 0 of nothing."""
+    """Returns the median, or 0 if there are no values."""
     return round(median(values), 4) if values else 0.0
 
 
 def markdown_table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
-    """A table in Markdown."""
+    """Returns a Markdown table."""
     lines = [f"| {' | '.join(columns)} |", f"| {' | '.join('---' for _ in columns)} |"]
     lines += [f"| {' | '.join(map(str, row))} |" for row in rows]
     return "\n".join(lines) + "\n"
