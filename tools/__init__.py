@@ -1,1 +1,1 @@
-"""Programs for those who work on kvstore; none of them is installed with it."""
+"""Development tools. They are not installed with kvstore."""

@@ -1,6 +1,6 @@
-"""Drives a headless Chromium by its DevTools protocol, over two pipes: for tests and pictures.
+"""Drives a headless Chromium over two pipes with the DevTools protocol, for tests and screenshots.
 
-It needs Debian's package chromium, or KVSTORE_CHROMIUM with the path of another one.
+Needs Debian's chromium package, or the path of another Chromium in KVSTORE_CHROMIUM.
 """
 
 from __future__ import annotations
@@ -33,18 +33,18 @@ _TIMEOUT_S: Final = 20.0
 
 
 def find_chromium() -> str | None:
-    """The path of a Chromium; None: there is none."""
+    """Returns the path of Chromium, or None if it is not installed."""
     return os.environ.get("KVSTORE_CHROMIUM") or next(filter(None, map(shutil.which, _NAMES)), None)
 
 
 class Browser:
-    """One process of Chromium. To be used with `with`."""
+    """A context manager that runs one Chromium process."""
 
     def __init__(self, chromium: str) -> None:
         self._folder = TemporaryDirectory(prefix="kvstore-browser-", ignore_cleanup_errors=True)
         to_read, self._out = os.pipe()
         self._in, to_write = os.pipe()
-        # Root gets no sandbox from Chromium, and has to say that it knows.
+        # As root, Chromium cannot use its sandbox, and starts only with this flag.
         flags = [*_FLAGS, *(["--no-sandbox"] if os.geteuid() == 0 else [])]
         command = f'exec "$0" "$@" 3<&{to_read} 4>&{to_write}'
         self._process = subprocess.Popen(
@@ -75,7 +75,7 @@ class Browser:
         self._folder.cleanup()
 
     def open(self, address: str, *, width: int = 1280, height: int = 900) -> Page:
-        """Opens a page in a tab of its own."""
+        """Opens a page in a new tab, and waits until it has loaded."""
         target = self.call("Target.createTarget", url="about:blank")["targetId"]
         session = self.call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
         page = self._pages[session] = Page(self, session)
@@ -87,7 +87,7 @@ class Browser:
         return page
 
     def call(self, method: str, session: str | None = None, **parameters: object) -> Any:
-        """Calls the browser, or one of its pages, and returns what it answers."""
+        """Calls a DevTools method of the browser or of one page, and returns the result."""
         self._number += 1
         message = {"id": self._number, "method": method, "params": parameters}
         if session is not None:
@@ -102,7 +102,7 @@ class Browser:
                 return answer["result"]
 
     def _next(self, deadline_s: float) -> dict[str, Any]:
-        """The next message; the pages take note of events."""
+        """Returns the next message, and passes events to their pages."""
         while b"\0" not in self._heard:
             ready, _, _ = select.select(
                 (self._in,), (), (), max(0.0, deadline_s - time.monotonic())
@@ -128,12 +128,12 @@ class Page:
         self._browser = browser
         self._session = session
         self.complaints: list[str] = []
-        """Errors of scripts, and what the page's own policy forbids."""
+        """Script errors, and violations of the page's content security policy."""
         self.asked: set[str] = set()
-        """All addresses from which it has loaded something."""
+        """All URLs that the page has requested."""
 
     def note(self, event: str, about: dict[str, Any]) -> None:
-        """Takes an event of the browser."""
+        """Records a DevTools event."""
         match event:
             case "Runtime.exceptionThrown":
                 self.complaints.append(json.dumps(about["exceptionDetails"])[:600])
@@ -143,21 +143,21 @@ class Page:
                 self.asked.add(about["request"]["url"])
 
     def call(self, method: str, **parameters: object) -> Any:
-        """Calls the browser about this page."""
+        """Calls a DevTools method of this page, and returns the result."""
         return self._browser.call(method, self._session, **parameters)
 
     def resize(self, width: int, height: int) -> None:
-        """Gives the window another size."""
+        """Resizes the viewport."""
         size = {"width": width, "height": height}
         self.call("Emulation.setDeviceMetricsOverride", **size, deviceScaleFactor=1, mobile=False)
 
     def prefer(self, scheme: str) -> None:
-        """As a system that is set to "light" or "dark"."""
+        """Emulates the system's color scheme: "light" or "dark"."""
         feature = {"name": "prefers-color-scheme", "value": scheme}
         self.call("Emulation.setEmulatedMedia", features=[feature])
 
     def run(self, script: str) -> Any:
-        """The value of an expression in JavaScript."""
+        """Evaluates a JavaScript expression, and returns its value."""
         found = self.call(
             "Runtime.evaluate", expression=script, returnByValue=True, awaitPromise=True
         )
@@ -175,7 +175,7 @@ class Page:
             time.sleep(0.05)
 
     def text(self, selector: str) -> str:
-        """What an element says."""
+        """Returns the visible text of an element."""
         return str(self.run(f"document.querySelector({json.dumps(selector)}).innerText"))
 
     def press(self, key: str, *, shift: bool = False) -> None:
@@ -192,6 +192,6 @@ class Page:
         self.call("Input.dispatchMouseEvent", type="mouseMoved", x=x, y=y)
 
     def picture(self, file: Path, *, whole: bool = False) -> None:
-        """Writes what the window shows, or the whole page, as PNG."""
+        """Saves a PNG screenshot of the viewport, or of the whole page."""
         shot = self.call("Page.captureScreenshot", format="png", captureBeyondViewport=whole)
         file.write_bytes(base64.b64decode(shot["data"]))

@@ -2,9 +2,9 @@
 # Writes a source distribution and the compiled wheel to a folder: tools/build_wheel.sh DIST [PYTHON].
 # Takes five minutes; needs a C compiler, and the package `build` in PYTHON's environment.
 #
-# The wheel is built from the unpacked distribution: compiled modules beside the sources would hide
+# The wheel is built from the unpacked distribution: compiled modules next to the sources would hide
 # later edits. mypyc names modules by their folders, so cluster/ moves to where it is installed. The
-# shared library lies inside kvstore, and so do its headers; the compiler is told where.
+# shared library and its headers are inside the kvstore package, so CPATH points the compiler there.
 set -eu
 dist=$1
 python=${2:-python}

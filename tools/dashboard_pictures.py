@@ -1,8 +1,7 @@
-"""Takes the pictures of docs/dashboard.md: `python -m tools.dashboard_pictures`.
-It needs Chromium, and pngquant to make the files small.
+"""Takes the screenshots for docs/dashboard.md: `python -m tools.dashboard_pictures`.
 
-Three nodes serve a small load for a minute, and then one of them is killed. The picture with 64
-nodes shows answers that were made up.
+Needs Chromium, and pngquant to compress the files. Three nodes serve a small load for a minute, and
+then one of them is killed. The screenshot with 64 nodes shows synthetic data.
 """
 
 from __future__ import annotations
@@ -55,11 +54,11 @@ def _says(page: Page, sentence: str) -> None:
 
 
 def _take(page: Page, name: str, last: str) -> None:
-    """Takes the page down to the end of the panel `last`."""
+    """Saves a screenshot of the page down to the bottom of the panel `last`."""
     page.resize(_WIDTH, 1000)
     end = page.run(f"document.querySelector('{last}').getBoundingClientRect().bottom + scrollY")
     page.resize(_WIDTH, round(end) + 16)
-    time.sleep(0.5)  # charts have to be drawn anew
+    time.sleep(0.5)  # the charts need to be redrawn
     file = FOLDER / f"dashboard-{name}.png"
     page.picture(file)
     smaller = ("pngquant", "--quality=80-100", "--force", "--output", file, file)
@@ -69,7 +68,7 @@ def _take(page: Page, name: str, last: str) -> None:
 
 
 def main() -> None:
-    """Writes the pictures."""
+    """Writes the screenshots."""
     chromium = find_chromium()
     if chromium is None:
         raise SystemExit("there is no chromium")

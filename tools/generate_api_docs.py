@@ -1,6 +1,6 @@
-"""Writes docs/api.md from the docstrings of what `kvstore` exports, or with --check compares it.
+"""Generates docs/api.md from the docstrings of kvstore's exports, or verifies it with --check.
 
-Writes or compares `Client` first, which follows from AsyncClient.
+First does the same for `Client`, which is generated from AsyncClient.
 """
 
 from __future__ import annotations
@@ -103,7 +103,8 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
 
 
 CONSTRUCTED: Final = ("AsyncClient", "Client", "LocalCluster")
-"""What users make themselves and is no plain value."""
+"""The classes whose constructors are documented: users create them, and they are not plain values.
+"""
 
 INTERNAL: Final = frozenset(
     (
@@ -162,7 +163,7 @@ class Undocumented(Exception):
 
 
 def render() -> str:
-    """The whole page."""
+    """Returns the text of the page."""
     named = [name for _, _, names in SECTIONS for name in names]
     if sorted(named) != sorted(kvstore.__all__):
         differing = set(named) ^ set(kvstore.__all__)
@@ -235,12 +236,12 @@ def _one_line(text: str) -> str:
 
 
 def _members(cls: type) -> Iterator[Member]:
-    """Of the class and of its bases here, those first that stand further down."""
+    """Yields the members of the class and of its kvstore base classes, base classes first."""
     seen: set[str] = set()
     own = [base for base in reversed(cls.__mro__) if base.__module__.split(".")[0] == "kvstore"]
     for base in own:
         if base is not cls and base.__name__ in kvstore.__all__:
-            continue  # stands under its own name
+            continue  # has its own section
         for member in _of_tree(base, _tree(base)):
             if member.name not in seen:
                 seen.add(member.name)
@@ -269,7 +270,7 @@ def _of_tree(cls: type, tree: ast.ClassDef) -> Iterator[Member]:
 
 
 def _plain_default(node: ast.AnnAssign) -> ast.AnnAssign:
-    """A field whose default is given by `field(default=…)`, as if it were given directly."""
+    """Rewrites a default of the form `field(default=…)` as the plain value."""
     match node.value:
         case ast.Call(func=ast.Name(id="field"), keywords=[ast.keyword("default", value), *_]):
             node.value = value
@@ -277,7 +278,7 @@ def _plain_default(node: ast.AnnAssign) -> ast.AnnAssign:
 
 
 def _of_constructor(node: ast.FunctionDef) -> Iterator[Member]:
-    """Attributes that are set and described there."""
+    """Yields the public attributes that the constructor sets and documents."""
     for statement, after in zip(node.body, [*node.body[1:], None], strict=True):
         match statement:
             case ast.Assign(targets=[ast.Attribute(attr=name)]) if not name.startswith("_"):
@@ -332,7 +333,7 @@ def _parameters(cls: type, arguments: ast.arguments) -> Iterator[str]:
 
 
 def _default(cls: type, node: ast.expr | None) -> str:
-    """As it stands, but for constants: what they are says more than their names."""
+    """Formats a default as in the source, but shows the value of a constant instead of its name."""
     if node is None:
         return ""
     value = getattr(sys.modules[cls.__module__], ast.unparse(node), None)
@@ -340,7 +341,7 @@ def _default(cls: type, node: ast.expr | None) -> str:
 
 
 def _text_of(node: ast.stmt | None) -> str:
-    """The string that stands after an attribute to say what it is."""
+    """Returns the attribute docstring that `node` holds, or an empty string."""
     match node:
         case ast.Expr(value=ast.Constant(value=str(text))):
             return inspect.cleandoc(text)
@@ -348,8 +349,8 @@ def _text_of(node: ast.stmt | None) -> str:
 
 
 def main() -> None:
-    """The command line: no argument writes, --check compares."""
-    generate_sync_client.main()  # the page says what is in it
+    """Writes the page, or with --check verifies that it is up to date."""
+    generate_sync_client.main()  # the page documents the generated client
     text = render()
     if "--check" not in sys.argv[1:]:
         TARGET.write_text(text)

@@ -1,4 +1,4 @@
-"""Writes the lists in docs/metrics.md from the catalogue, or with --check compares them."""
+"""Generates the tables in docs/metrics.md from the catalogue, or verifies them with --check."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ MARK: Final = "<!-- from here on written by tools/generate_metrics_page.py -->\n
 
 
 def render() -> str:
-    """All metrics, in a table for each topic."""
+    """Returns a table of metrics for each topic."""
     parts = [MARK]
     for topic, families in FAMILIES.items():
         parts.append(f"\n### {topic}\n\n| metric | type, labels | meaning | worry when |\n")
@@ -26,7 +26,7 @@ def render() -> str:
 
 
 def main() -> None:
-    """The command line: no argument writes, --check compares."""
+    """Writes the tables, or with --check verifies that they are up to date."""
     page = TARGET.read_text()
     text = page.partition(MARK)[0] + render()
     if "--check" not in sys.argv[1:]:

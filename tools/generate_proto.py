@@ -1,4 +1,4 @@
-"""Generates kvstore/generated from proto/, or with --check says whether it is up to date."""
+"""Generates kvstore/generated from proto/, or with --check verifies that it is up to date."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ ROOT = Path(__file__).resolve().parent.parent
 PROTO = ROOT / "proto"
 TARGET = ROOT / "kvstore" / "generated"
 PUBLIC = Path("kvstore", "v1")
-"""The package has grpcio stubs and copies of the .proto files in this folder."""
+"""The .proto files in this folder also get grpcio stubs, and are copied into the package."""
 GENERATOR_VERSION = "1.76.0"
-"""Of grpcio-tools. Generated code needs a grpcio and a protobuf that are at least as new as its
-generator, so this version goes with the lower bounds in pyproject.toml."""
+"""The version of grpcio-tools. Generated code needs a grpcio and a protobuf at least as new as its
+generator, so this version must match the lower bounds in pyproject.toml."""
 # protoc writes imports relative to proto/; ours live under kvstore.generated.
 IMPORT = re.compile(r"^from (kvstore|cluster)\.v1 import", re.MULTILINE)
 
 
 def generator() -> Path:
-    """The folder with grpcio-tools, which is installed on first use. It stays out of the virtual
-    environment, where it would hold protobuf back."""
+    """Returns the folder with grpcio-tools, which is installed on first use. It stays out of the
+    virtual environment, where it would restrict the version of protobuf."""
     folder = ROOT / "build" / f"grpcio-tools-{GENERATOR_VERSION}-{sys.implementation.cache_tag}"
     if not folder.exists():
         install = ("install", "--quiet", "--no-deps", f"grpcio-tools=={GENERATOR_VERSION}")
@@ -54,7 +54,7 @@ def generate(target: Path) -> None:
 
 
 def contents(folder: Path) -> dict[str, str]:
-    """Every generated file's text by its name relative to `folder`."""
+    """Returns the text of every generated file, by its path relative to `folder`."""
     return {
         str(p.relative_to(folder)): p.read_text()
         for p in sorted(folder.rglob("*"))
@@ -63,7 +63,7 @@ def contents(folder: Path) -> dict[str, str]:
 
 
 def main() -> None:
-    """The command line: no argument writes, --check compares."""
+    """Writes the generated code, or with --check verifies that it is up to date."""
     if "--check" not in sys.argv[1:]:
         generate(TARGET)
         return

@@ -1,6 +1,6 @@
-"""Writes `Client` and `SyncLock` from AsyncClient and Lock, or with --check compares them.
+"""Generates `Client` and `SyncLock` from AsyncClient and Lock, or verifies them with --check.
 
-A coroutine becomes a call that waits for it; scans and locks become those for threads.
+Each coroutine becomes a blocking method. Scans and locks become their blocking counterparts.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ HEAD: Final = '''\
 _NOT_GENERATED: Final = frozenset(
     {"aclose", "backup", "run", "acquire", "release", "from_url", "from_env"}
 )
-"""Methods that threads do not have, or that a base class has in another form."""
+"""Methods that the blocking classes lack, or that their base classes implement differently."""
 _FOR_THREADS: Final = {
     "AsyncScan": ("SyncScan", "SyncScan({}, self._background.iterate, self)"),
     "AsyncSnapshot": ("SyncSnapshot", "SyncSnapshot({}, self._background, self)"),
@@ -34,17 +34,17 @@ _FOR_THREADS: Final = {
     "Self": ("Self", "self._sharing({})"),
     "AsyncClient": ("Client", "self._sharing({})"),
 }
-"""What a method gives, what the one for threads gives, and how that is made of the first."""
+"""For each async return type, the blocking type and the expression that converts to it."""
 _FIRST: Final = {
     "get": "if (known := self._known(key, consistency)) is not None:\n    return known[0]\n"
 }
-"""What a method tries before it asks the client."""
+"""Code that a method runs before it calls the async client."""
 _ON_ONE_KEY: Final = frozenset(
     ("get", "exists", "get_record", "put", "delete", "increment", "append", "touch", "apply")
 )
 """Methods that the calling thread may run itself."""
 _WORDS: Final = ((r"\bawait ", ""), (r"\basync (with|for)\b", r"\1"), ("aclosing", "closing"))
-"""What examples in docstrings say in other words."""
+"""Substitutions that turn async examples in docstrings into blocking ones."""
 
 _BASES: Final = {"ThreadedClient": "threads.py", "ThreadedLock": "lock.py"}
 """The module in sync/ of each handwritten base class."""
@@ -53,7 +53,7 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 def render() -> str:
-    """The whole module."""
+    """Returns the text of the generated module."""
     trees = [ast.parse((PACKAGE / name).read_text()) for name in SOURCES]
     reader, client, lock = trees
     text = "\n".join(
@@ -78,7 +78,7 @@ def render() -> str:
 
 
 def _for_threads(head: str, held: str, *sources: ast.ClassDef) -> Iterator[str]:
-    """A class with the methods of `sources`, which `held` does, and the docstring of its base."""
+    """Yields a class with its base's docstring, whose methods (from `sources`) call `held`."""
     base = re.split(r"\W", head)[1]
     module = ast.parse((TARGET.parent / _BASES[base]).read_text())
     yield f"class {head}:"
@@ -97,7 +97,7 @@ def _class(tree: ast.Module, name: str | None = None) -> ast.ClassDef:
 
 
 def _imports(trees: list[ast.Module]) -> Iterator[str]:
-    """All of them; those that are not needed go when the text is formatted."""
+    """Yields all imports of the sources. Formatting removes the unused ones."""
     statements = [each for tree in trees for each in tree.body]
     yield from (ast.unparse(each) for each in statements if isinstance(each, _IMPORT))
     yield "if TYPE_CHECKING:"
@@ -128,16 +128,16 @@ def _method(method: Function, held: str) -> str:
             method.returns = ast.parse(returns.replace(name, other), mode="eval").body
             maker = its_maker
     text = ast.get_docstring(method, clean=False)
-    if text is not None:  # else it only declares types
+    if text is not None:  # otherwise the method is only a type overload
         for pattern, words in _WORDS:
             text = re.sub(pattern, words, text)
         asked = f"{held}.{method.name}"
-        if not method.decorator_list:  # no property
+        if not method.decorator_list:  # not a property
             asked += f"({', '.join(_passed_on(method.args))})"
         body = f"return {maker.format(asked)}"
         if method.name in _ON_ONE_KEY:
             body = f"return self._do(lambda client: {asked.replace(held, 'client')})"
-        if "_sharing" in maker:  # which cannot name the type that it gives
+        if "_sharing" in maker:  # `_sharing` cannot declare its return type
             gives = ast.unparse(method.returns or ast.Constant(None))
             body = f"view: {gives} = {maker.format(asked)}\nreturn view"
         body = _FIRST.get(method.name, "") + body
@@ -167,7 +167,7 @@ def _formatted(text: str) -> str:
 
 
 def main() -> None:
-    """The command line: no argument writes, --check compares."""
+    """Writes the module, or with --check verifies that it is up to date."""
     text = render()
     if "--check" not in sys.argv[1:]:
         TARGET.write_text(text)

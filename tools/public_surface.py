@@ -1,7 +1,7 @@
-"""Says what programs may rely on: Python names, commands, settings, messages and metrics.
+"""Lists the public API: Python names, commands, settings, protobuf messages and metrics.
 
-`python -m tools.public_surface` prints it as JSON. Each release keeps its own under tests/compat;
-`breaks` compares such a file with the code of today.
+`python -m tools.public_surface` prints it as JSON. tests/compat has such a file for each release,
+and `breaks` compares it with the current code.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _PROTOCOLS: Final = frozenset(
 """Special methods that programs use through syntax, such as `async with` and `for`."""
 _ATTRIBUTE: Final = "value"
 _PLAIN: Final = (bool, int, float, str, bytes, type(None))
-"""Defaults that are compared by value; of others it only counts that they are there."""
+"""The types of defaults that are compared by value. Other defaults only have to exist."""
 _MANY: Final = {"takes": -1}
 _SOME: Final = "…"
 _REQUIRED: Final = "required"
@@ -46,7 +46,7 @@ _BY_POSITION: Final = (
 
 
 def surface() -> Surface:
-    """All of it, as plain values."""
+    """Returns the whole public API as JSON-compatible values."""
     return {
         "python": dict(_classes()),
         "fixtures": dict(_fixtures()),
@@ -79,7 +79,7 @@ def _of_class(cls: type) -> Surface:
         "bases": [base.__name__ for base in cls.__mro__ if base.__name__ in kvstore.__all__],
         "members": dict(_members(cls)),
     }
-    if inspect.isfunction(cls.__init__):  # else an exception that takes what all take
+    if inspect.isfunction(cls.__init__):  # otherwise it has Exception's constructor
         described["call"] = _parameters(cls)
     return described
 
@@ -109,7 +109,7 @@ def _of_function(function: Callable[..., Any]) -> Surface:
 
 
 def _parameters(function: Callable[..., Any]) -> Surface:
-    """By name: the position (None: by name only), and the default."""
+    """Returns the position (None if keyword-only) and the default of each parameter, by name."""
     return {
         parameter.name: [position if parameter.kind in _BY_POSITION else None, _default(parameter)]
         for position, parameter in enumerate(inspect.signature(function).parameters.values())
@@ -215,11 +215,11 @@ def _metrics() -> Iterator[tuple[str, Surface]]:
         yield name, {"kind": kind}
 
 
-# --- what a later release may not do
+# --- breaking changes
 
 
 def breaks(before: Surface, now: Surface) -> Iterator[str]:
-    """Names each thing of `before` on which programs may rely and that is not in `now`."""
+    """Yields a description of each part of the API in `before` that `now` removes or changes."""
     yield from _breaks("", before, now)
 
 
@@ -243,7 +243,8 @@ def _breaks(place: str, before: Any, now: Any) -> Iterator[str]:
 
 
 def _broken_calls(place: str, before: Surface, now: Surface) -> Iterator[str]:
-    """Calls that were right are right: nothing taken away, moved, or asked for in addition."""
+    """Yields the changes that break existing calls: removed, moved or newly required parameters,
+    and changed defaults."""
     for name, (position, default) in before.items():
         if name not in now:
             yield f"{place}: parameter {name} is gone"
@@ -265,7 +266,7 @@ def _new_duties(place: str, before: Surface, now: Surface) -> Iterator[str]:
 
 
 def main() -> None:
-    """Prints the surface of the code that is imported, a line for each class, command or file."""
+    """Prints the API of the imported code, with a line for each class, command or file."""
     areas = []
     for area, names in surface().items():
         lines = (f"  {json.dumps(name)}: {json.dumps(value)}" for name, value in names.items())

@@ -1,11 +1,11 @@
-"""Is a seed the same run everywhere? Runs seeds of the simulation in two processes and compares.
+"""Checks that simulations are deterministic: runs seeds in two processes and compares the traces.
 
     python -m tools.same_traces --seeds 200
     python -m tools.same_traces --seeds 200 --against build/compiled/venv/bin/python
 
-The processes hash strings differently (PYTHONHASHSEED). With --against, the other one is of an
-environment with another form of kvstore: compiled, it has to do what it does interpreted, event by
-event. Exit code 1: a seed has two traces, or breaks a promise.
+The processes hash strings differently (PYTHONHASHSEED). With --against, the second process runs in
+another environment, to check that the compiled build does the same as the interpreted one, event by
+event. Exits with code 1 if a seed has two different traces or violates an invariant.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ for seed in range(first, last):
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """The command line; returns the exit code."""
+    """Runs the comparison, and returns the exit code."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--seeds", type=int, default=200, help="how many (200)")
-    parser.add_argument("--from", type=int, default=0, dest="first", help="the first of them (0)")
-    parser.add_argument("--profile", default="everything", help="which faults (everything)")
-    parser.add_argument("--against", default=sys.executable, help="the other Python (this one)")
+    parser.add_argument("--seeds", type=int, default=200, help="number of seeds (200)")
+    parser.add_argument("--from", type=int, default=0, dest="first", help="first seed (0)")
+    parser.add_argument("--profile", default="everything", help="fault profile (everything)")
+    parser.add_argument("--against", default=sys.executable, help="second Python (this one)")
     given = parser.parse_args(arguments)
     seeds = range(given.first, given.first + given.seeds)
     children = [
@@ -55,10 +55,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def start(python: str, hash_seed: str, profile: str, seeds: range) -> subprocess.Popen[str]:
-    """Runs `seeds` in a process of its own, which prints a line for each: the hash of the trace,
-    how many events it has, and which promise was broken, if one was."""
+    """Starts a process that runs `seeds` and prints a line for each: the hash of the trace, its
+    number of events, and the violated invariant, if any."""
     return subprocess.Popen(
-        # -P: sources in the working directory would come before what is installed.
+        # -P: sources in the working directory would shadow the installed package.
         (python, "-P", "-c", _CHILD, profile, str(seeds.start), str(seeds.stop)),
         env={**os.environ, "PYTHONHASHSEED": hash_seed},
         stdout=subprocess.PIPE,
@@ -67,7 +67,7 @@ def start(python: str, hash_seed: str, profile: str, seeds: range) -> subprocess
 
 
 def compare(children: Sequence[subprocess.Popen[str]], seeds: range) -> int:
-    """Reads what both make of each seed, as it comes."""
+    """Compares the output of both processes seed by seed, and returns the exit code."""
     events = 0
     for count, seed in enumerate(seeds, 1):
         said = [(child.stdout.readline() if child.stdout else "").strip() for child in children]

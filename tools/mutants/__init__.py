@@ -1,11 +1,11 @@
-"""Planted mistakes: each breaks one rule of the product, and the tests have to find it.
+"""Mutation tests: each mutant is a planted bug that breaks one rule, and a test must find it.
 
-    python -m tools.mutants                     plant each, and say which test finds it
-    python -m tools.mutants NAME …              only those
-    python -m tools.mutants NAME -- COMMAND …   run any command with one planted
+    python -m tools.mutants                     plant each mutant, and report which test finds it
+    python -m tools.mutants NAME …              plant only these mutants
+    python -m tools.mutants NAME -- COMMAND …   run any command with one mutant planted
 
-To plant another mistake, add a table to a file in `catalogue/`: its name, the broken rule in one
-sentence, a piece of code (`old`) and the mistake in its place (`new`). `old` has to stand exactly
-once in `cluster/` and `kvstore/`; quote as little as that takes. No file or function is named, so a
-mistake survives when its code moves.
+To add a mutant, add a table to a file in `catalogue/`: its name, the bug in one sentence
+(`mistake`), a piece of code (`old`) and its faulty replacement (`new`). `old` must occur exactly
+once in `cluster/` and `kvstore/`; quote no more than that requires. A mutant names no file or
+function, so it still applies when its code moves.
 """

@@ -1,4 +1,4 @@
-"""The command line: see the package."""
+"""The command line of `python -m tools.mutants`, which plants mutants and runs their tests."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ from tools.mutants.planting import (
 
 TEST_S_MAX: Final = 60
 FINDERS: Final = ROOT / "build" / "mutants.json"
-"""The test that found each mistake last time. The next run tries that test first."""
+"""The test that found each mutant last time. The next run tries that test first."""
 _TEST: Final = re.compile(r"^(tests/.*?::.*?)(?: (?:FAILED|ERROR|\++ Timeout)\b.*)?$", re.MULTILINE)
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Returns the exit code: 1 when a mistake is not found, 2 for misuse."""
+    """Returns the exit code: 1 if a mutant survives, 2 for a usage error."""
     names, command = list(arguments), []
     if "--" in names:
         place = names.index("--")
@@ -57,17 +57,17 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def run_with(mutants: Sequence[Mutant], command: Sequence[str]) -> int:
-    """Runs any command with one mistake planted; its exit code."""
+    """Runs `command` with one mutant planted, and returns its exit code."""
     if len(mutants) != 1:
         raise PlantingError("a command runs with one mistake: NAME -- COMMAND")
-    # The command hears Ctrl-C as well, and decides when it ends.
+    # The command also receives Ctrl-C, and decides when to exit.
     signal.signal(signal.SIGINT, lambda _signal, _frame: None)
     with planted(mutants[0]) as tree:
         return subprocess.run(command, env=environment(tree), check=False).returncode
 
 
 async def find_all(mutants: Sequence[Mutant], jobs: int, cache: Path) -> int:
-    """Prints which test finds each mistake, as soon as one does, and stores it in `cache`."""
+    """Prints which test finds each mutant as soon as it is known, and stores that in `cache`."""
     free = asyncio.Semaphore(jobs)
     cached = _load_finders(cache)
     missed = []
@@ -103,9 +103,9 @@ def _store_finders(cache: Path, finders: dict[str, str]) -> None:
 
 
 async def finder_of(mutant: Mutant, likely: str | None) -> str:
-    """Returns the first test that fails with the mistake planted, beginning with `likely`.
+    """Returns the first test that fails with the mutant planted, trying `likely` first.
 
-    Raises PlantingError when there is none.
+    Raises PlantingError if no test fails.
     """
     with planted(mutant) as tree:
         with suppress(PlantingError):  # the test may have been renamed
@@ -130,15 +130,15 @@ async def failing_without_mistake(tests: list[str]) -> list[str]:
 
 
 async def first_failure(tree: Path, tests: Sequence[str]) -> str | None:
-    """Runs `tests` on the sources in `tree`, and ends with the first that fails or hangs."""
+    """Runs `tests` on the sources in `tree`, and returns the first that fails or hangs, if any."""
     if not tests:
         return None
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "pytest", "-x", "-vv", "-p", "no:cacheprovider"),
-        # A thread ends the process: an exception would be one more example to Hypothesis.
+        # Exit on a timeout: Hypothesis would treat an exception as just another failing example.
         *(f"--timeout={TEST_S_MAX}", "--timeout-method=thread", *tests),
         cwd=tree,
-        # CI: Hypothesis tries the same examples each time.
+        # With CI set, Hypothesis tries the same examples each time.
         env={**environment(tree), "CI": "1"},
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.STDOUT,
@@ -148,7 +148,7 @@ async def first_failure(tree: Path, tests: Sequence[str]) -> str | None:
         output = (await process.communicate())[0].decode()
     finally:
         with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)  # also what hangs, and what tests started
+            os.killpg(process.pid, signal.SIGKILL)  # includes hung tests and their children
     if process.returncode == 0:
         return None
     begun = _TEST.findall(output)
@@ -161,11 +161,11 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m tools.mutants",
         usage="%(prog)s [--jobs N] [NAME …] [-- COMMAND …]",
-        description="Plant known mistakes, one at a time, and say which test finds each.",
+        description="Plant known bugs, one at a time, and report which test finds each.",
         epilog="Example: %(prog)s retry-applied-again -- kvstore chaos --duration 45",
     )
-    parser.add_argument("names", nargs="*", metavar="NAME", help="of the catalogue; default: all")
-    parser.add_argument("--jobs", type=int, default=2, help="how many at a time")
+    parser.add_argument("names", nargs="*", metavar="NAME", help="mutants to plant (default: all)")
+    parser.add_argument("--jobs", type=int, default=2, help="mutants to test in parallel")
     return parser
 
 

@@ -1,4 +1,4 @@
-"""The catalogue, and a copy of the sources with one mistake in it."""
+"""Reads the catalogue of mutants, and plants a mutant in a copy of the sources."""
 
 from __future__ import annotations
 
@@ -17,23 +17,23 @@ _CATALOGUE: Final = Path(__file__).parent / "catalogue"
 
 
 class PlantingError(Exception):
-    """A mistake that is unknown, or does not fit the sources."""
+    """A mutant is unknown, does not match the sources, or could not be found by a test."""
 
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """One mistake that a good engineer could make."""
+    """One plausible bug, as a replacement of `old` by `new` in the sources."""
 
     name: str
     mistake: str
     old: str
     new: str
     tests: tuple[str, ...]
-    """Where the tests are that have to find it."""
+    """The files and directories of the tests that must find the bug."""
 
 
 def read_catalogue() -> dict[str, Mutant]:
-    """All mistakes by name. Each file begins with the tests for the mistakes in it."""
+    """Returns all mutants by name. Each catalogue file begins with the tests for its mutants."""
     mutants = {}
     for path in sorted(_CATALOGUE.glob("*.toml")):
         tables = tomllib.loads(path.read_text())
@@ -46,7 +46,7 @@ def read_catalogue() -> dict[str, Mutant]:
 
 
 def read_sources(tree: Path = ROOT) -> dict[Path, str]:
-    """The modules of the product; generated ones have no mistakes of ours."""
+    """Returns the text of the product's modules by path, except for generated ones."""
     return {
         path: path.read_text()
         for package in ("cluster", "kvstore")
@@ -56,7 +56,7 @@ def read_sources(tree: Path = ROOT) -> dict[Path, str]:
 
 
 def mutate(mutant: Mutant, sources: Mapping[Path, str]) -> tuple[Path, str]:
-    """The module that changes, and its text with the mistake."""
+    """Returns the path of the module that the mutant changes, and its mutated text."""
     places = [path for path, text in sources.items() for _ in range(text.count(mutant.old))]
     if len(places) != 1:
         raise PlantingError(
@@ -67,7 +67,8 @@ def mutate(mutant: Mutant, sources: Mapping[Path, str]) -> tuple[Path, str]:
 
 
 def tests_for(mutant: Mutant) -> tuple[list[str], list[str]]:
-    """Its test files: first those that import the changed module or bear its name."""
+    """Returns the mutant's test files as two lists: those that import the changed module or are
+    named after it, and the rest."""
     path, _text = mutate(mutant, read_sources())
     module = path.relative_to(ROOT).with_suffix("").as_posix().replace("/", ".")
     near: list[str] = []
@@ -82,7 +83,7 @@ def tests_for(mutant: Mutant) -> tuple[list[str], list[str]]:
 
 @contextmanager
 def planted(mutant: Mutant) -> Iterator[Path]:
-    """A copy of the checkout with the mistake in it, for as long as the context lasts."""
+    """Yields a temporary copy of the checkout with the mutant planted."""
     with TemporaryDirectory(prefix=f"{mutant.name}-") as folder:
         tree = Path(folder) / "kvstore"
         skipped = shutil.ignore_patterns(".*", "build", "dist")
@@ -93,5 +94,5 @@ def planted(mutant: Mutant) -> Iterator[Path]:
 
 
 def environment(tree: Path) -> dict[str, str]:
-    """Makes a program, and all that it starts, import the product from `tree`."""
+    """Returns an environment in which a program and its children import kvstore from `tree`."""
     return {**os.environ, "PYTHONPATH": str(tree), "PYTHONSAFEPATH": "1"}
