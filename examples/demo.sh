@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Three nodes, real data, a killed leader: what survives. Run it by `make demo`.
+# Starts three nodes, loads real data, kills a leader, and checks the data. Run it with `make demo`.
 #
-# Uses the kvstore command and nothing else of kvstore. Data, logs and ports are its own, and when
-# it ends, however it ends, nothing of it is left running.
+# Uses only the kvstore command. The cluster has a temporary directory and free ports, and is
+# stopped however the script exits.
 set -euo pipefail
 
 data=${1:-"$(dirname "$0")/debian-packages.jsonl.xz"}
@@ -36,7 +36,7 @@ run kvstore import "$data" --timeout 30
 count=$(kvstore count)
 
 step "Read a key, and see who leads its partition"
-# A file without the usual key is demonstrated with its first one.
+# If the file lacks the default key, use its first key.
 kvstore get "$key" >/dev/null 2>&1 || key=$(kvstore scan --limit 1 --keys-only)
 run kvstore get "$key"
 echo

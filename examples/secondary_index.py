@@ -1,10 +1,10 @@
-"""Who lives in which city? An index that the change stream keeps (docs/secondary-index.md).
+"""Maintains an index of users by city from the change stream (docs/secondary-index.md).
 
-    python examples/secondary_index.py keep          # until you stop it
+    python examples/secondary_index.py keep          # runs until you stop it
     python examples/secondary_index.py find Oslo
     python examples/secondary_index.py check
 
-It talks to the nodes in KVSTORE_ENDPOINTS.
+Connects to the nodes in KVSTORE_ENDPOINTS.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ AT_ONCE = 256
 
 
 async def update(kv: AsyncClient, number: str) -> bool:
-    """Has the index say of a user what the data say now. Returns whether it said something else."""
+    """Updates a user's index entries from the record. Returns whether they were outdated."""
     user, city_of = f"user/{number}", f"city-of/{number}"
     found = await kv.get_many_records([user, city_of])
     record, entry = found.get(user.encode()), found.get(city_of.encode())
@@ -34,7 +34,7 @@ async def update(kv: AsyncClient, number: str) -> bool:
         changes += [Delete(f"by-city/{old}/{number}"), Delete(city_of)]
     if new is not None:
         changes += [Put(f"by-city/{new}/{number}", ""), Put(city_of, new)]
-    # If one of the two has changed meanwhile, another update is under way.
+    # If either key has changed since the read, another update will handle that change.
     await kv.transaction(
         compare=[
             Compare.mod_revision(user, "==", record.mod_revision if record else 0),
@@ -46,17 +46,17 @@ async def update(kv: AsyncClient, number: str) -> bool:
 
 
 async def keep(kv: AsyncClient) -> None:
-    """Keeps the index for as long as it runs, and goes on where the last run ended."""
+    """Keeps the index up to date, resuming from the cursor that the last run saved."""
     while True:
         cursor = await kv.get(CURSOR)
         try:
             await follow(kv, await build(kv) if cursor is None else cursor.decode())
-        except HistoryGone:  # nobody kept the index for too long
+        except HistoryGone:  # the cursor is older than the history: rebuild the index
             await kv.delete(CURSOR)
 
 
 async def follow(kv: AsyncClient, cursor: str) -> None:
-    """Brings all changes behind `cursor` into the index."""
+    """Applies all changes after `cursor` to the index."""
     async with kv.watch(cursor=cursor, keys_only=True) as changes:
         while True:
             numbers = {change.key.decode().removeprefix("user/") for change in await changes.take()}
@@ -65,18 +65,18 @@ async def follow(kv: AsyncClient, cursor: str) -> None:
 
 
 async def build(kv: AsyncClient) -> str:
-    """Indexes all users that there are, and returns the cursor behind which it goes on."""
+    """Indexes all existing users, and returns the cursor from which to follow changes."""
     async with kv.watch(prefix="user/") as changes:
-        cursor = changes.cursor  # from before the check: so no change is missed
+        cursor = changes.cursor  # taken before the check, so that no change is missed
     await check(kv)
     await kv.put(CURSOR, cursor)
     return cursor
 
 
 async def check(kv: AsyncClient) -> list[str]:
-    """Compares the whole index with the data, and puts it right. Returns for whom it was wrong."""
+    """Compares the whole index with the data, and repairs it. Returns the users that were wrong."""
     wrong: list[str] = []
-    for prefix in ("user/", "city-of/"):  # those who are missing, and those who have gone
+    for prefix in ("user/", "city-of/"):  # finds missing entries, then obsolete ones
         numbers = [key.decode().removeprefix(prefix) async for key in kv.scan_keys(prefix=prefix)]
         for first in range(0, len(numbers), AT_ONCE):
             some = numbers[first : first + AT_ONCE]
@@ -86,13 +86,13 @@ async def check(kv: AsyncClient) -> list[str]:
 
 
 async def find(kv: AsyncClient, city: str) -> list[str]:
-    """The numbers of all who live in `city`."""
+    """Returns the numbers of all users who live in `city`."""
     prefix = f"by-city/{city}/"
     return [key.decode().removeprefix(prefix) async for key in kv.scan_keys(prefix=prefix)]
 
 
 async def main(command: str, *arguments: str) -> None:
-    """Does one of the three commands."""
+    """Runs one of the three commands."""
     async with AsyncClient(os.environ["KVSTORE_ENDPOINTS"]) as kv:
         if command == "keep":
             await keep(kv)

@@ -1,1 +1,1 @@
-"""What tests stand on: twins of the outside world that can be made to fail."""
+"""Shared test helpers: workloads, fault injection, and fakes of the outside world."""

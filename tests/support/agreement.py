@@ -1,4 +1,4 @@
-"""When a cluster of real nodes is whole again: all members vote, lack nothing and hold the same."""
+"""Waits until a real cluster has recovered: all members vote, are caught up and have equal data."""
 
 from __future__ import annotations
 

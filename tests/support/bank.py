@@ -1,4 +1,4 @@
-"""A bank whose accounts always add up, and in which every state can be told from every other."""
+"""A bank workload whose balances have a constant sum, and whose states are all distinguishable."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Clients with near caches that read and write together, and a judge of each single read.
+"""A workload of concurrent clients with near caches, and a checker for each read.
 
-Each key has one writer, whose values count up. Each write names the revision that it replaces. So
-the order of all values of a key is known, with the revision of each.
+Each key has one writer, whose values count up. Each write names the revision that it replaces, so
+the order of a key's values and the revision of each are known.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Certificates for tests: of a cluster, of another one, and expired ones."""
+"""Certificates for tests: valid ones, ones from another cluster, and expired ones."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A workload that shows what is applied twice, or not: counters, and answers that get lost.
+"""A workload that detects duplicated and lost writes: increments whose responses may be dropped.
 
-Each caller adds 1 to a counter again and again. In the end a counter holds what was acknowledged,
-and of the increments of which nothing is known each once at most.
+Each caller repeatedly adds 1 to a counter. In the end, a counter must include every acknowledged
+increment once, and every increment with an unknown outcome at most once.
 """
 
 from __future__ import annotations

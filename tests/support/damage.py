@@ -1,4 +1,4 @@
-"""Damage to the files of a node, as bad disks do it: by file, kind of damage and seed."""
+"""Corrupts a node's files as a failing disk would, given a file, a kind of damage and a seed."""
 
 from __future__ import annotations
 

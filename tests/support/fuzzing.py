@@ -1,4 +1,4 @@
-"""What fuzzers share: damage to valid inputs, and a loop over cases that a seed reproduces."""
+"""Helpers for fuzzers: corruption of valid inputs, and a loop over cases that a seed reproduces."""
 
 from __future__ import annotations
 

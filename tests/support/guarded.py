@@ -1,4 +1,4 @@
-"""Three nodes in this process that ask who calls, with certificates, and users to call as."""
+"""Three in-process nodes that require authentication, with certificates and test users."""
 
 from __future__ import annotations
 

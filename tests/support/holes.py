@@ -1,4 +1,4 @@
-"""Addresses from which nothing comes back, as behind a firewall that drops packets."""
+"""Black-hole addresses that never respond, as if a firewall dropped the packets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whom to kill so that most is felt of it."""
+"""Finds the node that leads the most partitions, whose failure has the greatest effect."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Takes away from this process what it may use, for a moment."""
+"""Temporarily lowers the resource limits of this process."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Gives the nodes of a local cluster other addresses."""
+"""Moves the nodes of a local cluster to new addresses."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""A workload whose every answer can be checked: registers that only rise.
+"""A workload in which every response can be checked: registers whose values only increase.
 
-Each register has one writer, which writes 1, 2, 3, … and waits for each answer, and readers. A read
-must find at least what was acknowledged before it began, and at most what was sent before it ended.
-A write that failed for certain must not show: its number is written again.
+Each register has readers and one writer, which writes 1, 2, 3, … and waits for each response. A
+read must return at least the value that was acknowledged before it began, and at most the value
+that was sent before it ended. A write that definitely failed must not be visible, and its number is
+written again.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""A workload of one session whose every answer can be checked.
+"""A workload that checks every read of one session.
 
-All tasks of a client are one session. Each has a key of its own, to which it writes rising numbers,
-and reads any of the keys by session reads. At the moment a read begins it is noted what the session
-has seen: of each partition the highest revision, of each key the highest number. The read must not
-find less.
+All tasks of a client share one session. Each task writes increasing numbers to its own key, and
+reads any key with session consistency. When a read begins, the workload records what the session
+has seen: the highest revision of each partition, and the highest number of each key. The read must
+not return anything older.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Turns of the event loop."""
+"""Lets the event loop run its pending callbacks."""
 
 from __future__ import annotations
 

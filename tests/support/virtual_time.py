@@ -1,4 +1,4 @@
-"""An event loop whose clock stands still while anything runs, and jumps to what is due next."""
+"""An event loop with virtual time: the clock stops while code runs, and jumps to the next timer."""
 
 from __future__ import annotations
 

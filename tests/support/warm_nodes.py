@@ -1,9 +1,9 @@
-"""Nodes that need not load their modules: they are forked from a process that has.
+"""Starts nodes quickly, by forking them from a process that has already imported their modules.
 
-Loading takes most of the processor time of a start, and tests start hundreds of nodes. From its
-command line on, such a node does all that others do. Two things differ: `ps` shows the command line
-of the process that it came from, and nobody learns its exit code. Where that matters, nodes start
-as users start them: see `cold_nodes`.
+Imports take most of the CPU time of a start, and tests start hundreds of nodes. From parsing its
+command line onward, a forked node behaves like any other, with two differences: `ps` shows the
+parent's command line, and the exit code is not available. Where that matters, use `cold_nodes`,
+which starts nodes as users do.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A cluster with users on an event loop in another thread, and a measure of that loop's stalls."""
+"""Runs a cluster with users on an event loop in another thread, and measures that loop's stalls."""
 
 from __future__ import annotations
 

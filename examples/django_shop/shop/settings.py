@@ -1,4 +1,4 @@
-"""The settings are those for Redis. REDIS_URL names a gateway of kvstore."""
+"""Standard Django and Celery settings for Redis. REDIS_URL points to a kvstore gateway."""
 
 import os
 import secrets
@@ -22,7 +22,7 @@ CACHES = {
 # kvstore neither evicts nor loses keys, so sessions need no database behind the cache.
 SESSION_ENGINE = "django.contrib.sessions.backends.cache"
 
-# Another database, because cache.clear() empties its own.
+# Celery uses a separate database, because cache.clear() empties the cache's database.
 CELERY_BROKER_URL = CELERY_RESULT_BACKEND = f"{REDIS_URL}/1"
 CELERY_BROKER_TRANSPORT_OPTIONS = {"socket_timeout": SOCKET_TIMEOUT_S}
 CELERY_REDIS_SOCKET_TIMEOUT = SOCKET_TIMEOUT_S

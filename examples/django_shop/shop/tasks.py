@@ -1,4 +1,4 @@
-"""The work that follows an order. Run it by `celery --app shop.tasks worker`."""
+"""The background task of an order. Start a worker with `celery --app shop.tasks worker`."""
 
 import os
 

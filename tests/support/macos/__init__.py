@@ -1,1 +1,1 @@
-"""What Python lacks on macOS: see sitecustomize.py."""
+"""Simulates Python on macOS; see sitecustomize.py."""

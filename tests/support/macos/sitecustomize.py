@@ -1,6 +1,6 @@
-"""Takes away what only Linux has, as far as nodes and `kvstore local` could use it.
+"""Simulates macOS by removing the Linux-only features that nodes and `kvstore local` could use.
 
-Python runs this file at its start where PYTHONPATH names its folder.
+Python runs this file at startup if its folder is in PYTHONPATH.
 """
 
 from __future__ import annotations

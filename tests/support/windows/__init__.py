@@ -1,1 +1,1 @@
-"""What Python lacks on Windows: see sitecustomize.py."""
+"""Simulates Python on Windows; see sitecustomize.py."""

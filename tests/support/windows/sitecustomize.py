@@ -1,6 +1,6 @@
-"""Takes away what Python and kvstore's dependencies lack on Windows.
+"""Simulates Windows by removing what Python and kvstore's dependencies lack there.
 
-Python runs this file at its start where PYTHONPATH names its folder.
+Python runs this file at startup if its folder is in PYTHONPATH.
 """
 
 from __future__ import annotations
