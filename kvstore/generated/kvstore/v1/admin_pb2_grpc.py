@@ -110,106 +110,110 @@ class AdminServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Status(self, request, context):
-        """This node and its replicas. Ask every node to see the whole cluster.
+        """Returns the status of this node and its replicas. Call every node to see the whole cluster.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetMap(self, request, context):
-        """The map and, as far as this node knows, who leads.
+        """Returns the cluster map, with the leaders that this node knows of.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Backup(self, request, context):
-        """The data of one partition as they are at one moment, with every write that was acknowledged
-        before the call. To be sent to the partition's leader. All chunks but the last have data.
+        """Streams one partition's data as of one moment, including every write that was acknowledged
+        before the call. Send it to the partition's leader. Every chunk but the last has data.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RaiseRevisions(self, request, context):
-        """Lets the partitions that this node leads skip revisions, as a restore does. To be sent to all
-        nodes, until every partition is in a response. FAILED_PRECONDITION: below feature level 2.
+        """Makes the partitions that this node leads skip revisions, as a restore does. Send it to all
+        nodes, until every partition has appeared in a response. FAILED_PRECONDITION: the cluster is
+        below feature level 2.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Scrub(self, request, context):
-        """Compares the replicas of the groups that this node leads, or says how far that is. To be polled.
+        """Starts a scrub (a comparison of replicas) of groups that this node leads, or reports its
+        progress. Poll until the scrub has finished.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Rejoin(self, request, context):
-        """Gives a node whose data are lost or damaged a new replica id, in place of the one it had. May be
-        asked again, and of any node: the same life is given the same id. FAILED_PRECONDITION: not so.
+        """Gives a node whose data is lost or damaged a new replica id, which replaces its old one. Any
+        node accepts the call, and retries are safe: the same incarnation gets the same id.
+        FAILED_PRECONDITION: the cluster refuses the node, and a retry will not help.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Join(self, request, context):
-        """Takes a new node into the cluster. May be asked again, and of any node: the same life is given
-        the same id. FAILED_PRECONDITION: not so.
+        """Adds a new node to the cluster. Any node accepts the call, and retries are safe: the same
+        incarnation gets the same id. FAILED_PRECONDITION: the cluster refuses the node, and a retry
+        will not help.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Reshape(self, request, context):
-        """Changes which nodes are to hold partitions, or whether they are moved for balance. May be asked
-        again, and of any node. INVALID_ARGUMENT: that cannot be done.
+        """Drains, undrains or removes a node, or pauses or resumes rebalancing. Any node accepts the
+        call, and retries are safe. INVALID_ARGUMENT: the change is not possible.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PreferLeaders(self, request, context):
-        """Says who should lead from now on: leaders follow within an election timeout or two. To be sent to
-        the leader of the meta group. May be asked again.
+        """Sets the preferred leaders. Leadership moves within one or two election timeouts. Send it to
+        the meta leader. Retries are safe.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def EndMove(self, request, context):
-        """Between nodes: the leader of a partition's group says that the group has followed a move. May be
-        asked of any node, and again, until the map has changed.
+        """Between nodes only: a partition's leader reports that its group has completed the membership
+        change of a move. Any node accepts the call. The leader repeats it until the map has changed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def HotKeys(self, request, context):
-        """The keys that clients have asked this node for most, in the last minute or two.
+        """Returns the keys that clients used most on this node in the last one or two minutes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Metrics(self, request, context):
-        """What the node measures: the text that it serves to Prometheus (docs/metrics.md).
+        """Returns the node's metrics in Prometheus text format (docs/metrics.md).
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetAccess(self, request, context):
-        """All users and roles. May be asked of any node.
+        """Returns all users and roles. Any node accepts the call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ChangeAccess(self, request, context):
-        """Changes a user or a role. May be asked of any node, and again. INVALID_ARGUMENT: that cannot be
-        done.
+        """Changes a user or a role. Any node accepts the call, and retries are safe. INVALID_ARGUMENT:
+        the change is not possible.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -115,109 +115,115 @@ class KVServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Batch(self, request, context):
-        """Many operations at once, already sorted by partition: the client library's call. Must be sent to
-        the node that leads the partitions; each section is answered for itself.
+        """Runs many operations, grouped by partition into sections. Used by the client library. Must be
+        sent to the node that leads the partitions. Each section has its own status and result.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Get(self, request, context):
-        """One operation, for any language and for grpcurl: send it to any node.
+        """Reads one key. This call and those that follow, up to Watch, are for any language and for
+        grpcurl. Send them to any node, which forwards them as needed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Put(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Writes one key.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Delete(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Deletes one key.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Increment(self, request, context):
-        """Adds to a number.
+        """Adds to the number stored under a key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Append(self, request, context):
-        """Adds to the end of a value.
+        """Appends bytes to a value.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Touch(self, request, context):
-        """Gives a key a new lifetime.
+        """Sets or removes the TTL of a key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Ttl(self, request, context):
-        """How long a key has left to live.
+        """Returns the remaining TTL of a key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetMany(self, request, context):
-        """Several keys, each linearizable; together they are not one moment's picture.
+        """Reads several keys. By default each read is linearizable, but together they are not a snapshot.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Transaction(self, request, context):
-        """Operations on keys of one partition: all or none.
+        """Runs operations on keys of one partition atomically.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Scan(self, request, context):
-        """A page of keys in byte order over all partitions: linearizable, of a lesser level, or of the
-        revisions that the first page of a consistent scan has pinned.
+        """Returns a page of keys in byte order, across all partitions. The page is read linearizably, at
+        a weaker consistency level, or at the revisions that the first page of a consistent scan
+        pinned.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Count(self, request, context):
-        """How many keys there are; not one moment's picture. Reads the whole range: give it time.
+        """Counts the keys in a range. The count is not a snapshot. Reads the whole range, so allow a long
+        deadline.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Watch(self, request, context):
-        """Changes as they happen, for any language: send it to any node. It ends when the caller ends it,
-        with OUT_OF_RANGE where the cluster no longer keeps the changes that are asked for, or with
-        UNAVAILABLE: then go on with the last cursor at any node.
+        """Streams changes as they happen. The stream ends when the caller cancels it, with OUT_OF_RANGE
+        if the requested changes are no longer in the history, or with UNAVAILABLE. After UNAVAILABLE,
+        resume from the last cursor at any node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Events(self, request, context):
-        """The client library's call for the same: the events of some partitions after those that the
-        caller has. Any replica answers, as soon as it has one, or when `wait_ms` are over.
+        """Long-polls for the events of some partitions after given revisions. The client library uses it
+        instead of Watch. Any replica responds, as soon as it has an event or when `wait_ms` has
+        passed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Snapshot(self, request, context):
-        """The client library's call for one step of a snapshot of the whole cluster (docs/snapshots.md).
-        Must be sent to the node that leads the partitions. Needs feature level 2.
+        """Performs one step of taking a snapshot of the whole cluster (docs/snapshots.md). Used by the
+        client library. Must be sent to the node that leads the partitions. Needs feature level 2.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

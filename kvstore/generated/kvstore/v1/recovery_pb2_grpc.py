@@ -59,7 +59,7 @@ class RecoveryServicer(object):
     """
 
     def Survey(self, request, context):
-        """What this node holds. Changes nothing.
+        """Reports what this node stores. Changes nothing.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -74,7 +74,7 @@ class RecoveryServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Thaw(self, request, context):
-        """Gives a frozen node the recovered cluster, in which it then takes part.
+        """Gives a frozen node the recovered cluster map, with which the node then resumes.
         FAILED_PRECONDITION: this attempt is not the one that froze the node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
