@@ -43,6 +43,7 @@ from kvstore.node.replica_manager import ReplicaManager
 from kvstore.node.seams import Seams
 from kvstore.node.search import AddressSearch
 from kvstore.node.services import Services
+from kvstore.node.settings.memory import memory_plan
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settled import check_alone, has_moved, passed_over
 from kvstore.node.storage import Storage
@@ -344,7 +345,9 @@ class Node:
         return Host(
             me=self._local_member.me,
             config=self._raft,
-            limits=AdmissionLimits(settings.pending_requests_max, settings.pending_bytes_max),
+            limits=AdmissionLimits(
+                settings.pending_requests_max, memory_plan(settings).pending_bytes
+            ),
             transport=self._peers.links,
             stores=Stores(
                 log=storage.timed_log,

@@ -25,6 +25,7 @@ from kvstore.node.node import Node
 from kvstore.node.own_address import find_own_address
 from kvstore.node.recovery.service import Frozen
 from kvstore.node.seams import Seams
+from kvstore.node.settings.memory import fit_memory, memory_plan
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settled import check_newcomer, has_cluster
 from kvstore.node.supervised.auto_join import join_if_removed, resolve_auto_join
@@ -35,8 +36,9 @@ from kvstore.service.catch_up import STARTING, watch_catch_up
 from kvstore.service.peer.peer_transport import PeerTransport
 from kvstore.service.server import NodeServer
 from kvstore.spelling.misspelt import unknown_variables
-from kvstore.storage.engine.engine import EngineStopped
+from kvstore.storage.engine.engine import Engine, EngineStopped
 from kvstore.storage.engine.rocks_engine import RocksEngine
+from kvstore.system.cgroup import memory_limit_bytes
 from kvstore.system.collector import limit_pauses, tune_for_serving
 from kvstore.system.environment import Clock
 from kvstore.system.machine import new_event_loop
@@ -63,7 +65,7 @@ def real_seams(
     warnings: Callable[[], Sequence[str]] = tuple,
     spans: ExportedSpans | None = None,
     certificate_expiries: Callable[[], Mapping[str, float]] = dict,
-    reserve_bytes: int = 0,
+    open_engine: Callable[[str], Engine] = RocksEngine,
 ) -> Seams:
     """Returns the real clock, disk and network for a node on `loop`.
 
@@ -85,7 +87,7 @@ def real_seams(
         random=Random(SystemRandom().getrandbits(256)),
         process_id=os.getpid(),
         bind=bind,
-        open_engine=partial(RocksEngine, reserve_bytes=reserve_bytes),
+        open_engine=open_engine,
         start_log_worker=lambda: ThreadWorker(loop, name="kvstore-log"),
         start_flush_worker=lambda: ThreadWorker(loop, name="kvstore-flush"),
         open_peer_links=partial(PeerTransport, peer_routes=peer_routes, tls=tls),
@@ -114,9 +116,16 @@ async def serve(
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, asked.set)
     waiting = loop.create_task(asked.wait())
-    reserve = settings.disk_reserve_bytes
+    settings = fit_memory(settings, memory_limit_bytes())
+    memory = memory_plan(settings)
+    open_engine = partial(
+        RocksEngine,
+        reserve_bytes=settings.disk_reserve_bytes,
+        block_cache_bytes=memory.block_cache_bytes,
+        memtables_bytes=memory.memtables_bytes,
+    )
     seams = partial(
-        real_seams, loop, clock, settings.peer_routes, spans=spans, reserve_bytes=reserve
+        real_seams, loop, clock, settings.peer_routes, spans=spans, open_engine=open_engine
     )
     async with AsyncExitStack() as cleanup:
         cleanup.callback(waiting.cancel)
@@ -180,7 +189,9 @@ async def _live(
     except CorruptionError as problem:
         _log.critical("the node's data are damaged", reason=str(problem))
         return None
-    _log.info("serving", node=settings.node_id, listen=settings.listen)
+    _log.info(
+        "serving", node=settings.node_id, listen=settings.listen, memory_bytes=settings.memory_bytes
+    )
     tune_for_serving()
     notifier = Notifier(os.environ.get("NOTIFY_SOCKET", ""))
     collecting = asyncio.create_task(limit_pauses(node.sources.connections, memory_bytes))

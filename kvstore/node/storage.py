@@ -18,6 +18,7 @@ from kvstore.errors import CorruptionError, ResourceExhausted
 from kvstore.node.datadir.ballast import Ballast
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.seams import Seams
+from kvstore.node.settings.memory import memory_plan
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_rules import LOG_BATCH_BYTES_MAX
 from kvstore.replica.log.log_records import STICKY_KINDS
@@ -59,7 +60,8 @@ class Storage:
         """Opens the commit log and the engine. Raises CorruptionError if data are damaged, or are
         missing and `must_exist` is set."""
         seams, settings = self._seams, self._settings
-        recovered = RecoveredLogs()
+        memory = memory_plan(settings)
+        recovered = RecoveredLogs(memory.log_cache_bytes)
         options = CommitLogOptions(
             segment_bytes=settings.commit_log_segment_bytes,
             batch_bytes_max=LOG_BATCH_BYTES_MAX,
@@ -89,9 +91,8 @@ class Storage:
         )
         monotonic_s = seams.clock.monotonic_s
         self.timed_log = TimedLog(self.log, monotonic_s)
-        self.timed_apply = TimedApply(
-            partial(apply_round, self.engine, heads=HeadCache()), monotonic_s
-        )
+        heads = HeadCache(memory.header_cache_bytes)
+        self.timed_apply = TimedApply(partial(apply_round, self.engine, heads=heads), monotonic_s)
 
     def _tell_of_recovery(self) -> None:
         report = self.log.recovery

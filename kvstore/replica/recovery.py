@@ -30,16 +30,16 @@ from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.position import check_not_quarantined, load_generation, load_position
 from kvstore.storage.state.sessions import SESSIONS_MAX
 
-LOG_CACHE_BYTES_PER_GROUP: Final = 128 << 10
-"""Applied entries stay in memory up to this size, for followers that lag slightly. The leader reads
-older entries back from the commit log. A node may have a thousand groups.
-"""
+LOG_CACHE_BYTES_DEFAULT: Final = 128 << 10
 
 
 class RecoveredLogs:
     """Rebuilds the Raft log and hard state of each group from the commit log's records."""
 
-    def __init__(self) -> None:
+    def __init__(self, cache_bytes: int = LOG_CACHE_BYTES_DEFAULT) -> None:
+        """Each log keeps `cache_bytes` of applied entries in memory, for followers that lag
+        slightly. A leader reads older entries back from the commit log."""
+        self._cache_bytes = cache_bytes
         self._logs: dict[GroupId, LogStore] = {}
         self._hard_states: dict[GroupId, HardState] = {}
         self._member_epochs: dict[GroupId, MemberEpoch] = {}
@@ -114,7 +114,7 @@ class RecoveredLogs:
     def _log_of(self, group: GroupId) -> LogStore:
         log = self._logs.get(group)
         if log is None:
-            log = self._logs[group] = LogStore(LOG_CACHE_BYTES_PER_GROUP)
+            log = self._logs[group] = LogStore(self._cache_bytes)
         return log
 
 

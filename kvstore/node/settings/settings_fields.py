@@ -32,6 +32,8 @@ _SPACED_SIGN: Final = re.compile(r"\s*=\s*")
 ANY_HOST: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared with, never bound
 _MIB: Final = 1 << 20
 INITIAL_NODES_MAX: Final = 64
+MEMORY_BYTES_MIN: Final = 256 * _MIB
+MEMORY_BYTES_DEFAULT: Final = 1024 * _MIB
 
 Size = Annotated[
     int, BeforeValidator(lambda value: parse_size(value) if isinstance(value, str) else value)
@@ -184,6 +186,14 @@ class SettingsFields(BaseModel):
         ),
     )
 
+    memory_bytes: Size | None = Field(
+        None,
+        le=1 << 40,
+        description="Memory that the node may use, at least 256MiB. Its caches and write buffers "
+        "are sized to fit. By default 1GiB, or three quarters of the container's memory limit if "
+        "that is less.",
+    )
+
     commit_log_segment_bytes: Size = Field(
         64 * _MIB, ge=4 * _MIB, le=1024 * _MIB, description="Size of each commit log file."
     )
@@ -258,7 +268,8 @@ class SettingsFields(BaseModel):
         64 * _MIB,
         ge=16 * _MIB,
         le=4096 * _MIB,
-        description="Size of all unanswered writes at which the node refuses further ones.",
+        description="Size of all unanswered writes at which the node refuses further ones. The "
+        "default shrinks in proportion if --memory-bytes is below 1GiB.",
     )
     pending_requests_max: int = Field(
         4096,
@@ -339,6 +350,16 @@ class SettingsFields(BaseModel):
         if not isinstance(value, str | Path) or os.path.exists(value):
             return value
         return with_home(Path(str(value).strip()))
+
+    @field_validator("memory_bytes")
+    @classmethod
+    def _check_memory(cls, value: int | None) -> int | None:
+        if value is not None and value < MEMORY_BYTES_MIN:
+            raise ValueError(
+                f"is {value} bytes; a node needs at least {MEMORY_BYTES_MIN // _MIB}MiB: give a"
+                " size with its unit, such as 512MiB or 4GiB"
+            )
+        return value
 
     @field_validator("zone")
     @classmethod

@@ -69,16 +69,15 @@ from kvstore.storage.engine.reclaimer import Reclaimer, free_bytes_at
 from kvstore.storage.engine.rocks_errors import EngineRecovery, opening_error, operating_error
 from kvstore.storage.engine.rocks_pages import PageReader
 
-FLUSH_BYTES: Final = 32 << 20
-"""The size of a flush. After every four flushes, of any size, RocksDB merges their files with all
-overlapping files of the next level."""
+BLOCK_CACHE_BYTES_DEFAULT: Final = 32 << 20
+MEMTABLES_BYTES_DEFAULT: Final = 96 << 20
+FLUSHES_MAX: Final = 3
+"""The memtables hold this many flushes. After every four flushes, of any size, RocksDB merges their
+files with all overlapping files of the next level."""
 MEMTABLES_PER_FLUSH: Final = 4
 """Inserts into a small memtable have fewer CPU cache misses, and take half the time. Each
 additional memtable costs reads another lookup.
 """
-MEMTABLE_BYTES: Final = FLUSH_BYTES // MEMTABLES_PER_FLUSH
-MEMTABLES_MAX: Final = 3 * MEMTABLES_PER_FLUSH
-BLOCK_CACHE_BYTES: Final = 32 << 20
 
 _VIEW_PARTS_MAX: Final = 16
 _DELETED_MAX: Final = 2048
@@ -87,9 +86,10 @@ _DELETED_MIN: Final = 16
 """Only partitions with at least this many recent deletes are searched for runs of tombstones."""
 _FOLDER_MODE: Final = 0o700
 _BLOOM_BITS_PER_KEY: Final = 10
-_METADATA_BLOCK_BYTES: Final = 4096
+_BLOCK_BYTES: Final = 4096
+"""The size of data blocks, and of the partitions of indexes and filters."""
 _MEMTABLE_BLOOM_RATIO: Final = 0.025
-_ARENA_BLOCK_BYTES: Final = 512 << 10
+_ARENA_BLOCKS_PER_MEMTABLE: Final = 16
 _TABLE_FILE_BYTES: Final = 32 << 20
 _LEVEL_BASE_BYTES: Final = 128 << 20
 _OPEN_FILES_MAX: Final = 1000
@@ -200,20 +200,30 @@ class RocksEngine:
     With `reserve_bytes`, the free space that the node keeps on the disk, a thread reclaims the
     space of deleted keys until the engine is closed.
 
+    The engine's memory is limited to `block_cache_bytes` and `memtables_bytes`, plus its open
+    files and the memtables that open views pin.
+
     Opening raises ConfigurationError if the directory is in use or this release cannot read it, and
     CorruptionError if its files are damaged.
     """
 
     def __init__(
-        self, path: str, *, read_only: bool = False, reserve_bytes: int | None = None
+        self,
+        path: str,
+        *,
+        read_only: bool = False,
+        reserve_bytes: int | None = None,
+        block_cache_bytes: int = BLOCK_CACHE_BYTES_DEFAULT,
+        memtables_bytes: int = MEMTABLES_BYTES_DEFAULT,
     ) -> None:
         self._path = path
         self._closed = False
         self._wants_reopening = False
-        self._recovery = EngineRecovery(path, FLUSH_BYTES, _write_table)
+        flush_bytes = memtables_bytes // FLUSHES_MAX
+        self._recovery = EngineRecovery(path, flush_bytes, _write_table)
         # RocksDB stays open as long as any iterator exists.
         self._views: WeakSet[RocksView] = WeakSet()
-        options = _options()
+        options = _options(block_cache_bytes, flush_bytes)
         access = AccessType.read_only() if read_only else AccessType.read_write()
         try:
             if not read_only:
@@ -463,43 +473,49 @@ def _range_options(end: bytes | None, skipped_max: int = 0) -> ReadOptions:
     return options
 
 
-def _options() -> Options:
+def _options(block_cache_bytes: int, flush_bytes: int) -> Options:
     options = Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_paranoid_checks(True)
-    _bound_memory(options)
+    _bound_cache(options, block_cache_bytes)
+    _bound_memtables(options, flush_bytes)
     _bound_stalls(options)
     _bound_files(options)
     return options
 
 
-def _bound_memory(options: Options) -> None:
-    """Limits memory to MEMTABLES_MAX × MEMTABLE_BYTES + BLOCK_CACHE_BYTES, plus open files."""
+def _bound_cache(options: Options, cache_bytes: int) -> None:
     table = BlockBasedOptions()
-    table.set_block_cache(Cache(BLOCK_CACHE_BYTES))
+    # With large data, most reads evict a block. That is cheaper in a clock cache than in an LRU.
+    table.set_block_cache(Cache.new_hyper_clock_cache(cache_bytes, _BLOCK_BYTES))
+    table.set_block_size(_BLOCK_BYTES)
     # Keep index and filter blocks in the cache, or they would grow with the data, unbounded.
     table.set_cache_index_and_filter_blocks(True)
     table.set_pin_l0_filter_and_index_blocks_in_cache(True)
     table.set_bloom_filter(_BLOOM_BITS_PER_KEY, False)
     # Partition them: a file's whole index and filter are a hundred times a data block's size, and
-    # would evict each other from the cache's shards of half a MiB.
+    # a read that misses the cache would load all of that.
     table.set_index_type(BlockBasedIndexType.two_level_index_search())
     table.set_partition_filters(True)
-    table.set_metadata_block_size(_METADATA_BLOCK_BYTES)
+    table.set_metadata_block_size(_BLOCK_BYTES)
     table.set_pin_top_level_index_and_filter(True)
     table.set_data_block_index_type(DataBlockIndexType.binary_and_hash())
     options.set_block_based_table_factory(table)
-    options.set_write_buffer_size(MEMTABLE_BYTES)
+    options.set_max_open_files(_OPEN_FILES_MAX)
+
+
+def _bound_memtables(options: Options, flush_bytes: int) -> None:
+    memtable_bytes = flush_bytes // MEMTABLES_PER_FLUSH
+    options.set_write_buffer_size(memtable_bytes)
     # A memtable counts a whole arena block at once, and the node reports that as data.
-    options.set_arena_block_size(_ARENA_BLOCK_BYTES)
-    options.set_max_write_buffer_number(MEMTABLES_MAX)
+    options.set_arena_block_size(memtable_bytes // _ARENA_BLOCKS_PER_MEMTABLE)
+    options.set_max_write_buffer_number(FLUSHES_MAX * MEMTABLES_PER_FLUSH)
     options.set_min_write_buffer_number_to_merge(MEMTABLES_PER_FLUSH)
     # One write of large values can overfill a memtable many times: flush it without waiting.
-    options.set_db_write_buffer_size(FLUSH_BYTES)
+    options.set_db_write_buffer_size(flush_bytes)
     # Each write is preceded by a read that mostly finds nothing in the memtables.
     options.set_memtable_prefix_bloom_ratio(_MEMTABLE_BLOOM_RATIO)
     options.set_memtable_whole_key_filtering(True)
-    options.set_max_open_files(_OPEN_FILES_MAX)
 
 
 def _bound_stalls(options: Options) -> None:

@@ -24,7 +24,7 @@ from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.apply.header_cache import HeadCache
 from kvstore.storage.engine import rocks_engine
 from kvstore.storage.engine.engine import EngineStopped
-from kvstore.storage.engine.rocks_engine import BLOCK_CACHE_BYTES, MEMTABLE_BYTES, RocksEngine
+from kvstore.storage.engine.rocks_engine import BLOCK_CACHE_BYTES_DEFAULT, RocksEngine
 from kvstore.storage.engine.rocks_errors import operating_error
 from kvstore.storage.state.partition_state import PartitionState
 from tests.storage.commands import apply_commands
@@ -71,8 +71,8 @@ def test_missing_folders_are_made(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "option",
     [
-        f"Options.write_buffer_size: {MEMTABLE_BYTES}",
-        f"capacity : {BLOCK_CACHE_BYTES}",
+        f"Options.write_buffer_size: {8 << 20}",
+        f"capacity : {BLOCK_CACHE_BYTES_DEFAULT}",
         "filter_policy: bloomfilter",
         "cache_index_and_filter_blocks: 1",
         "Options.paranoid_checks: 1",
@@ -310,10 +310,9 @@ def test_a_write_that_would_stall_is_refused_and_can_be_made_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Tiny memtables: they are full faster than they can be flushed."""
-    monkeypatch.setattr(rocks_engine, "MEMTABLE_BYTES", 1 << 16)
-    monkeypatch.setattr(rocks_engine, "MEMTABLES_MAX", 2)
+    monkeypatch.setattr(rocks_engine, "FLUSHES_MAX", 2)
     monkeypatch.setattr(rocks_engine, "MEMTABLES_PER_FLUSH", 1)
-    engine = RocksEngine(str(tmp_path / "engine"))
+    engine = RocksEngine(str(tmp_path / "engine"), memtables_bytes=2 << 16)
     value = os.urandom(1 << 15)
     refused = None
     written: set[bytes] = set()
@@ -336,7 +335,7 @@ def test_a_write_that_would_stall_is_refused_and_can_be_made_again(
 
 def test_a_write_as_large_as_a_flush_is_flushed_without_waiting_for_more(tmp_path: Path) -> None:
     engine = RocksEngine(str(tmp_path / "engine"))
-    put_all(engine, {b"large": bytes(rocks_engine.FLUSH_BYTES)})
+    put_all(engine, {b"large": bytes(32 << 20)})
     put_all(engine, {b"small": b""})
     deadline_s = time.monotonic() + 30
     while not engine.number("live-sst-files-size"):
@@ -350,7 +349,7 @@ def test_options_are_in_force_again_after_reopening(folder: Path) -> None:
     engine.close()
     newest = max(folder.glob("OPTIONS-*")).read_text()
     for option in (
-        f"write_buffer_size={MEMTABLE_BYTES}",
+        f"write_buffer_size={8 << 20}",
         "max_write_buffer_number=12",
         "min_write_buffer_number_to_merge=4",
         "level0_slowdown_writes_trigger=32",

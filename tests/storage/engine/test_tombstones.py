@@ -52,9 +52,9 @@ Counted = tuple[RocksEngine, Callable[[], int]]
 @pytest.fixture
 def counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Counted]:
     """An engine, and a function that says how many entries its iterators have skipped."""
-    options = rocks_engine._options()
+    options = rocks_engine._options(32 << 20, 32 << 20)
     options.enable_statistics()
-    monkeypatch.setattr(rocks_engine, "_options", lambda: options)
+    monkeypatch.setattr(rocks_engine, "_options", lambda *_sizes: options)
 
     def skipped() -> int:
         return int(re.findall(r"iter\.skip COUNT : (\d+)", options.get_statistics() or "")[0])

@@ -1,0 +1,72 @@
+"""Divides a node's memory (`--memory-bytes`) among its large buffers (docs/sizing.md).
+
+The buffers get less than two thirds of it. The rest is for the interpreter, connections, requests
+in progress, the memtables that open views pin, and the allocator's fragmentation.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.node.settings.settings_fields import MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN
+
+_MIB: Final = 1 << 20
+_MEMTABLES_BYTES_MAX: Final = 96 * _MIB
+"""Larger memtables would lengthen the replay after a crash, and outgrow the disk's reserve."""
+_LOG_CACHE_BYTES_MAX: Final = 1 * _MIB
+
+_log = structlog.get_logger("kvstore.node")
+
+
+@dataclass(frozen=True, slots=True)
+class MemoryPlan:
+    """The size limit of each large buffer of a node."""
+
+    block_cache_bytes: int
+    """RocksDB's cache of data, index and filter blocks."""
+    memtables_bytes: int
+    header_cache_bytes: int
+    log_cache_bytes: int
+    """For each Raft group. A node may have a thousand groups."""
+    pending_bytes: int
+    """The writes that the node has admitted and not yet completed."""
+
+
+def memory_plan(settings: NodeSettings) -> MemoryPlan:
+    """Returns the buffer sizes for `settings`. An explicit `pending_bytes_max` takes precedence."""
+    total = settings.memory_bytes or MEMORY_BYTES_DEFAULT
+    pending = settings.pending_bytes_max
+    if "pending_bytes_max" not in settings.model_fields_set:
+        pending = max(min(pending, total // 16), 2 * settings.limits.batch_bytes_max)
+    return MemoryPlan(
+        block_cache_bytes=total * 3 // 8 - 80 * _MIB,
+        memtables_bytes=min(total * 3 // 32, _MEMTABLES_BYTES_MAX),
+        header_cache_bytes=total // 16,
+        log_cache_bytes=min(total // 8192, _LOG_CACHE_BYTES_MAX),
+        pending_bytes=pending,
+    )
+
+
+def fit_memory(settings: NodeSettings, limit_bytes: int | None) -> NodeSettings:
+    """Returns `settings` with `memory_bytes` set, for a process whose cgroup allows `limit_bytes`.
+
+    The default leaves a quarter of the limit to the page cache. It does not grow with the limit,
+    which other processes may share. Logs a warning if the memory exceeds the limit.
+    """
+    total = settings.memory_bytes
+    if total is None:
+        total = MEMORY_BYTES_DEFAULT
+        if limit_bytes is not None:
+            total = max(MEMORY_BYTES_MIN, min(total, limit_bytes * 3 // 4))
+    if limit_bytes is not None and total > limit_bytes:
+        _log.warning(
+            "memory-bytes exceeds the cgroup's memory limit, so the kernel may kill this node:"
+            " raise the limit, or lower --memory-bytes",
+            memory_bytes=total,
+            limit_bytes=limit_bytes,
+        )
+    return settings.model_copy(update={"memory_bytes": total})

@@ -1,0 +1,40 @@
+"""Reads the memory limit that a container or systemd has set for this process (cgroups(7))."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path, PurePosixPath
+from typing import Final
+
+_UNLIMITED: Final = 1 << 60
+"""Version 1 of cgroups reports a missing limit as a number above this one."""
+
+
+def memory_limit_bytes(root: Path = Path("/")) -> int | None:
+    """Returns the lowest memory limit of this process's cgroup and its ancestors; None if there is
+    no limit, or it cannot be read. `root` contains the directories proc and sys."""
+    texts = [_read(file).strip() for file in _limit_files(root)]
+    limits = [int(text) for text in texts if text.isdecimal()]
+    return min((limit for limit in limits if limit < _UNLIMITED), default=None)
+
+
+def _limit_files(root: Path) -> Iterator[Path]:
+    """Yields the files that may hold a limit. A container often sees its own cgroup at the top."""
+    for line in _read(root / "proc/self/cgroup").splitlines():
+        controllers, _, path = line.partition(":")[2].partition(":")
+        if not controllers:
+            top, name = root / "sys/fs/cgroup", "memory.max"
+        elif "memory" in controllers.split(","):
+            top, name = root / "sys/fs/cgroup/memory", "memory.limit_in_bytes"
+        else:
+            continue
+        own = PurePosixPath(path.lstrip("/"))
+        for group in (own, *own.parents):
+            yield top / group / name
+
+
+def _read(file: Path) -> str:
+    try:
+        return file.read_text(encoding="utf-8", errors="replace")
+    except OSError:
+        return ""

@@ -1,0 +1,112 @@
+"""One setting sizes the large buffers of a node, within the limit of its cgroup."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from structlog.testing import capture_logs
+
+from kvstore.errors import ConfigurationError
+from kvstore.node.settings.memory import MemoryPlan, fit_memory, memory_plan
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.node.settings.settings_sources import load_settings
+from kvstore.storage.engine.rocks_engine import RocksEngine
+from kvstore.system.cgroup import memory_limit_bytes
+from tests.node.settings.test_config import VALID
+
+MIB = 1 << 20
+
+
+def settings_with(**flags: str) -> NodeSettings:
+    return load_settings(VALID | flags)
+
+
+def test_the_default_plan_is_the_documented_one() -> None:
+    assert memory_plan(settings_with()) == MemoryPlan(
+        304 * MIB, 96 * MIB, 64 * MIB, 128 << 10, 64 * MIB
+    )
+
+
+@pytest.mark.parametrize("mib", [256, 300, 512, 1024, 4096, 1 << 16])
+def test_the_buffers_leave_a_third_of_the_memory_even_with_1024_partitions(mib: int) -> None:
+    plan = memory_plan(settings_with(memory_bytes=f"{mib}MiB"))
+    sizes = [plan.block_cache_bytes, plan.memtables_bytes, plan.header_cache_bytes]
+    sizes += [plan.pending_bytes, 1024 * plan.log_cache_bytes]
+    assert min(sizes) >= 16 * MIB
+    assert sum(sizes) <= mib * MIB * 2 // 3
+
+
+def test_pending_writes_follow_the_memory_unless_they_are_set() -> None:
+    assert memory_plan(settings_with(memory_bytes="512MiB")).pending_bytes == 32 * MIB
+    explicit = settings_with(memory_bytes="512MiB", pending_bytes_max="64MiB")
+    assert memory_plan(fit_memory(explicit, None)).pending_bytes == 64 * MIB
+
+
+def test_two_of_the_largest_batches_always_fit() -> None:
+    settings = settings_with(memory_bytes="256MiB", value_bytes_max="16MiB")
+    assert memory_plan(settings).pending_bytes == 2 * settings.limits.batch_bytes_max
+
+
+def test_too_little_memory_is_refused_with_the_minimum_and_an_example() -> None:
+    with pytest.raises(ConfigurationError, match=r"memory-bytes is 512 bytes; .* 256MiB.* 512MiB"):
+        settings_with(memory_bytes="512")
+
+
+@pytest.mark.parametrize(
+    ("given", "limit_mib", "expected_mib", "warns"),
+    [
+        (None, None, 1024, False),
+        (None, 8192, 1024, False),
+        (None, 1024, 768, False),
+        (None, 300, 256, False),
+        (None, 128, 256, True),
+        ("4GiB", 8192, 4096, False),
+        ("4GiB", 2048, 4096, True),
+    ],
+)
+def test_the_default_fits_the_limit_and_an_excess_is_logged(
+    given: str | None, limit_mib: int | None, expected_mib: int, warns: bool
+) -> None:
+    settings = settings_with(memory_bytes=given) if given else settings_with()
+    with capture_logs() as logs:
+        fitted = fit_memory(settings, limit_mib and limit_mib * MIB)
+    assert fitted.memory_bytes == expected_mib * MIB
+    assert bool(logs) is warns
+
+
+@pytest.mark.parametrize(
+    ("cgroups", "files", "expected"),
+    [
+        ("0::/", {"memory.max": "1000\n"}, 1000),
+        ("0::/", {"memory.max": "max\n"}, None),
+        ("0::/a/b", {"a/b/memory.max": "max", "a/memory.max": "700"}, 700),
+        ("0::/a/b", {"a/b/memory.max": "600", "a/memory.max": "700"}, 600),
+        ("5:cpu:/x\n4:memory:/docker/1", {"memory/memory.limit_in_bytes": "500"}, 500),
+        ("4:memory:/", {"memory/memory.limit_in_bytes": "9223372036854771712"}, None),
+        ("nonsense", {}, None),
+        (None, {}, None),
+    ],
+)
+def test_the_limit_is_the_lowest_of_the_cgroup_and_its_ancestors(
+    tmp_path: Path, cgroups: str | None, files: dict[str, str], expected: int | None
+) -> None:
+    texts = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
+    if cgroups is not None:
+        texts["proc/self/cgroup"] = cgroups
+    for name, text in texts.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert memory_limit_bytes(tmp_path) == expected
+
+
+def test_the_engine_keeps_to_its_sizes(tmp_path: Path) -> None:
+    engine = RocksEngine(str(tmp_path), block_cache_bytes=20 * MIB, memtables_bytes=24 * MIB)
+    with closing(engine):
+        assert engine.number("block-cache-capacity") == 20 * MIB
+        for number in range(30):
+            batch = engine.new_batch()
+            batch.put(b"%d" % number, bytes(100_000))
+            engine.write(batch)
+        assert engine.number("cur-size-active-mem-table") < 2 * MIB
