@@ -23,6 +23,10 @@ entries in the last few segments, whatever their number. An idle group drops its
 other groups have advanced the log. A follower does not know what its peers have, but keeps the same
 few segments in case it becomes leader (Raft dissertation, 5.1, 5.3).
 
+A follower that receives a snapshot needs the entries after it. The leader keeps them for as many
+segments as for any lagging follower, and for more in proportion to the snapshot's size. Beyond
+that, the log is compacted anyway, and a newer snapshot resumes the transfer.
+
 A restart after a crash replays every entry that the engine had not flushed. A segment may hold
 over 100,000 small entries, so the compactor also starts early to keep that replay short.
 """
@@ -31,6 +35,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from typing import Final
 
 from kvstore.cluster.ids import GroupId, Index
 from kvstore.cluster.raft.status import PeerStatus
@@ -41,6 +46,9 @@ from kvstore.replica.log.log_records import Bounds
 from kvstore.replica.replica import Replica
 from kvstore.replica.space import Space
 from kvstore.system.environment import Worker
+
+_LOG_PER_SNAPSHOT_BYTE: Final = 2
+"""A snapshot can finish while the log grows up to this many times as fast as it is read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +73,7 @@ class CompactionPolicy:
     """On a node that is never idle for `pause_ticks`, an early flush starts this long after the
     last flush. Each flush leaves a table that the engine must merge, so a busy node must not write
     many small tables."""
+    segment_bytes: int = 64 << 20
 
     def __post_init__(self) -> None:
         if self.kept_segments < 0 or self.retry_ticks < 1:
@@ -74,11 +83,21 @@ class CompactionPolicy:
         """Returns the lowest segment kept for followers that lag slightly."""
         return active - self.kept_segments
 
-    def lowest_waited_for(self, active: int, *, is_short: bool = False) -> int:
-        """Returns the lowest segment kept for far-behind followers, unless space `is_short`."""
+    def lowest_waited_for(
+        self, active: int, snapshot_bytes: int = 0, *, is_short: bool = False
+    ) -> int:
+        """Returns the lowest segment kept for far-behind followers, unless space `is_short`.
+
+        `snapshot_bytes` is the size of the snapshot from which one of them has to catch up.
+        """
         if is_short:
             return self.lowest_kept(active)
-        return active - max(self.lagging_segments, self.kept_segments)
+        for_snapshot = _LOG_PER_SNAPSHOT_BYTE * snapshot_bytes // self.segment_bytes
+        return active - max(self.lagging_segments, self.kept_segments) - for_snapshot
+
+    def lowest_unhurried(self, active: int) -> int:
+        """Returns the lowest segment that a snapshot may hold back while it yields to clients."""
+        return active - max(self.lagging_segments // 2, self.kept_segments)
 
     def is_due(self, *, active: int, released: int, last_active: int, waited_ticks: int) -> bool:
         """Whether a regular compaction is due.
@@ -108,14 +127,13 @@ def compact_through(
     The state is durable up to `durable`. `last_old` is the last entry before the kept segments, and
     `last_lost` the last entry before the segments that a leader keeps for lagging followers. On a
     leader, the log keeps the entries that each of `peers` lacks, or the entries after that peer's
-    snapshot.
+    snapshot, unless they begin before `last_lost`.
     """
     through = min(durable, last_old)
     for peer in peers:
-        if peer.snapshot_index is not None:
-            through = min(through, peer.snapshot_index)
-        elif peer.match >= last_lost:
-            through = min(through, peer.match)
+        held = peer.match if peer.snapshot_index is None else peer.snapshot_index
+        if held >= last_lost:
+            through = min(through, held)
     return through
 
 
@@ -217,22 +235,33 @@ class Compactor:
                 self._compact()
 
     def _compact(self) -> None:
-        kept = self._policy.lowest_kept(self._last_active)
-        waited_for = self._policy.lowest_waited_for(self._last_active, is_short=self._is_short)
         bounds: list[tuple[GroupId, Bounds]] = []
         for group, (replica, durable) in self._durable.items():
             if self._host.replicas.get(group) is not replica:
                 continue  # closed meanwhile
             log = replica.log
-            peers = replica.core.status().peers
-            last_lost = log.last_before(waited_for)
-            through = compact_through(durable, log.last_before(kept), last_lost, peers)
+            through = self._plan(replica, durable)
             if through > log.bounds.index:
                 log.compact(through)
                 bounds.append((group, log.bounds))
         pipeline = self._host.pipeline
         pipeline.add_bounds(bounds, self._release)
         pipeline.flush()
+
+    def _plan(self, replica: Replica, durable: Index) -> Index:
+        """Returns how far to compact the log of `replica`, and hurries the snapshots in the way."""
+        policy, active, sender = self._policy, self._last_active, self._host.sender
+        group, log, peers = replica.group, replica.log, replica.core.status().peers
+        last_old = log.last_before(policy.lowest_kept(active))
+        if all(peer.match >= last_old for peer in peers):
+            sender.state_bytes.pop(group, None)
+        last_unhurried = log.last_before(policy.lowest_unhurried(active))
+        for peer in peers:
+            if peer.snapshot_index is not None and peer.snapshot_index < last_unhurried:
+                sender.hurry(group, peer.replica)
+        snapshot_bytes = sender.state_bytes.get(group, 0)
+        waited_for = policy.lowest_waited_for(active, snapshot_bytes, is_short=self._is_short)
+        return compact_through(durable, last_old, log.last_before(waited_for), peers)
 
     def _release(self) -> None:
         """Releases the segments that no log needs, now that the new compaction points are

@@ -462,6 +462,19 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
             "Bytes of snapshots sent to other nodes.",
             lambda sources: sources.view.host.sender.sent_bytes,
         ),
+        Family(
+            "kvstore_state_reused_bytes_total",
+            MetricKind.COUNTER,
+            "Bytes of snapshots not sent, because the receiver had kept them from an interrupted"
+            " transfer.",
+            lambda sources: sources.view.host.sender.reused_bytes,
+        ),
+        Family(
+            "kvstore_state_resumed_total",
+            MetricKind.COUNTER,
+            "Incoming snapshots that resumed an interrupted transfer.",
+            lambda sources: sources.view.host.receiver.resumed,
+        ),
     ),
     "Process": (
         Family(

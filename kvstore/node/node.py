@@ -18,7 +18,7 @@ from kvstore.cluster.ids import META_GROUP, NodeId, ReplicaId, member_of
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.commitlog.commit_log import CommitLog
-from kvstore.control.compactor import CompactionPolicy, Compactor
+from kvstore.control.compactor import Compactor
 from kvstore.control.disk_guard import DiskGuard
 from kvstore.control.leader_balancer import LeaderBalancer
 from kvstore.control.membership import MembershipReconciler
@@ -37,7 +37,7 @@ from kvstore.node.local_member import (
 )
 from kvstore.node.older_peers import OlderPeers
 from kvstore.node.peers import GroupWatch, KeptIncarnations, Peers
-from kvstore.node.policies import first_map, raft_config, scrub_policy
+from kvstore.node.policies import compaction_policy, first_map, raft_config, scrub_policy
 from kvstore.node.recovery.frozen import finish_recovery
 from kvstore.node.replica_manager import ReplicaManager
 from kvstore.node.seams import Seams
@@ -377,10 +377,7 @@ class Node:
     def _make_compactor(self) -> Compactor:
         return Compactor(
             self.host,
-            policy=CompactionPolicy(
-                self._settings.commit_log_kept_segments,
-                self._settings.commit_log_lagging_segments,
-            ),
+            policy=compaction_policy(self._settings),
             log=self._storage.log,
             log_worker=self._log_worker,
             flush=self._storage.engine.flush,

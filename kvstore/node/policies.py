@@ -15,6 +15,7 @@ from kvstore.cluster.partition.placement import initial_map
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.lease import LeaseConfig
 from kvstore.codec.routing import hash64
+from kvstore.control.compactor import CompactionPolicy
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.replica.scrub.scrubber import ScrubPolicy
 
@@ -22,10 +23,8 @@ _SCRUB_FULL_BYTES_PER_S: Final = 8 << 20
 """The read rate of a scrub that an operator has requested."""
 _SCRUB_HURRY_S: Final = 1800
 """The read rate doubles at this interval while a partition's scrub is unfinished."""
-_SCRUB_READING_S_MAX: Final = 14_400
-"""A longer scrub would pin too many old engine files. At the default rates, this limit is reached
-by a partition of about 80 GiB.
-"""
+_SNAPSHOT_TICKS_MAX: Final = 1 << 40
+"""In effect no limit: a large snapshot may take hours, and the sender reports one that stalls."""
 
 
 def raft_config(settings: NodeSettings) -> RaftConfig:
@@ -39,7 +38,17 @@ def raft_config(settings: NodeSettings) -> RaftConfig:
         election_ticks_max=settings.election_ticks_max,
         inflight_messages_max=settings.inflight_messages_max,
         inflight_bytes_max=settings.inflight_bytes_max,
+        snapshot_ticks_max=_SNAPSHOT_TICKS_MAX,
         lease=lease,
+    )
+
+
+def compaction_policy(settings: NodeSettings) -> CompactionPolicy:
+    """Returns how much of the commit log the node keeps."""
+    return CompactionPolicy(
+        kept_segments=settings.commit_log_kept_segments,
+        lagging_segments=settings.commit_log_lagging_segments,
+        segment_bytes=settings.commit_log_segment_bytes,
     )
 
 
@@ -51,7 +60,6 @@ def scrub_policy(settings: NodeSettings) -> ScrubPolicy:
         bytes_per_tick=math.ceil(settings.scrub_bytes_per_s / ticks_per_s),
         full_bytes_per_tick=math.ceil(_SCRUB_FULL_BYTES_PER_S / ticks_per_s),
         hurry_ticks=round(_SCRUB_HURRY_S * ticks_per_s),
-        reading_ticks_max=round(_SCRUB_READING_S_MAX * ticks_per_s),
     )
 
 

@@ -36,6 +36,7 @@ def peer(match: int, snapshot: int | None = None) -> PeerStatus:
         (100, 80, 40, [peer(39), peer(100)], 80),
         (100, 80, 40, [peer(39, snapshot=60), peer(100)], 60),
         (100, 80, 40, [peer(39, snapshot=90), peer(70)], 70),
+        (100, 80, 40, [peer(0, snapshot=39), peer(100)], 80),
     ],
     ids=[
         "what stands in the last segments stays",
@@ -48,6 +49,7 @@ def peer(match: int, snapshot: int | None = None) -> PeerStatus:
         "but not further",
         "what follows a snapshot under way stays",
         "whatever else has to stay",
+        "a snapshot does not hold the log for ever",
     ],
 )
 def test_a_log_keeps_what_anybody_needs(
@@ -55,6 +57,12 @@ def test_a_log_keeps_what_anybody_needs(
 ) -> None:
     through = compact_through(Index(durable), Index(last_old), Index(last_lost), peers)
     assert through == expected
+
+
+def test_more_log_is_kept_for_a_larger_snapshot_unless_space_is_short() -> None:
+    policy = CompactionPolicy(2, lagging_segments=8, segment_bytes=100)
+    assert policy.lowest_waited_for(50, snapshot_bytes=1000) == 50 - 8 - 20
+    assert policy.lowest_waited_for(50, snapshot_bytes=1000, is_short=True) == 48
 
 
 def test_where_space_is_short_nobody_far_behind_is_waited_for() -> None:

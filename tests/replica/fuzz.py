@@ -105,6 +105,7 @@ class Fuzzer:
                 SimpleNamespace(
                     group=group,
                     is_installing=False,
+                    log=SimpleNamespace(last_index=lambda: Index(2)),
                     core=SimpleNamespace(term=Term(1), commit=Index(2), step=lambda _request: None),
                 ),
             )
@@ -113,7 +114,11 @@ class Fuzzer:
         shared: Any = SimpleNamespace(
             me=ME,
             replicas=self._replicas,
-            stores=SimpleNamespace(engine=self._engine),
+            stores=SimpleNamespace(
+                engine=self._engine,
+                snapshot_chunk_bytes=CHUNK_BYTES_MAX,
+                flush_worker=SimpleNamespace(submit=lambda job, done: done(job())),
+            ),
             outbox=SimpleNamespace(say=self._on_answer),
             scheduler=SimpleNamespace(touch=lambda _replica: None),
             space=SpaceWatch(0, "the disk"),

@@ -196,6 +196,7 @@ class Member:
                 apply_round=partial(apply_round, engine),
                 meta=MetaMachine(engine),
                 snapshot_chunk_bytes=world.snapshot_chunk_bytes,
+                snapshot_bytes_per_tick=world.snapshot_bytes_per_tick,
             ),
             random=Random(world.random.random()),
             scrub=world.scrub,
@@ -274,6 +275,7 @@ class World:
     segment_bytes: int = 1 << 16
     compaction: CompactionPolicy = field(default_factory=CompactionPolicy)
     snapshot_chunk_bytes: int = 1 << 18
+    snapshot_bytes_per_tick: int = 1 << 40
     scrub: ScrubPolicy = field(default_factory=ScrubPolicy)
     history: HistoryLimits = field(default_factory=HistoryLimits)
     disk_reserve_bytes: int = 1 << 12

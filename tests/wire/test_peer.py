@@ -118,6 +118,7 @@ MESSAGES: st.SearchStrategy[PeerMessage] = st.one_of(
         st.binary(max_size=30),
         st.integers(0, (1 << 32) - 1),
         st.none() | st.integers(0, (1 << 64) - 1),
+        FLAG,
     ),
     st.builds(
         StateAck,
@@ -126,6 +127,7 @@ MESSAGES: st.SearchStrategy[PeerMessage] = st.one_of(
         st.integers(0, (1 << 64) - 1),
         st.integers(0, 1 << 40),
         FLAG,
+        st.binary(max_size=30),
     ),
 )
 

@@ -119,6 +119,8 @@ class StateChunk:
     """CRC32C of `data`."""
     state_hash: int | None = None
     """XXH3 of the whole stream, on its last chunk only."""
+    is_resumable: bool = False
+    """Whether the sender asks for inventories of the records that the receiver already has."""
 
     @property
     def request(self) -> SnapshotRequest:
@@ -137,6 +139,8 @@ class StateAck:
     """The next sequence number expected. All earlier chunks have arrived."""
     refused: bool = False
     """Whether the receiver rejects or abandons the stream."""
+    inventory: bytes = b""
+    """The receiver's next inventory, if the last chunk that arrived has asked for one."""
 
     @property
     def term(self) -> Term:

@@ -6,6 +6,21 @@ prefix removed. It may be split into chunks at any byte.
 ```
 record    u32 key length | u32 value length | key | value                              little-endian
 ```
+
+A *resumable* stream leaves out the records that the receiver still has from an earlier stream. Its
+first chunk is empty. The receiver responds with an *inventory* of its first records, which covers
+the key range up to its last key. The sender compares that range with its own state. It sends the
+records that are not listed, and then a *range end* with the listed hashes that it did not find. The
+receiver deletes those records, unless they were just replaced, and responds with the inventory of
+the next range. An empty inventory means that the receiver has nothing further.
+
+```
+inventory  u32 key length | last key | 8 bytes of hash for each record
+range end  a record with an empty key, and as its value 8 bytes of hash for each obsolete record
+hash       XXH3 of the value, seeded with XXH3 of the key, seeded with the number of the stream
+```
+
+The hash of the whole stream covers each inventory too, at the point where it was requested.
 """
 
 from __future__ import annotations
@@ -14,10 +29,17 @@ from collections.abc import Sequence
 from struct import Struct
 from typing import Final
 
+from xxhash import xxh3_64_digest, xxh3_64_intdigest
+
 from kvstore.codec.byteslist import CodecError
 
 RECORD_BYTES_MAX: Final = 64 << 20
+INVENTORY_KEYS_MAX: Final = 1024
+RANGE_END_KEY: Final = b""
+"""No record of a state has this key, because each key starts with its section."""
 _LENGTHS: Final = Struct("<II")
+_KEY_LENGTH: Final = Struct("<I")
+_HASH_BYTES: Final = 8
 
 
 def encode_records(cut: int, keys: Sequence[bytes], values: Sequence[bytes]) -> bytes:
@@ -52,6 +74,41 @@ def whole_records(buffer: bytearray) -> tuple[list[bytes], list[bytes], int]:
         values.append(data[value_at:end])
         start = end
     return keys, values, start
+
+
+def record_hashes(
+    cut: int, keys: Sequence[bytes], values: Sequence[bytes], stream: int
+) -> list[bytes]:
+    """Returns the hash of each record, ignoring the first `cut` bytes of its key."""
+    return [
+        xxh3_64_digest(value, xxh3_64_intdigest(key[cut:], stream))
+        for key, value in zip(keys, values, strict=True)
+    ]
+
+
+def encode_inventory(last_key: bytes, hashes: Sequence[bytes]) -> bytes:
+    """Encodes the inventory of the range that ends with `last_key`."""
+    return _KEY_LENGTH.pack(len(last_key)) + last_key + b"".join(hashes)
+
+
+def decode_inventory(data: bytes) -> tuple[bytes, list[bytes]]:
+    """Returns the last key and the hashes of an inventory. Raises CodecError if it is malformed."""
+    key_end = _KEY_LENGTH.size + int.from_bytes(data[: _KEY_LENGTH.size], "little")
+    if key_end > len(data):
+        raise CodecError("an inventory ends within its last key")
+    return data[_KEY_LENGTH.size : key_end], split_hashes(data[key_end:])
+
+
+def encode_range_end(obsolete: Sequence[bytes]) -> bytes:
+    """Encodes the end of a range, with the hashes of the records that the receiver must delete."""
+    return encode_records(0, [RANGE_END_KEY], [b"".join(obsolete)])
+
+
+def split_hashes(data: bytes) -> list[bytes]:
+    """Splits concatenated record hashes. Raises CodecError if the last one is incomplete."""
+    if len(data) % _HASH_BYTES:
+        raise CodecError(f"{len(data)} bytes are not a list of record hashes")
+    return [data[at : at + _HASH_BYTES] for at in range(0, len(data), _HASH_BYTES)]
 
 
 def _end_of_first(buffer: bytearray) -> int:

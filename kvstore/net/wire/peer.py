@@ -212,6 +212,7 @@ def _encode_state_chunk(add: _Add, group: GroupId, message: StateChunk) -> None:
         chunk_crc=message.checksum,
         flag=message.state_hash is not None,
         state_hash=message.state_hash or 0,
+        flag2=message.is_resumable,
     )
 
 
@@ -226,6 +227,7 @@ def _decode_state_chunk(sender: MemberId, to: MemberId, message: pb.Message) -> 
         message.chunk,
         message.chunk_crc,
         message.state_hash if message.flag else None,
+        message.flag2,
     )
 
 
@@ -310,7 +312,7 @@ def _decode_leadership(
 
 
 class _Plain:
-    """The codec of a message kind whose fields are all numbers or flags. `fields` maps each
+    """The codec of a message kind whose fields need no conversion. `fields` maps each
     attribute to its protobuf field, in the order of the constructor's arguments."""
 
     __slots__ = ("_fields", "_kind", "_made")
@@ -346,7 +348,12 @@ _VOTE_RESPONSE: Final = _Plain(
 )
 _TIMEOUT_NOW: Final = _Plain(TimeoutNow, pb.MESSAGE_KIND_TIMEOUT_NOW, term="term")
 _STATE_ACK: Final = _Plain(
-    StateAck, pb.MESSAGE_KIND_STATE_ACK, stream="stream_id", expected="sequence", refused="flag"
+    StateAck,
+    pb.MESSAGE_KIND_STATE_ACK,
+    stream="stream_id",
+    expected="sequence",
+    refused="flag",
+    inventory="chunk",
 )
 _UNFIT_TO_LEAD: Final = _Plain(UnfitToLead, pb.MESSAGE_KIND_UNFIT_TO_LEAD, takes_entries="flag")
 _KEEP_ALIVE_REPLY: Final = _Plain(KeepAliveReply, pb.MESSAGE_KIND_KEEP_ALIVE_REPLY)

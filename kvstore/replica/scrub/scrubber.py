@@ -56,9 +56,9 @@ class ScrubPolicy:
     full_bytes_per_tick: int = 419_430
     """The read rate of requested scrubs."""
     hurry_ticks: int = 36_000
-    """The read rate of a scrub doubles after this many ticks, repeatedly, up to the full rate."""
-    reading_ticks_max: int = 288_000
-    """Hashing a state is abandoned after this many ticks."""
+    """The read rate of a scrub doubles after this many ticks, repeatedly, up to the full rate. A
+    scrub that has taken this long is abandoned if disk space runs short, because its view keeps the
+    engine from deleting files."""
 
 
 @dataclass(slots=True)
@@ -179,8 +179,9 @@ class Scrubber(Part):
     def _read(self) -> None:
         for group, reading in list(self._readings.items()):
             reading.age_ticks += 1
-            if reading.hash is None and reading.age_ticks >= self._policy.reading_ticks_max:
-                _log.warning("scrub given up: it takes too long at this pace", of=_name(group))
+            is_long = reading.hash is None and reading.age_ticks >= self._policy.hurry_ticks
+            if is_long and self._shared.space.is_short:
+                _log.warning("scrub given up: disk space is short", of=_name(group))
                 self._drop(group)
                 self.rounds.give_up(group)
         for reading in self._pace.tick(self._readings.values()):

@@ -103,11 +103,11 @@ class SnapshotInstaller(Part):
 
 
 def drop_other_generations(engine: Engine, group: GroupId, current: int) -> None:
-    """Deletes the remains of replaced states and of incomplete snapshots."""
+    """Deletes all generations but `current` and the next, which may be a partial snapshot."""
     batch = engine.new_batch()
     for start, end in (
         (replica_prefix(group, 0), replica_prefix(group, current)),
-        (replica_prefix(group, current + 1), replica_prefix(GroupId(group + 1), 0)),
+        (replica_prefix(group, current + 2), replica_prefix(GroupId(group + 1), 0)),
     ):
         if engine.scan(start, end, limit=1, bytes_max=0, keys_only=True).keys:
             batch.delete_range(start, end)

@@ -1,16 +1,16 @@
 """Receives a snapshot into a new copy (generation) of a group's state, next to the current copy.
 
 The new state is not read until it is installed (installer.py). Each chunk is one engine write. If a
-stream breaks off, the next stream or the next restart deletes the keys that it left.
+stream breaks off, its keys stay for the next stream to reuse (partials.py). The engine is flushed
+during a transfer, so that most of them also survive a crash.
 """
 
 from __future__ import annotations
 
-import contextlib
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final
 
-import xxhash
+import structlog
 
 from kvstore.cluster.errors import InvariantViolation
 from kvstore.cluster.ids import GroupId
@@ -18,33 +18,43 @@ from kvstore.cluster.raft.messages import SnapshotRequest
 from kvstore.cluster.raft.snapshot import SnapshotMeta
 from kvstore.codec.byteslist import CodecError, checksum
 from kvstore.codec.peer.host_messages import StateAck, StateChunk
-from kvstore.codec.peer.snapshot import whole_records
 from kvstore.errors import CorruptionError, ResourceExhausted
 from kvstore.replica.context import Shared
 from kvstore.replica.part import Part
 from kvstore.replica.replica import Replica
+from kvstore.replica.snapshot.partials import PartialSnapshots
+from kvstore.replica.snapshot.writer import StateWriter
 from kvstore.replica.space import Space
-from kvstore.storage.engine.keys import replica_end, replica_prefix
 from kvstore.storage.state.position import load_generation, load_position_of
 
 STREAMS_MAX: Final = 2
 """The limit on snapshots that a node receives at the same time."""
 SILENCE_TICKS_MAX: Final = 200
 """A stream is dropped after this many ticks without a chunk."""
+FLUSH_TICKS: Final = 10
+"""The shortest time between two flushes for the sake of streams."""
+_UNFLUSHED_SHARE: Final = 16
+"""A flush is due when one in this many bytes of a snapshot would not survive a crash. Each flush
+leaves a file for the engine to merge, so flushes get rarer as the snapshot grows."""
+
+_log = structlog.get_logger("kvstore.node")
 
 
 @dataclass(slots=True)
 class _Stream:
     number: int
     request: SnapshotRequest
-    generation: int
-    """The generation (copy of the group's state) that the snapshot is written to."""
-    digest: xxhash.xxh3_64
+    writer: StateWriter
+    resumes: bool
+    """Whether the generation has the records of a partial snapshot."""
     expected: int = 0
-    partial: bytearray = field(default_factory=bytearray)
-    """The beginning of a record whose end has not arrived."""
     is_whole: bool = False
     silent_ticks: int = 0
+    unflushed_bytes: int = 0
+
+    @property
+    def needs_flush(self) -> bool:
+        return self.unflushed_bytes * _UNFLUSHED_SHARE > self.writer.state_bytes
 
 
 class SnapshotReceiver(Part):
@@ -55,11 +65,16 @@ class SnapshotReceiver(Part):
         self._engine = shared.stores.engine
         self.streams: Final[dict[GroupId, _Stream]] = {}
         """The snapshots that are arriving, or are complete and not yet installed."""
+        self.partials: Final = PartialSnapshots(shared)
+        self.resumed = 0
+        """The number of streams that have found a partial snapshot to resume."""
+        self._ticks = 0
+        self._is_flushing = False
 
     @property
     def bytes_held(self) -> int:
         """The bytes buffered for incomplete records."""
-        return sum(len(stream.partial) for stream in self.streams.values())
+        return sum(len(stream.writer.unfinished) for stream in self.streams.values())
 
     def on_chunk(self, group: GroupId, chunk: StateChunk) -> None:
         """Writes `chunk` if it is next in sequence, and replies with the next expected number."""
@@ -82,13 +97,13 @@ class SnapshotReceiver(Part):
                 if stream.is_whole:
                     self._tell_core(self._shared.replicas[group], stream.request)
             except (CodecError, CorruptionError, ResourceExhausted) as problem:
-                has_room = self._shared.space.space is Space.ENOUGH
-                if isinstance(problem, ResourceExhausted) and has_room:
+                if isinstance(problem, ResourceExhausted) and not self._shared.space.is_short:
                     return  # the engine does not keep up: the chunk will be sent again
-                self.drop(group)
+                _log.warning("snapshot discarded", group=group, reason=str(problem))
+                self._discard(group)
                 self._answer(group, chunk, 0, refused=True)
                 return
-        self._answer(group, chunk, stream.expected)
+        self._answer(group, chunk, stream.expected, stream.writer.inventory)
 
     def take(self, group: GroupId, snapshot: SnapshotMeta) -> int:
         """Hands the complete `snapshot` over to the caller, and returns its generation.
@@ -99,28 +114,31 @@ class SnapshotReceiver(Part):
         if stream is None or not stream.is_whole or stream.request.snapshot != snapshot:
             raise InvariantViolation(f"group {group} has no state of the snapshot {snapshot}")
         del self.streams[group]
-        return stream.generation
+        return stream.writer.generation
 
     def drop_whole(self, group: GroupId) -> None:
         """Discards a complete snapshot of `group` that the core did not need."""
         stream = self.streams.get(group)
         if stream is not None and stream.is_whole:
-            self.drop(group)
+            self._discard(group)
 
     def drop(self, group: GroupId) -> None:
-        """Forgets the stream of `group`, and deletes the keys that it has written."""
-        stream = self.streams.pop(group, None)
-        if stream is not None:
-            # On a full disk, the keys stay until the next stream or restart deletes them.
-            with contextlib.suppress(ResourceExhausted):
-                self._clear(group, stream.generation)
+        """Forgets `group`, whose replica has closed. Its keys are deleted with the replica's."""
+        self.streams.pop(group, None)
+        self.partials.forget(group)
 
     def tick(self) -> None:
-        """Drops the streams that have timed out."""
+        """Ends streams that time out or fill the disk, and flushes what the others have written."""
+        self._ticks += 1
         for group, stream in list(self.streams.items()):
             stream.silent_ticks += 1
-            if stream.silent_ticks >= SILENCE_TICKS_MAX:
-                self.drop(group)
+            if self._shared.space.is_short and not stream.is_whole:
+                self._discard(group)
+            elif stream.silent_ticks >= SILENCE_TICKS_MAX:
+                self._suspend(group)
+        if self.streams and self._ticks % FLUSH_TICKS == 0:
+            self._flush_if_due()
+        self.partials.tick()
 
     def _begin(self, group: GroupId, chunk: StateChunk, other: _Stream | None) -> _Stream | None:
         """Starts a stream with its first chunk; returns None if the snapshot is refused."""
@@ -140,13 +158,14 @@ class SnapshotReceiver(Part):
             )
             if other.is_whole or not newer:
                 return None
-            self.drop(group)
+            self._suspend(group)
         if len(self.streams) >= STREAMS_MAX:
             return None
         generation = load_generation(self._engine, group).number + 1
-        self._clear(group, generation)
-        stream = _Stream(chunk.stream, chunk.request, generation, xxhash.xxh3_64())
-        self.streams[group] = stream
+        resumes = self.partials.claim(group, generation, can_resume=chunk.is_resumable)
+        page_bytes = self._shared.stores.snapshot_chunk_bytes
+        writer = StateWriter(self._engine, group, generation, chunk.stream, page_bytes)
+        stream = self.streams[group] = _Stream(chunk.stream, chunk.request, writer, resumes)
         return stream
 
     def _tell_core(self, replica: Replica, request: SnapshotRequest) -> None:
@@ -156,41 +175,51 @@ class SnapshotReceiver(Part):
 
     def _take(self, group: GroupId, stream: _Stream, chunk: StateChunk) -> None:
         """Writes the records that `chunk` completes. If the engine refuses, nothing changes."""
-        partial, held = stream.partial, len(stream.partial)
-        partial += chunk.data
-        keys, values, end = whole_records(partial)
-        prefix = replica_prefix(group, stream.generation)
-        batch = self._engine.new_batch()
-        put = batch.put
-        for key, value in zip(keys, values, strict=True):
-            put(prefix + key, value)
-        try:
-            self._engine.write(batch)
-        except ResourceExhausted:
-            del partial[held:]
-            raise
-        del partial[:end]
-        stream.digest.update(chunk.data)
+        writer = stream.writer
+        if stream.resumes and not chunk.sequence:
+            writer.list_first_range()
+            if writer.inventory:
+                self.resumed += 1
+                _log.info("resuming a snapshot", group=group, index=chunk.snapshot.index)
+        else:
+            writer.write(chunk.data)
         if chunk.state_hash is not None:
-            self._check(group, stream, chunk.state_hash)
+            writer.check(chunk.state_hash)
+            position = load_position_of(self._engine, group, writer.generation)
+            if position.applied_index != stream.request.snapshot.index:
+                raise CorruptionError("a received snapshot is not the announced one")
             stream.is_whole = True
         stream.expected += 1
+        stream.unflushed_bytes += len(chunk.data)
 
-    def _check(self, group: GroupId, stream: _Stream, state_hash: int) -> None:
-        """Raises CorruptionError unless the received snapshot matches what was sent."""
-        if stream.partial or stream.digest.intdigest() != state_hash:
-            raise CorruptionError("a snapshot was corrupted in transit")
-        position = load_position_of(self._engine, group, stream.generation)
-        if position.applied_index != stream.request.snapshot.index:
-            raise CorruptionError("a received snapshot is not the announced one")
+    def _suspend(self, group: GroupId) -> None:
+        self.partials.keep(group, self.streams.pop(group).writer.generation)
 
-    def _clear(self, group: GroupId, generation: int) -> None:
-        batch = self._engine.new_batch()
-        batch.delete_range(replica_prefix(group, generation), replica_end(group, generation))
-        self._engine.write(batch)
+    def _discard(self, group: GroupId) -> None:
+        self.partials.discard(group, self.streams.pop(group).writer.generation)
+
+    def _flush_if_due(self) -> None:
+        if self._is_flushing or self._shared.space.space is not Space.ENOUGH:
+            return
+        if any(stream.needs_flush for stream in self.streams.values()):
+            for stream in self.streams.values():
+                stream.unflushed_bytes = 0
+            self._is_flushing = True
+            self._shared.stores.flush_worker.submit(self._engine.flush, self._on_flushed)
+
+    def _on_flushed(self, outcome: BaseException | None) -> None:
+        self._is_flushing = False
+        if isinstance(outcome, BaseException) and not isinstance(outcome, ResourceExhausted):
+            self._shared.participation.fail(outcome)
 
     def _answer(
-        self, group: GroupId, chunk: StateChunk, expected: int, *, refused: bool = False
+        self,
+        group: GroupId,
+        chunk: StateChunk,
+        expected: int,
+        inventory: bytes = b"",
+        *,
+        refused: bool = False,
     ) -> None:
-        ack = StateAck(chunk.to, chunk.sender, chunk.stream, expected, refused)
+        ack = StateAck(chunk.to, chunk.sender, chunk.stream, expected, refused, inventory)
         self._shared.outbox.say(group, ack)

@@ -3,7 +3,11 @@
 A snapshot is read from a view of the engine, chunk by chunk, as the receiver acknowledges them. A
 few chunks are in flight at a time (`Window`). They are kept until acknowledged, and resent after a
 short silence. After a long silence the sender reports a failure to the core, which starts a new
-snapshot: streams are never resumed.
+snapshot.
+
+The sender keeps nothing of a failed stream: neither its view nor the log after its index. A new
+stream, from any leader and at any index, resumes the transfer by leaving out the records that the
+receiver has (reader.py).
 
 All streams share one rate limit, because others use the disks and the network too.
 """
@@ -15,18 +19,16 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final
 
-import xxhash
-
 from kvstore.cluster.ids import GroupId, MemberId, ReplicaId, replica_of
+from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.cluster.raft.messages import SnapshotRequest
-from kvstore.codec.byteslist import checksum
+from kvstore.codec.byteslist import CodecError, checksum
 from kvstore.codec.peer.host_messages import StateAck, StateChunk
-from kvstore.codec.peer.snapshot import encode_records
 from kvstore.replica.context import Shared
 from kvstore.replica.part import Part
 from kvstore.replica.replica import Replica
+from kvstore.replica.snapshot.reader import StateReader
 from kvstore.replica.snapshot.throttle import Window
-from kvstore.storage.engine.engine import EngineView, ViewPages
 from kvstore.storage.engine.keys import replica_end, replica_prefix
 from kvstore.storage.state.position import load_position
 
@@ -37,36 +39,6 @@ SILENCE_TICKS_MAX: Final = 100
 """The sender gives up after this many ticks without an acknowledgement. The receiver has the same
 time to install the snapshot after the last chunk.
 """
-_PAGE_KEYS_MAX: Final = 512
-"""Keys per chunk. Each key takes time on both nodes, during which their event loops are blocked."""
-
-
-class StateReader:
-    """Cuts a snapshot into chunks: pages of whole records, or pieces of a large record."""
-
-    def __init__(self, view: EngineView, prefix: bytes, chunk_bytes: int) -> None:
-        self._pages = ViewPages(view, prefix, _PAGE_KEYS_MAX)
-        self._chunk_bytes = chunk_bytes
-        self._page = b""
-        self._cut = 0
-        """The bytes of the current page that were already returned."""
-        self._digest = xxhash.xxh3_64()
-
-    def next(self) -> tuple[bytes, int | None]:
-        """Returns the next chunk, and with the last chunk the hash of the whole stream."""
-        if self._cut == len(self._page):
-            page = self._pages.next(self._chunk_bytes)
-            self._page = encode_records(len(self._pages.prefix), page.keys, page.values)
-            self._cut = 0
-        data = self._page[self._cut : self._cut + self._chunk_bytes]
-        self._cut += len(data)
-        self._digest.update(data)
-        is_last = self._pages.is_read and self._cut == len(self._page)
-        return data, self._digest.intdigest() if is_last else None
-
-    def close(self) -> None:
-        """Closes the view."""
-        self._pages.close()
 
 
 @dataclass(slots=True)
@@ -74,6 +46,7 @@ class _Stream:
     request: SnapshotRequest
     number: int
     reader: StateReader
+    is_resumable: bool
     window: Window = field(default_factory=Window)
     under_way: deque[tuple[StateChunk, float]] = field(default_factory=deque)
     """The unacknowledged chunks, each with the time at which it was sent."""
@@ -97,12 +70,18 @@ class SnapshotSender(Part):
         # Negative after a chunk that exceeded the remaining credit.
         self._credit_bytes = self._bytes_per_tick
         self._monotonic_s = shared.monotonic_s
+        self._meta = shared.stores.meta
         self._replicas = shared.replicas
         self._send = shared.outbox.say
         self._random = random
         self._streams: dict[tuple[GroupId, MemberId], _Stream] = {}
         self.sent_bytes = 0
-        """The total snapshot bytes sent so far, excluding resends."""
+        """The total snapshot bytes sent so far, including resends."""
+        self.reused_bytes = 0
+        """The total snapshot bytes that were not sent, because their receivers had them."""
+        self.state_bytes: Final[dict[GroupId, int]] = {}
+        """By group: the most bytes that a snapshot has read. The compactor keeps log in proportion,
+        and removes the entry once all followers have caught up."""
 
     @property
     def streams(self) -> int:
@@ -123,7 +102,10 @@ class SnapshotSender(Part):
         prefix = replica_prefix(group, position.generation)
         view = self._engine.view(prefix, replica_end(group, position.generation))
         number = self._random.getrandbits(63)
-        stream = _Stream(request, number, StateReader(view, prefix, self._chunk_bytes))
+        cluster_map = self._meta.map
+        is_resumable = cluster_map is not None and cluster_map.level >= VERSIONED_RULES
+        reader = StateReader(view, prefix, self._chunk_bytes, number if is_resumable else None)
+        stream = _Stream(request, number, reader, is_resumable)
         self._streams[group, request.to] = stream
         self._fill(group, stream)
 
@@ -140,9 +122,23 @@ class SnapshotSender(Part):
             return
         while stream.first_unacknowledged < ack.expected:
             _, sent_s = stream.under_way.popleft()
-            stream.window.on_ack(self._monotonic_s() - sent_s)
             stream.silent_ticks = 0
+            # A comparison has one chunk in flight, whose delay is not a sign of load.
+            if not stream.reader.is_comparing:
+                stream.window.on_ack(self._monotonic_s() - sent_s)
+        if stream.reader.is_waiting and not stream.under_way:
+            try:
+                stream.reader.take_inventory(ack.inventory)
+            except CodecError:
+                self._give_up(key)
+                return
         self._fill(group, stream)
+
+    def hurry(self, group: GroupId, to: MemberId) -> None:
+        """Stops a stream from yielding to clients, because it holds back much of the log."""
+        stream = self._streams.get((group, to))
+        if stream is not None:
+            stream.window.hurry()
 
     def tick(self) -> None:
         """Resends unacknowledged chunks, and gives up on streams that have timed out."""
@@ -153,6 +149,10 @@ class SnapshotSender(Part):
             if not replica.is_leader or replica.core.term != stream.request.term:
                 self._drop(key)
                 continue
+            if replica.log.bounds.index > stream.request.snapshot.index and not stream.is_read:
+                # The receiver could not catch up from this snapshot. A newer one resumes it.
+                self._give_up(key)
+                continue
             stream.window.tick()
             if not stream.under_way and not stream.is_read:
                 self._fill(key[0], stream)
@@ -162,6 +162,7 @@ class SnapshotSender(Part):
                 self._give_up(key)
             elif stream.silent_ticks % RESEND_TICKS == 0:
                 for chunk, _ in stream.under_way:
+                    self.sent_bytes += len(chunk.data)
                     self._send(key[0], chunk)
 
     def forget_peer(self, peer: ReplicaId) -> None:
@@ -171,6 +172,7 @@ class SnapshotSender(Part):
 
     def drop(self, group: GroupId) -> None:
         """Ends the streams of `group`, whose replica has closed."""
+        self.state_bytes.pop(group, None)
         for key in [key for key in self._streams if key[0] == group]:
             self._drop(key)
 
@@ -180,10 +182,13 @@ class SnapshotSender(Part):
             self._drop(key)
 
     def _fill(self, group: GroupId, stream: _Stream) -> None:
-        request = stream.request
+        request, reader = stream.request, stream.reader
         free = stream.window.chunks - len(stream.under_way)
-        while not stream.is_read and free > 0 and self._credit_bytes > 0:
-            data, state_hash = stream.reader.next()
+        while not stream.is_read and not reader.is_waiting and free > 0 and self._credit_bytes > 0:
+            reused_before = reader.reused_bytes
+            data, state_hash = reader.next()
+            self.reused_bytes += reader.reused_bytes - reused_before
+            self.state_bytes[group] = max(self.state_bytes.get(group, 0), reader.read_bytes)
             self._credit_bytes -= len(data)
             self.sent_bytes += len(data)
             chunk = StateChunk(
@@ -196,6 +201,7 @@ class SnapshotSender(Part):
                 data,
                 checksum(data),
                 state_hash,
+                stream.is_resumable,
             )
             free -= 1
             stream.sequence += 1
@@ -203,7 +209,7 @@ class SnapshotSender(Part):
             self._send(group, chunk)
             if state_hash is not None:
                 stream.is_read = True
-                stream.reader.close()
+                reader.close()
 
     def _give_up(self, key: tuple[GroupId, MemberId]) -> None:
         request = self._streams[key].request

@@ -19,7 +19,8 @@ class Window:
     then sends one chunk. So an idle machine copies at full speed, and a busy machine copies slowly.
 
     For each minute that a snapshot takes, the stream sends one more chunk after a pause. The log
-    cannot be compacted until the transfer ends, so the transfer must not drag on.
+    cannot be compacted until the transfer ends, so the transfer must not drag on. After `hurry`,
+    the stream no longer pauses.
 
     A distant node makes all acknowledgements equally slow, so none of them counts as late.
     """
@@ -28,6 +29,7 @@ class Window:
         self._size = 1  # the receiver may not want the stream
         self._fastest_s = float("inf")
         self._rests = False
+        self._hurries = False
         self._ticks = 0
 
     @property
@@ -38,9 +40,13 @@ class Window:
     def on_ack(self, took_s: float) -> None:
         """Adjusts the window to an acknowledgement that took `took_s`."""
         self._fastest_s = min(self._fastest_s, took_s)
-        self._rests = took_s > self._fastest_s + PROMPT_S
+        self._rests = not self._hurries and took_s > self._fastest_s + PROMPT_S
         least = 1 + self._ticks // TIMEOUT_TICKS
         self._size = least if self._rests else max(least, CHUNKS_MAX)
+
+    def hurry(self) -> None:
+        """Treats all later acknowledgements as prompt."""
+        self._hurries = True
 
     def tick(self) -> None:
         """Advances time, and ends any pause."""

@@ -154,14 +154,19 @@ class ViewPages:
 
         Raises InvariantViolation on a key without the prefix.
         """
-        page = self._view.scan(self._next_key, limit=self._keys_max, bytes_max=bytes_max)
+        page = self.next_before(None, self._keys_max, bytes_max)
+        self.is_read = not page.more
+        return page
+
+    def next_before(self, end: bytes | None, keys_max: int, bytes_max: int) -> EnginePage:
+        """Returns the next page of the keys below `end`, like `next`. The page may be empty."""
+        page = self._view.scan(self._next_key, end, limit=keys_max, bytes_max=bytes_max)
         keys = page.keys
         if keys:
             # Keys are sorted, so checking the first and the last is enough.
             if not (keys[0].startswith(self.prefix) and keys[-1].startswith(self.prefix)):
                 raise InvariantViolation("a view of one replica's state shows another's")
             self._next_key = keys[-1] + b"\0"
-        self.is_read = not page.more
         return page
 
     def close(self) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 
 import pytest
 
@@ -19,6 +18,7 @@ from kvstore.replica.requests import Status
 from kvstore.replica.scrub import scrub_rounds, scrubber
 from kvstore.replica.scrub.scrub_rounds import ScrubResult
 from kvstore.replica.scrub.scrubber import ScrubPolicy
+from kvstore.replica.space import SpaceWatch
 from kvstore.storage.engine.engine import EnginePage
 from kvstore.storage.engine.keys import Keyspace, section_prefix
 from kvstore.storage.state.position import encode_position
@@ -472,33 +472,35 @@ def test_a_state_is_read_at_the_pace_that_was_set() -> None:
     assert LARGE_BYTES / 40_000 <= ticks <= 2 * LARGE_BYTES / 40_000
 
 
-@pytest.mark.parametrize(
-    ("hurry_ticks", "outcomes"), [(20, [Outcome.AGREED] * 3), (1000, [None] * 3)]
-)
-def test_what_takes_long_in_the_background_is_read_faster_and_faster(
-    hurry_ticks: int, outcomes: list[Outcome | None]
+@pytest.mark.parametrize(("hurry_ticks", "least", "most"), [(20, 60, 120), (1000, 280, 400)])
+def test_a_background_scrub_speeds_up_and_finishes_however_long_it_takes(
+    hurry_ticks: int, least: int, most: int
 ) -> None:
-    """At the pace at which it begins, it would be given up before it is half done."""
     policy = ScrubPolicy(
-        interval_ticks=400,
-        bytes_per_tick=LARGE_BYTES // 300,
-        hurry_ticks=hurry_ticks,
-        reading_ticks_max=120,
+        interval_ticks=400, bytes_per_tick=LARGE_BYTES // 300, hurry_ticks=hurry_ticks
     )
     world = a_world(policy=policy)
     make_it_large(world)
-    for member in world.nodes:
-        member.host.scrubber.records.clear()  # of when it was small
-    world.tick(500)
-    assert records(world) == outcomes
-    assert world.problems() == []
+    rounds = leader(world).host.scrubber.rounds
+    world.until(lambda: not rounds.is_under_way(GROUP), ticks=500)
+    world.until(lambda: rounds.is_under_way(GROUP), ticks=500)
+    world.tick(least)
+    assert rounds.is_under_way(GROUP)
+    world.until(lambda: not rounds.is_under_way(GROUP), ticks=most - least)
+    assert result_at(leader(world)).verdict.outcome is Outcome.AGREED
 
 
-def test_a_reading_that_takes_too_long_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("is_short", "outcome"), [(False, Outcome.AGREED), (True, Outcome.PARTIAL)]
+)
+def test_a_long_scrub_is_given_up_only_if_disk_space_is_short(
+    monkeypatch: pytest.MonkeyPatch, is_short: bool, outcome: Outcome
+) -> None:
     monkeypatch.setattr(scrub_rounds, "GRACE_TICKS", 5)
-    world = a_world(policy=replace(SLOW, reading_ticks_max=20))
+    world = a_world(policy=ScrubPolicy(bytes_per_tick=0, full_bytes_per_tick=10_000, hurry_ticks=2))
     make_it_large(world)
-    assert scrub(world).verdict.outcome is Outcome.PARTIAL
+    monkeypatch.setattr(SpaceWatch, "is_short", is_short)
+    assert scrub(world).verdict.outcome is outcome
     assert open_views(world) == 0
     assert world.problems() == []
 

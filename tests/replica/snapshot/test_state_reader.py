@@ -12,7 +12,7 @@ from kvstore.cluster.ids import GroupId
 from kvstore.codec.peer.snapshot import whole_records
 from kvstore.errors import InvariantViolation
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.replica.snapshot.sender import StateReader
+from kvstore.replica.snapshot.reader import StateReader
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.keys import replica_end, replica_prefix
 from kvstore.storage.engine.rocks_engine import RocksEngine

@@ -49,3 +49,10 @@ def test_a_large_state_is_sent_faster_with_each_minute() -> None:
 
 def test_a_distant_node_is_not_a_busy_one() -> None:
     assert window_after(*[0.1, 0.1 + PROMPT_S / 2] * 50).chunks == CHUNKS_MAX
+
+
+def test_a_hurried_stream_does_not_rest() -> None:
+    window = window_after(QUICK_S)
+    window.hurry()
+    window.on_ack(LATE_S)
+    assert window.chunks == CHUNKS_MAX

@@ -1,0 +1,119 @@
+"""Reads a snapshot from a view of the engine, and leaves out the records that the receiver has.
+
+codec/peer/snapshot.py describes the stream, and writer.py is its other end.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import xxhash
+
+from kvstore.codec.peer.snapshot import (
+    INVENTORY_KEYS_MAX,
+    decode_inventory,
+    encode_range_end,
+    encode_records,
+    record_hashes,
+)
+from kvstore.storage.engine.engine import EnginePage, EngineView, ViewPages
+
+_PAGE_KEYS_MAX: Final = 512
+"""Keys per chunk. Each key takes time on both nodes, during which their event loops are blocked."""
+
+
+class StateReader:
+    """Cuts a snapshot into chunks: pages of whole records, or pieces of a large record."""
+
+    def __init__(
+        self, view: EngineView, prefix: bytes, chunk_bytes: int, resumable_stream: int | None = None
+    ) -> None:
+        """`resumable_stream` is the number of the stream, if the receiver may send inventories."""
+        self._pages = ViewPages(view, prefix, _PAGE_KEYS_MAX)
+        self._chunk_bytes = chunk_bytes
+        self._seed = resumable_stream or 0
+        self._page = b""
+        self._cut = 0
+        """The bytes of the current page that were already returned."""
+        self._digest = xxhash.xxh3_64()
+        self._range_end = b""
+        """The first key after the range of the current inventory."""
+        self._unmatched: dict[bytes, None] = {}
+        """The hashes in the current inventory that no record has matched yet, as an ordered set."""
+        self._asks = resumable_stream is not None
+        """Whether the receiver responds to the end of the current page with an inventory."""
+        self.is_waiting = False
+        """Whether `take_inventory` must be called before the next chunk is read."""
+        self.is_comparing = resumable_stream is not None
+        """Whether the receiver may still have some of the remaining records."""
+        self.read_bytes = 0
+        """The size of the records read so far, whether or not they were sent."""
+        self.reused_bytes = 0
+        """The size of the records that were left out."""
+
+    def next(self) -> tuple[bytes, int | None]:
+        """Returns the next chunk, and with the last chunk the hash of the whole stream."""
+        if self._cut == len(self._page) and not self._asks:
+            self._page = self._read_differences() if self.is_comparing else self._read_all()
+            self._cut = 0
+        data = self._page[self._cut : self._cut + self._chunk_bytes]
+        self._cut += len(data)
+        self._digest.update(data)
+        is_page_sent = self._cut == len(self._page)
+        self.is_waiting = self._asks and is_page_sent
+        return data, self._digest.intdigest() if self._pages.is_read and is_page_sent else None
+
+    def take_inventory(self, encoded: bytes) -> None:
+        """Takes the receiver's next inventory, which is empty if it has no further records.
+
+        Raises CodecError if the inventory is malformed.
+        """
+        self._digest.update(encoded)
+        self._asks = self.is_waiting = False
+        self.is_comparing = bool(encoded)
+        if encoded:
+            last_key, hashes = decode_inventory(encoded)
+            self._range_end = self._pages.prefix + last_key + b"\0"
+            self._unmatched = dict.fromkeys(hashes)
+
+    def close(self) -> None:
+        """Closes the view."""
+        self._pages.close()
+
+    def _read_all(self) -> bytes:
+        page = self._pages.next(self._chunk_bytes)
+        data = encode_records(len(self._pages.prefix), page.keys, page.values)
+        self.read_bytes += len(data)
+        return data
+
+    def _read_differences(self) -> bytes:
+        """Reads a page of the inventory's range, and encodes the records that the receiver lacks.
+
+        The page may be twice as large as the inventory's, so that it usually covers the range.
+        """
+        page = self._pages.next_before(
+            self._range_end, 2 * INVENTORY_KEYS_MAX, 2 * self._chunk_bytes
+        )
+        data = self._encode_unmatched(page)
+        if page.more:
+            return data
+        self._asks = True
+        return data + encode_range_end(list(self._unmatched))
+
+    def _encode_unmatched(self, page: EnginePage) -> bytes:
+        cut, unmatched = len(self._pages.prefix), self._unmatched
+        keys: list[bytes] = []
+        values: list[bytes] = []
+        reused_bytes = 0
+        for place, found in enumerate(record_hashes(cut, page.keys, page.values, self._seed)):
+            key, value = page.keys[place], page.values[place]
+            if found in unmatched:
+                del unmatched[found]
+                reused_bytes += len(key) - cut + len(value)
+            else:
+                keys.append(key)
+                values.append(value)
+        data = encode_records(cut, keys, values)
+        self.reused_bytes += reused_bytes
+        self.read_bytes += reused_bytes + len(data)
+        return data

@@ -1,0 +1,122 @@
+"""Writes a snapshot's stream to the engine, on top of the records that an earlier stream left.
+
+Nothing is assumed about those records: they may come from any leader and index, be incomplete
+after a crash, or be damaged. Each is kept only if the sender has the same key and value.
+codec/peer/snapshot.py describes the stream, and reader.py is its other end.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import xxhash
+
+from kvstore.cluster.ids import GroupId
+from kvstore.codec.byteslist import CodecError
+from kvstore.codec.peer.snapshot import (
+    INVENTORY_KEYS_MAX,
+    RANGE_END_KEY,
+    encode_inventory,
+    record_hashes,
+    split_hashes,
+    whole_records,
+)
+from kvstore.errors import CorruptionError, ResourceExhausted
+from kvstore.storage.engine.engine import Engine, EnginePage, WriteBatch
+from kvstore.storage.engine.keys import replica_end, replica_prefix
+
+
+class StateWriter:
+    """Turns the chunks of one stream into one generation of a group's state."""
+
+    def __init__(
+        self, engine: Engine, group: GroupId, generation: int, stream: int, page_bytes: int
+    ) -> None:
+        """An inventory covers at most `page_bytes` of records."""
+        self._engine = engine
+        self.generation: Final = generation
+        self._prefix = replica_prefix(group, generation)
+        self._end = replica_end(group, generation)
+        self._seed = stream
+        self._page_bytes = page_bytes
+        self._digest = xxhash.xxh3_64()
+        self._listed: dict[bytes, bytes] = {}
+        """The hash of each record in the current inventory that the stream has not replaced."""
+        self._range_end: bytes | None = None
+        """The first key after the range of the current inventory; None if there is none."""
+        self.unfinished: Final = bytearray()
+        """The beginning of a record whose end has not arrived."""
+        self.inventory = b""
+        """The inventory that responds to the last chunk; empty if there is none."""
+        self.state_bytes = 0
+        """The approximate size of the records that were received or listed."""
+
+    def list_first_range(self) -> None:
+        """Lists the first records that are present, in response to a resumable stream's first
+        chunk. Without this call, the generation must be empty."""
+        self._list(self._read_from(self._prefix))
+
+    def write(self, data: bytes) -> None:
+        """Writes the records that `data` completes.
+
+        After ResourceExhausted the call can be repeated. Raises CodecError if the stream is
+        malformed, and CorruptionError if the records that are present cannot be read.
+        """
+        unfinished, held = self.unfinished, len(self.unfinished)
+        unfinished += data
+        keys, values, end = whole_records(unfinished)
+        try:
+            following = self._write_records(keys, values)
+        except ResourceExhausted:
+            del unfinished[held:]
+            raise
+        del unfinished[:end]
+        self._digest.update(data)
+        self.state_bytes += len(data)
+        if following is not None:
+            self._list(following)
+        else:
+            self.inventory = b""
+
+    def check(self, state_hash: int) -> None:
+        """Raises CorruptionError unless the stream is complete, and both ends have seen the same
+        chunks and inventories."""
+        is_complete = not self.unfinished and self._range_end is None
+        if not is_complete or self._digest.intdigest() != state_hash:
+            raise CorruptionError("a snapshot was corrupted in transit")
+
+    def _write_records(self, keys: list[bytes], values: list[bytes]) -> EnginePage | None:
+        """Writes one batch. If it ends a range, returns the records for the next inventory."""
+        batch = self._engine.new_batch()
+        put, prefix, listed = batch.put, self._prefix, self._listed
+        following = None
+        for key, value in zip(keys, values, strict=True):
+            if key == RANGE_END_KEY:
+                following = self._end_range(batch, set(split_hashes(value)))
+                continue
+            put(prefix + key, value)
+            if listed:
+                listed.pop(prefix + key, None)
+        self._engine.write(batch)
+        return following
+
+    def _end_range(self, batch: WriteBatch, obsolete: set[bytes]) -> EnginePage:
+        if self._range_end is None:
+            raise CodecError("a snapshot ends a range that was not listed")
+        for key, found in self._listed.items():
+            if found in obsolete:
+                batch.delete(key)
+        return self._read_from(self._range_end)
+
+    def _read_from(self, start: bytes) -> EnginePage:
+        limit, bytes_max = INVENTORY_KEYS_MAX, self._page_bytes
+        return self._engine.scan(start, self._end, limit=limit, bytes_max=bytes_max)
+
+    def _list(self, page: EnginePage) -> None:
+        cut = len(self._prefix)
+        hashes = record_hashes(cut, page.keys, page.values, self._seed)
+        self._listed = dict(zip(page.keys, hashes, strict=True))
+        self._range_end = page.keys[-1] + b"\0" if hashes else None
+        self.inventory = encode_inventory(page.keys[-1][cut:], hashes) if hashes else b""
+        self._digest.update(self.inventory)
+        self.state_bytes += sum([len(value) for value in page.values])
