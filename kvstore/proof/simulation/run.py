@@ -24,6 +24,7 @@ from kvstore.proof.simulation.clients.keeper import Keeper
 from kvstore.proof.simulation.clients.prober import Prober
 from kvstore.proof.simulation.cluster import Cluster
 from kvstore.proof.simulation.faults.injector import Injector
+from kvstore.proof.simulation.faults.snapshot_cuts import SnapshotCuts
 from kvstore.proof.simulation.limits import late_resolves, smaller_limits
 from kvstore.proof.simulation.rest import Rest
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
@@ -73,6 +74,7 @@ class Run:
         self.guests, self._workloads = draw_guests(self.cluster, self.journal, profile)
         self._guests_share_keys = profile.guests is not Guests.SOME
         self.injector: Final = Injector(self.cluster, self.clients, profile)
+        self._cuts = SnapshotCuts(self.cluster) if profile.cuts_snapshots else None
         self.upgrade: Final = Upgrade(self.cluster, profile)
         self.keeper: Final = Keeper(self.cluster)
         self._undecided = 0
@@ -88,6 +90,8 @@ class Run:
             guest.start()
         self.keeper.start()
         self.injector.start()
+        if self._cuts is not None:
+            self._cuts.start()
         self.upgrade.start()
         kernel.run_until(int(self.shape.safety_s * NS_PER_S))
         healthy = self.injector.end()
@@ -254,7 +258,7 @@ class Run:
             events=trace.events,
             virtual_s=self.cluster.now_s,
             operations=operations,
-            faults=dict(self.injector.counts),
+            faults=self.injector.counts | ({} if self._cuts is None else self._cuts.counts),
             undecided=self._undecided,
             failure=None if violation is None else Failure.of(violation, trace.recent),
             meetings=dict(meetings(self.journal.operations)),

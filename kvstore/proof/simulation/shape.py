@@ -25,6 +25,13 @@ _BUSY_OPERATIONS_PER_S: Final = (60.0, 250.0)
 _ELASTIC_SAFETY_S: Final = (30.0, 60.0)
 _SHARED_SAFETY_S: Final = (5.0, 6.0)
 _CROWD_DEFAULTS: Final = ("pending_requests_max", "inflight_messages_max")
+_SLOW_SNAPSHOTS: Final = {
+    "snapshot_chunk_bytes": 256,
+    "snapshot_bytes_per_s": 20_000,
+    "commit_log_segment_bytes": 1 << 10,
+    "commit_log_kept_segments": 0,
+}
+"""Settings with which most new replicas need a snapshot, of many chunks and several ticks."""
 _USERS_S: Final = 15.0
 _ZONES: Final = (("",), ("",), ("a", "b"), ("a", "b", "c"), ("", "a"))
 _WEIGHTS: Final = (1, 1, 1, 2)
@@ -67,6 +74,8 @@ class Profile:
     guests: Guests = Guests.SOME
     snapshots: bool = False
     """Whether the mixed workload constantly takes snapshots and backups, including of a bank."""
+    cuts_snapshots: bool = False
+    """Whether Raft snapshots are slow, and are interrupted (faults/snapshot_cuts.py)."""
     upgrades: float = 0.3
     """Share of seeds that begin with nodes of older releases."""
     sizes: tuple[int, ...] = (1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7)
@@ -166,6 +175,8 @@ def draw_shape(random: Random, busy_random: Random, profile: Profile) -> Shape:
         "history_bytes": random.choice((1 << 10, 1 << 14, 1 << 28)),
     }
     shape = _with_settings(shape, in_background)
+    if profile.cuts_snapshots:
+        shape = _with_settings(shape, _SLOW_SNAPSHOTS)
     if is_shared:
         shape = _for_shared_keys(random, shape)
         if profile.upgrades == 1:

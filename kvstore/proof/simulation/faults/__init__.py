@@ -44,6 +44,14 @@ PROFILES: Final = {
             always=("move",),
         ),
         Profile(
+            "transfers",
+            (*_ALL, *_kinds_of("moves")),
+            noisy_network=True,
+            drifting_clocks=True,
+            always=("move",),
+            cuts_snapshots=True,
+        ),
+        Profile(
             "elastic",
             _ALL,
             noisy_network=True,
