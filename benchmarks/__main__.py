@@ -15,7 +15,7 @@ BENCHMARKS: Final = {
     "etcd": ("etcd.run", "kvstore and etcd on the same machine"),
     "fairness": ("fairness", "the effect of greedy clients on others"),
     "idle": ("idle", "the cost of an idle node among 10, 30 and 100 simulated nodes"),
-    "large": ("large", "a restart, scans and a lost node with a million keys"),
+    "large": ("large.run", "rates, memory, a join, a restart and scans with many keys"),
     "mirror": ("mirror", "the lag of a mirror under 2,000 puts a second"),
     "moving": ("moving", "the effect on clients while a node joins and is drained"),
     "near-cache": ("client.near_cache", "reads from a client's near cache"),

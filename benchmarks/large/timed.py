@@ -1,9 +1,4 @@
-"""Loads many keys, and measures a restart, scans, and a node that has to copy everything.
-
-Three nodes on this machine. All are killed after the load and started again. Then each kind of scan
-reads all keys, in a process of its own. At last one node loses its data and takes them from the
-others. Memory is the peak of each process in that step.
-"""
+"""Steps of which only the duration and the memory matter: a restart, scans, a rebuild, a scrub."""
 
 from __future__ import annotations
 
@@ -11,18 +6,16 @@ import asyncio
 import os
 import shutil
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from multiprocessing import get_context
 from typing import Any, Final
 
-from benchmarks.support.local import pids, put_keys
-from benchmarks.support.machine import facts
-from benchmarks.support.options import parser_for
+from benchmarks.support.local import pids
 from benchmarks.support.procfs import forget_peak, peak_bytes
-from benchmarks.support.report import markdown_table, write
-from kvstore import AsyncClient, LocalCluster
+from kvstore import AsyncClient, Client, LocalCluster
+from kvstore.client.admin.scrub import ScrubVerdict
 from kvstore.local.waiting import wait_caught_up
 
 SCANS: Final[dict[str, Callable[[AsyncClient], AsyncIterator[Any]]]] = {
@@ -31,38 +24,19 @@ SCANS: Final[dict[str, Callable[[AsyncClient], AsyncIterator[Any]]]] = {
     "consistent scan": lambda client: client.scan(consistent=True, timeout_s=60),
     "scan of keys": lambda client: client.scan_keys(timeout_s=60),
 }
-_COLUMNS: Final = ("", "seconds", "peak of a node (MiB)", "peak of the client (MiB)")
-_CATCH_UP_S_MAX: Final = 600.0
+COLUMNS: Final = ("", "seconds", "peak of a node (MiB)", "peak of the client (MiB)")
+_CATCH_UP_S_MAX: Final = 3600.0
 
 
-def main(arguments: Sequence[str]) -> None:
-    """Runs the benchmark with these command-line arguments."""
-    parser = parser_for("large", __doc__)
-    parser.add_argument("--keys", type=int, default=1_000_000)
-    parser.add_argument("--value-bytes", type=int, default=256)
-    parser.add_argument("--partitions", type=int, default=16)
-    given = parser.parse_args(arguments)
-    with LocalCluster(nodes=3, partitions=given.partitions) as cluster:
-        about = facts(cluster.data_dir) | {
-            name: getattr(given, name) for name in ("keys", "value_bytes", "partitions")
-        }
-        rows = []
-        for row in run(cluster, given.keys, given.value_bytes):
-            rows.append(row)
-            print(*row, flush=True)
-    table = markdown_table(_COLUMNS, rows)
-    write(given.name, "Many keys", about, table)
-
-
-def run(cluster: LocalCluster, keys: int, value_bytes: int) -> Iterator[tuple[object, ...]]:
-    """A row for each step: what it took."""
-    steps: dict[str, Callable[[], int | None]] = {
-        "load": partial(put_keys, cluster.endpoints, keys, value_bytes),
-        "restart after a kill of all nodes": partial(restart, cluster),
-        **{name: partial(scan, cluster.endpoints, name, keys) for name in SCANS},
-        "a node copies everything": partial(rebuild, cluster),
+def timed(cluster: LocalCluster, step: str, keys: int) -> Iterator[tuple[object, ...]]:
+    """Runs `step`, and yields a row of COLUMNS for each of its parts."""
+    parts: dict[str, dict[str, Callable[[], int | None]]] = {
+        "restart": {"restart after a kill of all nodes": partial(restart, cluster)},
+        "scans": {name: partial(scan, cluster.endpoints, name, keys) for name in SCANS},
+        "rebuild": {"a node copies everything": partial(rebuild, cluster)},
+        "scrub": {"scrub": partial(scrub, cluster.endpoints)},
     }
-    for what, work in steps.items():
+    for what, work in parts[step].items():
         for pid in pids(cluster):
             forget_peak(pid)
         began_s = time.monotonic()
@@ -70,6 +44,14 @@ def run(cluster: LocalCluster, keys: int, value_bytes: int) -> Iterator[tuple[ob
         took_s = time.monotonic() - began_s
         nodes_bytes = max(map(peak_bytes, pids(cluster)))
         yield what, f"{took_s:.1f}", _mib(nodes_bytes), _mib(client_bytes)
+
+
+def scrub(endpoints: str) -> None:
+    """Compares all replicas, and exits unless they agree."""
+    with Client(endpoints, timeout_s=60) as client:
+        others = [each for each in client.scrub() if each.verdict != ScrubVerdict.AGREED]
+    if others:
+        raise SystemExit(f"replicas do not agree: {others}")
 
 
 def restart(cluster: LocalCluster) -> None:

@@ -1,0 +1,164 @@
+"""Measures three nodes on this machine that hold many keys with incompressible values.
+
+steps:
+  rates    puts and gets of random keys, in turns with a cluster of 10,000 keys. The puts of one
+           run all write the same random value
+  restart  all nodes are killed and started again
+  scans    each kind of scan reads all keys, in a process of its own
+  rebuild  one node loses its data and copies it from the others
+  join     a fourth node joins while a client writes, and is killed three times meanwhile
+  scrub    all replicas are compared
+
+example, which loads the keys only the first time:
+  python -m benchmarks large --keys 10000000 --data-dir /var/tmp/large
+"""
+
+from __future__ import annotations
+
+import os
+from argparse import Namespace
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final
+
+from benchmarks.large.data import SETTLE_S, Data, cluster_with
+from benchmarks.large.join import join
+from benchmarks.large.timed import COLUMNS, timed
+from benchmarks.support.clients import kvstore_clients, measure
+from benchmarks.support.local import pids, plan, settle
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.procfs import peak_bytes
+from benchmarks.support.report import Pairs, markdown_table, write
+from kvstore import LocalCluster
+from kvstore.proof.bench.workloads import KeyChoice, Kind, Workload
+from kvstore.spelling.values import parse_size
+
+STEPS: Final = ("rates", "restart", "scans", "rebuild", "join", "scrub")
+FEW_KEYS: Final = 10_000
+_WORKLOADS: Final = (
+    Workload("puts", {Kind.UPDATE: 1.0}, KeyChoice.UNIFORM),
+    Workload("gets", {Kind.READ: 1.0}, KeyChoice.UNIFORM),
+)
+_WARM_UP_S: Final = 2.0
+_PORTS_PER_CLUSTER: Final = 10
+
+
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
+    given = _parse(arguments)
+    data = Data(given.keys, given.value_bytes, given.partitions)
+    # As a flag, the setting would be stored with the loaded cluster.
+    os.environ["KVSTORE_MEMORY_BYTES"] = str(given.memory_bytes)
+    with ExitStack() as cleanup:
+        folder = given.data_dir or Path(cleanup.enter_context(TemporaryDirectory()))
+        folder.mkdir(parents=True, exist_ok=True)
+        shown = ("keys", "value_bytes", "partitions", "memory_bytes", "callers", "seconds", "pairs")
+        about = facts(folder) | {name: getattr(given, name) for name in shown}
+        with cluster_with(data, folder / "many", given.base_port) as cluster:
+            tables = list(_run(cluster, data, folder, given))
+    write(given.name, "Many keys", about, "\n".join(tables))
+
+
+def _parse(arguments: Sequence[str]) -> Namespace:
+    parser = parser_for("large", __doc__)
+    add = parser.add_argument
+    add("--keys", type=int, default=1_000_000, help="(1000000)")
+    add("--value-bytes", type=int, default=256, help="(256)")
+    add("--partitions", type=int, default=16, help="(16)")
+    add("--memory-bytes", type=parse_size, default="1GiB", help="of each node (1GiB)")
+    add("--steps", nargs="+", choices=STEPS, default=["rates", "join"], help="(rates join)")
+    add("--callers", type=int, default=256, help="tasks of one client (256)")
+    add("--seconds", type=float, default=10.0, help="of each run (10)")
+    add("--pairs", type=int, default=3, help="of runs, for puts and for gets (3)")
+    add("--data-dir", type=Path, help="keeps the loaded clusters here, for later runs")
+    add("--base-port", type=int, help="first of 20 ports for newly loaded clusters (free ports)")
+    return parser.parse_args(arguments)
+
+
+def _run(cluster: LocalCluster, data: Data, folder: Path, given: Namespace) -> Iterator[str]:
+    """Runs the chosen steps in the order of STEPS, and yields their tables."""
+    for step in sorted(set(given.steps), key=STEPS.index):
+        if step == "rates":
+            table = _rates(cluster, data, folder, given)
+        elif step == "join":
+            table = _join(cluster, data)
+        else:
+            table = markdown_table(COLUMNS, list(timed(cluster, step, data.keys)))
+        print(table, flush=True)
+        yield table
+
+
+def _rates(cluster: LocalCluster, data: Data, folder: Path, given: Namespace) -> str:
+    port = given.base_port and given.base_port + _PORTS_PER_CLUSTER
+    with cluster_with(replace(data, keys=FEW_KEYS), folder / "few", port) as small:
+        rows = [_compare(each, cluster, small, given) for each in _WORKLOADS]
+    columns = ("", f"{data.keys:,} keys", f"{FEW_KEYS:,} keys", "ratio", "range of the ratio")
+    table = markdown_table((*columns, "nodes' CPU per operation (µs)"), rows)
+    return f"{table}\nPeak memory of each node: {_peaks(cluster)} MiB.\n"
+
+
+def _compare(
+    workload: Workload, large: LocalCluster, small: LocalCluster, given: Namespace
+) -> tuple[object, ...]:
+    runs = [
+        (
+            _measure(workload, large, given.keys, given, seed),
+            _measure(workload, small, FEW_KEYS, given, seed),
+        )
+        for seed in range(given.pairs)
+    ]
+    summary = Pairs(*zip(*runs, strict=True)).summary(("rate", "cpu_us"))
+    rate, cpu = summary["rate"], summary["cpu_us"]
+    return (
+        workload.name,
+        f"{rate['first']:,.0f}/s",
+        f"{rate['second']:,.0f}/s",
+        f"{rate['ratio']:.2f}",
+        f"{rate['ratio_min']:.2f} to {rate['ratio_max']:.2f}",
+        f"{cpu['first']:.0f} and {cpu['second']:.0f}",
+    )
+
+
+def _measure(
+    workload: Workload, cluster: LocalCluster, keys: int, given: Namespace, seed: int
+) -> dict[str, Any]:
+    """Runs one load, and waits for its compactions, which would slow down the next run."""
+    load = plan(
+        workload,
+        given.callers,
+        given.seconds,
+        keys=keys,
+        value_bytes=given.value_bytes,
+        warm_up_s=_WARM_UP_S,
+        seed=seed + _WORKLOADS.index(workload) * given.pairs,
+    )
+    nodes = pids(cluster)
+    found = measure(kvstore_clients(cluster.endpoints, load), _WARM_UP_S, given.seconds, nodes)
+    settle(nodes, SETTLE_S)
+    rate, failures = found.outcome.operations_per_s, found.outcome.failures.total()
+    print(f"{workload.name}, {keys:,} keys: {rate:,.0f}/s, {failures} failures", flush=True)
+    return {"rate": rate, "cpu_us": 1e6 * found.server_cpu_s / max(1, found.outcome.operations)}
+
+
+def _join(cluster: LocalCluster, data: Data) -> str:
+    found = join(cluster, data)
+    rows = [
+        ("seconds", f"{found.seconds:.0f}"),
+        ("kills of the new node", found.kills),
+        ("puts meanwhile", f"{found.puts:,}"),
+        ("its share of keys and values (MiB)", found.share_bytes >> 20),
+        ("snapshots sent to it, with record headers and resends (MiB)", found.sent_bytes >> 20),
+        ("sent ÷ share", f"{found.sent_bytes / found.share_bytes:.2f}"),
+        ("reused after interruptions (MiB)", found.reused_bytes >> 20),
+        ("peak memory of each node (MiB)", _peaks(cluster)),
+        ("peak memory of the killed processes (MiB)", found.peak_bytes >> 20),
+    ]
+    return markdown_table(("a fourth node joins", ""), rows)
+
+
+def _peaks(cluster: LocalCluster) -> str:
+    return ", ".join(str(peak_bytes(pid) >> 20) for pid in pids(cluster))
