@@ -8,6 +8,10 @@ After a crash before the record is written, the member epoch (this node's period
 continues, and is ended again. After a later crash, the restart deletes the keys
 (node/replica_manager.py). A new epoch begins only when no crash can bring back a key of the old
 epoch.
+
+A replica that never got beyond its first snapshot has no state. Its partial snapshot stays for a
+while (replica/snapshot/partials.py): a move is cancelled when its target is down, and usually
+starts again when the target returns.
 """
 
 from __future__ import annotations
@@ -22,7 +26,12 @@ from kvstore.replica.log.log_store import LogStore
 from kvstore.replica.replica import Replica
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.keys import generation_key, replica_prefix
-from kvstore.storage.state.position import Generation, encode_generation, load_generation
+from kvstore.storage.state.position import (
+    Generation,
+    encode_generation,
+    load_generation,
+    load_position,
+)
 
 
 class ReplicaGC:
@@ -64,7 +73,9 @@ class ReplicaGC:
         self._steps.take(partial(self._delete, group))
 
     def _delete(self, group: GroupId) -> None:
-        delete_state(self._engine, group)
+        is_empty = not load_position(self._engine, group).applied_index
+        if not (is_empty and self._host.receiver.partials.find(group)):
+            delete_state(self._engine, group)
         self._steps.flush(partial(self._end, group))
 
     def _end(self, group: GroupId) -> None:

@@ -165,7 +165,7 @@ class Host:
         """Starts running `replica`, whose group is new on this node."""
         self.replicas[replica.group] = replica
         self.scrubber.add_replica(replica)
-        self.receiver.partials.find(replica)
+        self.receiver.partials.find(replica.group)
         if replica.completes_installation:
             # The node crashed during a snapshot install, before the log's bounds were persisted.
             self.pipeline.add_bounds([(replica.group, replica.log.bounds)], lambda: None)

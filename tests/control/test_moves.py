@@ -22,7 +22,7 @@ from kvstore.cluster.ids import (
 from kvstore.cluster.partition.map import PartitionInfo
 from kvstore.cluster.partition.meta import CancelMove, EndMove, MetaCommand, Move, RaiseLevel
 from kvstore.cluster.raft.messages import AppendRequest, AppendResponse
-from kvstore.codec.peer.host_messages import ReadIndexResponse
+from kvstore.codec.peer.host_messages import ReadIndexResponse, StateChunk
 from kvstore.control.compactor import CompactionPolicy
 from kvstore.control.membership import MembershipReconciler
 from kvstore.control.moves import Moves
@@ -32,6 +32,7 @@ from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.replica.log.log_records import RecordKind, decode_member_epoch
 from kvstore.replica.requests import Status
+from kvstore.replica.snapshot import partials
 from kvstore.storage.engine.keys import replica_prefix
 from kvstore.system.environment import GroupMessage
 from tests.replica.world import LONG_TICKS, Answers, Wire, World, value_of
@@ -406,3 +407,36 @@ def test_nothing_is_lost_whoever_crashes_while_old_messages_come_again(seed: int
         world.until_moved()
         world.until(world.serves)
     world.check_all(value)
+
+
+@pytest.mark.parametrize("returns", [True, False])
+def test_the_partial_snapshot_of_a_cancelled_move_is_resumed_or_expires(
+    returns: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(partials, "KEPT_TICKS", LONG_TICKS)
+    world = Moving(
+        size=4,
+        partitions=1,
+        checkers=all_checkers(),
+        compaction=POLICY,
+        segment_bytes=2048,
+        snapshot_chunk_bytes=200,
+        snapshot_bytes_per_tick=100,
+    )
+    world.command(RaiseLevel(2))
+    for _ in range(3):
+        world.put_all(bytes(200))
+    old, new, wire = world.info.replicas[-1], world.spare(), Wire(world)
+    world.command(Move(PARTITION, world.member(old), new))
+    world.until(lambda: len(wire.heard_of(StateChunk)) > 10)
+    world.command(CancelMove(PARTITION, world.info.coming))
+    world.until(lambda: not world.info.is_moving and GROUP not in world.members[new].host.replicas)
+    crashed = world.crash(new)
+    world.start(new, crashed.files, crashed.engine)
+    if returns:
+        world.move(old, new)
+        assert world.members[new].host.receiver.resumed == 1
+    else:
+        assert not world.is_tidy()
+        world.until(world.is_tidy, 2 * LONG_TICKS)
+    world.check_all(bytes(200))

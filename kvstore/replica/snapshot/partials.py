@@ -1,7 +1,7 @@
 """Keeps what interrupted snapshots have written, for as long as another snapshot may reuse it.
 
-A *partial snapshot* is the content of the generation after a replica's current one. It has no
-record of its own: the next stream verifies each key (writer.py). A replica has at most one.
+A *partial snapshot* is the content of the generation after a group's current one. It has no record
+of its own: the next stream verifies each key (writer.py). A node has at most one for each group.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from typing import Final
 from kvstore.cluster.ids import GroupId, Index
 from kvstore.errors import CorruptionError, ResourceExhausted
 from kvstore.replica.context import Shared
-from kvstore.replica.replica import Replica
 from kvstore.storage.engine.keys import replica_end, replica_prefix
 from kvstore.storage.state.position import load_generation
 
@@ -23,7 +22,6 @@ KEPT_TICKS: Final = 72_000
 
 @dataclass(slots=True)
 class _Partial:
-    generation: int
     last_index: Index
     """The end of the replica's log when the stream stopped. If it moves, the replica is catching
     up from the leader's log."""
@@ -41,38 +39,37 @@ class PartialSnapshots:
     def __len__(self) -> int:
         return len(self._kept)
 
-    def find(self, replica: Replica) -> None:
-        """Looks for a partial snapshot that an earlier process has left to `replica`."""
-        group = replica.group
-        generation = load_generation(self._engine, group).number + 1
-        start, end = replica_prefix(group, generation), replica_end(group, generation)
+    def find(self, group: GroupId) -> bool:
+        """Looks for a partial snapshot of `group` in the engine, and returns whether it is kept."""
+        start, end = self._range(group)
         try:
             if self._engine.scan(start, end, limit=1, bytes_max=0, keys_only=True).keys:
-                self.keep(group, generation)
+                self.keep(group)
+                return True
         except CorruptionError:
-            self.discard(group, generation)
+            self.discard(group)
+        return False
 
-    def keep(self, group: GroupId, generation: int) -> None:
-        """Keeps `generation`, whose stream has stopped."""
-        last_index = self._shared.replicas[group].log.last_index()
-        self._kept[group] = _Partial(generation, last_index, KEPT_TICKS)
+    def keep(self, group: GroupId) -> None:
+        """Keeps the partial snapshot of `group`, whose stream has stopped."""
+        self._kept[group] = _Partial(self._last_index(group), KEPT_TICKS)
 
-    def discard(self, group: GroupId, generation: int) -> None:
-        """Deletes `generation` now, or on a later tick if the engine refuses."""
-        self._kept[group] = _Partial(generation, Index(0), 0)
+    def discard(self, group: GroupId) -> None:
+        """Deletes the partial snapshot of `group` now, or on a later tick if the engine refuses."""
+        self._kept[group] = _Partial(Index(0), 0)
         with contextlib.suppress(ResourceExhausted):
-            self._delete(group, generation)
+            self._delete(group)
 
-    def claim(self, group: GroupId, generation: int, *, can_resume: bool) -> bool:
-        """Hands `generation` over to a new stream, and returns whether it has records to reuse.
+    def claim(self, group: GroupId, *, can_resume: bool) -> bool:
+        """Hands the next generation to a new stream, and returns whether it has records to reuse.
 
-        Otherwise it is emptied first, which may raise ResourceExhausted.
+        Otherwise the generation is emptied first, which may raise ResourceExhausted.
         """
         partial = self._kept.get(group)
         if can_resume and partial is not None and partial.ticks_left > 0:
             self.forget(group)
             return True
-        self._delete(group, generation)
+        self._delete(group)
         return False
 
     def forget(self, group: GroupId) -> None:
@@ -83,12 +80,21 @@ class PartialSnapshots:
         """Deletes the partial snapshots that are too old, not needed, or on a nearly full disk."""
         for group, partial in list(self._kept.items()):
             partial.ticks_left -= 1
-            follows_log = self._shared.replicas[group].log.last_index() != partial.last_index
+            follows_log = self._last_index(group) != partial.last_index
             if partial.ticks_left <= 0 or follows_log or self._shared.space.is_short:
-                self.discard(group, partial.generation)
+                self.discard(group)
 
-    def _delete(self, group: GroupId, generation: int) -> None:
+    def _last_index(self, group: GroupId) -> Index:
+        replica = self._shared.replicas.get(group)
+        return Index(0) if replica is None else replica.log.last_index()
+
+    def _range(self, group: GroupId) -> tuple[bytes, bytes]:
+        generation = load_generation(self._engine, group).number + 1
+        return replica_prefix(group, generation), replica_end(group, generation)
+
+    def _delete(self, group: GroupId) -> None:
+        start, end = self._range(group)
         batch = self._engine.new_batch()
-        batch.delete_range(replica_prefix(group, generation), replica_end(group, generation))
+        batch.delete_range(start, end)
         self._engine.write(batch)
         self.forget(group)

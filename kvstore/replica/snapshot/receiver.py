@@ -123,7 +123,7 @@ class SnapshotReceiver(Part):
             self._discard(group)
 
     def drop(self, group: GroupId) -> None:
-        """Forgets `group`, whose replica has closed. Its keys are deleted with the replica's."""
+        """Forgets `group`, whose replica has closed. control/replica_gc.py handles its keys."""
         self.streams.pop(group, None)
         self.partials.forget(group)
 
@@ -162,7 +162,7 @@ class SnapshotReceiver(Part):
         if len(self.streams) >= STREAMS_MAX:
             return None
         generation = load_generation(self._engine, group).number + 1
-        resumes = self.partials.claim(group, generation, can_resume=chunk.is_resumable)
+        resumes = self.partials.claim(group, can_resume=chunk.is_resumable)
         page_bytes = self._shared.stores.snapshot_chunk_bytes
         writer = StateWriter(self._engine, group, generation, chunk.stream, page_bytes)
         stream = self.streams[group] = _Stream(chunk.stream, chunk.request, writer, resumes)
@@ -193,10 +193,12 @@ class SnapshotReceiver(Part):
         stream.unflushed_bytes += len(chunk.data)
 
     def _suspend(self, group: GroupId) -> None:
-        self.partials.keep(group, self.streams.pop(group).writer.generation)
+        del self.streams[group]
+        self.partials.keep(group)
 
     def _discard(self, group: GroupId) -> None:
-        self.partials.discard(group, self.streams.pop(group).writer.generation)
+        del self.streams[group]
+        self.partials.discard(group)
 
     def _flush_if_due(self) -> None:
         if self._is_flushing or self._shared.space.space is not Space.ENOUGH:
