@@ -40,7 +40,9 @@ class Window:
     def on_ack(self, took_s: float) -> None:
         """Adjusts the window to an acknowledgement that took `took_s`."""
         self._fastest_s = min(self._fastest_s, took_s)
-        self._rests = not self._hurries and took_s > self._fastest_s + PROMPT_S
+        self._rests = took_s > self._fastest_s + PROMPT_S
+        if self._hurries:
+            self._rests = False
         least = 1 + self._ticks // TIMEOUT_TICKS
         self._size = least if self._rests else max(least, CHUNKS_MAX)
 
