@@ -29,6 +29,8 @@ persistence:
   storageClass: ""
 
 # See docs/sizing.md. There is no CPU limit, because throttling delays heartbeats.
+# Nodes size their caches for 1 GiB, or 3/4 of the memory limit if that is less. With a higher
+# limit, also set settings.memory_bytes to 3/4 of it.
 resources:
   requests: {cpu: 250m, memory: 512Mi}
   limits: {memory: 1Gi}
