@@ -61,6 +61,16 @@ async def write(
         await asyncio.sleep(PAUSE_S)
 
 
+async def caught_up(readers: list[asyncio.Task], logs: dict[str, Log], final: dict) -> None:
+    """Waits for as long as changes arrive, since the backlog grows with the machine's load."""
+    before = None
+    while not (await asyncio.wait(readers, timeout=15))[0]:
+        behind = {name: dict(log.values) for name, log in logs.items() if log.values != final}
+        assert behind != before, f"these watches are stuck before {final}"
+        before = behind
+    await asyncio.gather(*readers)
+
+
 async def test_watches_miss_nothing_while_nodes_die(cluster: LocalCluster) -> None:
     async with AsyncClient(cluster.endpoints, timeout_s=30) as kv:
         acknowledged: dict[str, set[int]] = {key: set() for key in KEYS}
@@ -91,8 +101,7 @@ async def test_watches_miss_nothing_while_nodes_die(cluster: LocalCluster) -> No
             is_enough.set()
             await asyncio.gather(*writers)
             final.update(await kv.get_many(KEYS))
-            async with asyncio.timeout(30):
-                await asyncio.gather(*readers)
+            await caught_up(readers, {"whole": whole, "mirror": mirror, "parts": parts}, final)
         assert whole.revisions == parts.revisions
         for key in KEYS:
             partition = (await kv.locate(key)).partition
