@@ -100,6 +100,9 @@ class Intake(Part):
         for group, replica in list(self._writers.items()):
             if replica.is_paused or replica.snapshot_pauses:
                 continue
+            if not replica.core.configuration.elects(replica.me):
+                # The leader is removing itself, and would never learn the outcome of later entries.
+                continue
             if may_all_commit or self._admission.may_commit(replica):
                 replica.propose_waiting(self._prepared)
                 if replica.core.has_ready:

@@ -12,6 +12,8 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
+import pytest
+
 from kvstore.client import AsyncClient
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.simulation.cluster import Cluster
@@ -97,8 +99,9 @@ def run_until_it_holds(cluster: Cluster, node: SimulatedNode, partitions: int) -
     kernel.run_until(kernel.now_ns + 2 * NS_PER_S)  # leadership follows
 
 
-def test_nobody_waits_while_a_node_joins_and_is_drained() -> None:
-    kernel = Kernel(1, Trace())
+@pytest.mark.parametrize("seed", [1, 3])
+def test_nobody_waits_while_a_node_joins_and_is_drained(seed: int) -> None:
+    kernel = Kernel(seed, Trace())
     cluster = a_cluster(kernel)
     for node in cluster.machines.values():
         node.start()
