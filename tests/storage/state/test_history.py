@@ -167,7 +167,8 @@ def test_history_begins_where_it_was_trimmed(partition: Partition) -> None:
     partition.apply(ordered(HistoryOrder(keeps=True, trim_through=3)))
     history = partition.state.history
     assert history.since == 3
-    assert [each.keys for each in partition.events(after=3)] == [[b"b"]]
+    for replica in (partition, Partition(partition.engine)):  # the second one has no cache
+        assert [each.keys for each in replica.events(after=3)] == [[b"b"]]
     with pytest.raises(
         HistoryGone, match="revision 2 was asked for, and only the changes after revision 3"
     ):
