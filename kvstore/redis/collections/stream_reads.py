@@ -11,11 +11,14 @@ from kvstore.redis.core.command import NO_KEYS, Flag, Group
 from kvstore.redis.core.numbers import parse_int
 from kvstore.redis.core.replies import NULL_ARRAY, RedisError, Reply, syntax_error, text
 from kvstore.redis.core.transaction import Transaction
-from kvstore.redis.structures.stream import Stream
+from kvstore.redis.structures.stream import BLOCK_ENTRIES, Stream
 
 group: Final = Group[Transaction]("stream", Flag.READONLY)
 
 _FULL_COUNT_DEFAULT: Final = 10
+_NO_RADIX_TREE: Final = (
+    f"There is no radix tree. Its fields count blocks of {BLOCK_ENTRIES} entries."
+)
 
 
 async def _entries(stream: Stream, start: int, stop: int) -> list[Reply]:
@@ -123,15 +126,16 @@ async def _xread(txn: Transaction, arguments: list[bytes]) -> Reply:
     return txn.block(read.keys, read.block_ms / 1000 or None, arguments=fixed)
 
 
-@group.command("XINFO STREAM", -3, difference="The radix tree is reported as one node.")
+@group.command("XINFO STREAM", -3, difference=_NO_RADIX_TREE)
 async def _xinfo_stream(txn: Transaction, arguments: list[bytes]) -> Reply:
     stream = await _existing(txn, arguments[0])
     length, history = len(stream), stream.history
     oldest = await stream.slice(0, 1)
+    blocks = -(-length // BLOCK_ENTRIES)
     info: dict[bytes, Reply] = {
         b"length": length,
-        b"radix-tree-keys": min(length, 1),
-        b"radix-tree-nodes": 1 + min(length, 1),
+        b"radix-tree-keys": blocks,
+        b"radix-tree-nodes": 1 + blocks,
         b"last-generated-id": format_id(history.last_id),
         b"max-deleted-entry-id": format_id(history.max_deleted_id),
         b"entries-added": history.entries_added,

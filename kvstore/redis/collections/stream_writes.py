@@ -11,14 +11,13 @@ from kvstore.redis.core.command import Flag, Group
 from kvstore.redis.core.numbers import parse_int
 from kvstore.redis.core.replies import OK, RedisError, Reply, syntax_error, wrong_arity
 from kvstore.redis.core.transaction import Transaction
-from kvstore.redis.structures.stream import ID_MAX, History, Stream
+from kvstore.redis.structures.stream import BLOCK_ENTRIES, ID_MAX, History, Stream
 
 group: Final = Group[Transaction]("stream", Flag.WRITE)
 
-_BLOCK_ENTRIES: Final = 100
-_DEFAULT_LIMIT: Final = 100 * _BLOCK_ENTRIES
+_DEFAULT_LIMIT: Final = 100 * BLOCK_ENTRIES
 _TRIM_DIFFERENCE: Final = (
-    f"Trimming with `~` removes blocks of {_BLOCK_ENTRIES} entries, whatever their size."
+    f"Trimming with `~` removes blocks of {BLOCK_ENTRIES} entries, whatever their size."
 )
 
 
@@ -88,7 +87,7 @@ class _Options:
             count = min(count, _DEFAULT_LIMIT if self.limit is None else self.limit or count)
             if count < len(stream):
                 removed_before = stream.history.entries_added - len(stream)
-                count = max(count - (removed_before + count) % _BLOCK_ENTRIES, 0)
+                count = max(count - (removed_before + count) % BLOCK_ENTRIES, 0)
         await stream.tree.splice(0, count)
         return count
 

@@ -12,6 +12,8 @@ from kvstore.redis.tree.node import Node, decode_node
 _ID_BYTES: Final = 16
 ID_MAX: Final = (1 << 8 * _ID_BYTES) - 1
 """An id is one number: the milliseconds in the upper 64 bits, the sequence number in the lower."""
+BLOCK_ENTRIES: Final = 100
+"""Redis stores entries in blocks of this many, which shows in XINFO and in approximate trimming."""
 
 
 class StreamEntry(NamedTuple):

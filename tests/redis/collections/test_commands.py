@@ -154,3 +154,8 @@ async def test_random_members_are_distinct_unless_the_count_is_negative(redis: C
     assert set(repeated) <= members
     popped = await redis("SPOP s 50") + await redis("SPOP s 1500")
     assert sorted(popped + await redis("SMEMBERS s")) == sorted(members)
+
+
+async def test_xinfo_counts_blocks_of_entries(redis: Commands) -> None:
+    await redis.multi(*["XADD s * field value"] * 201)
+    assert (await redis("XINFO STREAM s"))[b"radix-tree-keys"] == 3
