@@ -5,9 +5,9 @@ to the commit log, sends one message to each peer, applies committed entries wit
 serves confirmed reads, and responds to clients.
 
 ```
- clients ─▶ Intake ─┐                        ┌─▶ Outbox ─▶ peers
- peers ─────────────┼─▶ Scheduler ─▶ Rounds ─┼─▶ commit log, engine
- ticks ─────────────┘                        └─▶ snapshots to and from peers
+ clients ─▶ Proposer ─┐                        ┌─▶ PeerOutbox ─▶ peers
+ peers ───────────────┼─▶ Scheduler ─▶ Rounds ─┼─▶ commit log, engine
+ ticks ───────────────┘                        └─▶ snapshots to and from peers
 ```
 
 Everything runs on the event loop, except the log's writes (`LogPipeline`).
@@ -108,7 +108,7 @@ class Host:
         shared = self._share(transport, stores, hooks)
         self._scheduler, self._outbox = shared.scheduler, shared.outbox
         rounds = Rounds(shared, random, scrub, history, hooks, self.read, self.propose)
-        self._rounds, self._intake = rounds, rounds.intake
+        self._rounds, self._proposer = rounds, rounds.proposer
         # The parts that services, background jobs and metrics use.
         self.round_times: Final = rounds.times
         self.pipeline: Final = rounds.pipeline
@@ -251,12 +251,12 @@ class Host:
 
     def write(self, group: GroupId, request: WriteRequest, expires_in_ticks: int) -> None:
         """Queues a validated write, which is answered within `expires_in_ticks`."""
-        self._intake.write(group, request, expires_in_ticks)
+        self._proposer.write(group, request, expires_in_ticks)
 
     def read(self, group: GroupId, request: ReadRequest, expires_in_ticks: int) -> None:
         """Queues a linearizable read, which is answered within `expires_in_ticks`."""
         if not request.goes_on:
-            self._intake.read(group, request, expires_in_ticks)
+            self._proposer.read(group, request, expires_in_ticks)
             return
         if not self.is_stopped and request.scan is not None:
             with self.guard:
@@ -280,7 +280,7 @@ class Host:
 
     def refuse_writes(self) -> None:
         """Refuses all writes that are not yet proposed, for lack of disk space."""
-        self._intake.refuse_writes()
+        self._proposer.refuse_writes()
 
     def tick(self) -> None:
         """Advances time by one tick for the host's parts and for every group that is
@@ -296,7 +296,7 @@ class Host:
             self._scheduler.tick(None if self._lease_us is None else self._lease_us())
             if self.ticks % self.config.heartbeat_ticks == 0:
                 self._outbox.greet(self.admission.me)
-            if self._intake.has_writes:
+            if self._proposer.has_writes:
                 self._scheduler.schedule()
             for part in self._rounds.parts:
                 part.tick()
@@ -360,7 +360,7 @@ class Host:
         """
         if not self.admission.may_commit(replica):
             raise ProposalRefused("no majority is within reach that can store it")
-        index = replica.core.propose(with_rules(command) if self._intake.marks_rules else command)
+        index = replica.core.propose(with_rules(command) if self._proposer.marks_rules else command)
         self._scheduler.touch(replica)
         return index
 

@@ -23,10 +23,10 @@ from kvstore.cluster.raft.messages import Entry, Message, SnapshotRequest
 from kvstore.replica.apply_queue import ApplyQueue
 from kvstore.replica.context import HostHooks, Shared
 from kvstore.replica.expiry import KeyExpirer
-from kvstore.replica.intake import Intake
 from kvstore.replica.log.log_pipeline import LogPipeline, Pending
 from kvstore.replica.old_results import OldResults
 from kvstore.replica.part import Part
+from kvstore.replica.proposer import Proposer
 from kvstore.replica.reads.cluster_snapshots import ClusterSnapshots
 from kvstore.replica.reads.follower_reads import FollowerReads
 from kvstore.replica.reads.intent_reads import IntentReads
@@ -82,7 +82,7 @@ class Rounds(Part):
         reservations = Reservations(shared)
         self._pauses = WritePauses(shared)
         self.expirer: Final = KeyExpirer(shared, reservations, self._keeps_up)
-        self.intake: Final = Intake(shared, self.checks, self.expirer, reservations)
+        self.proposer: Final = Proposer(shared, self.checks, self.expirer, reservations)
         self.scan_views: Final = ScanViews(shared)
         self.intent_reads: Final = IntentReads(shared, self._pauses)
         self._read_budget = TurnBudget(TURN_READ_BYTES_MAX, shared.scheduler.schedule)
@@ -102,7 +102,14 @@ class Rounds(Part):
         self.installer: Final = SnapshotInstaller(shared, self.pipeline, self._have_switched)
         self.cluster_snapshots: Final = ClusterSnapshots(shared)
         self.parts: Final[list[Part]] = [
-            *(self.intake, reservations, self._pauses, self.sender, self.receiver, self.installer),
+            *(
+                self.proposer,
+                reservations,
+                self._pauses,
+                self.sender,
+                self.receiver,
+                self.installer,
+            ),
             *(self.pipeline, self, self.scrubber, self.expirer, histories),
             OldResults(shared, propose),
             *(self.follower_reads, self.feeds, self.scan_views, self.cluster_snapshots),
@@ -149,8 +156,8 @@ class Rounds(Part):
         """Runs and times one round: proposes, persists, sends, applies and serves reads."""
         began_s = self._shared.monotonic_s()
         self.count += 1
-        if self.intake.has_writes and self._keeps_up():
-            self.intake.propose()
+        if self.proposer.has_writes and self._keeps_up():
+            self.proposer.propose()
             if self._traces is not None:
                 for group, entry in self._traces.on_proposed(began_s, self._shared.replicas):
                     self._outbox.add(group, entry)
@@ -159,7 +166,7 @@ class Rounds(Part):
         awake = self._scheduler.awake
         for group, replica in dirty.items():
             if replica.waiting_reads:
-                self.intake.ask(replica, now_us)
+                self.proposer.ask(replica, now_us)
             if replica.core.has_ready:
                 self._collect(replica, now_us)
             if group not in awake and not replica.core.is_quiet:
@@ -183,7 +190,7 @@ class Rounds(Part):
         ready = core.ready(now_us, not self.applies.has_backlog(group))
         open_writes = replica.on_ready(ready)
         if open_writes:
-            self.intake.await_outcome(open_writes)
+            self.proposer.await_outcome(open_writes)
         if group in self._watched:
             self.feeds.on_leader(replica)
         if ready.snapshot is not None:
@@ -262,7 +269,7 @@ class Rounds(Part):
             if self._traces is not None:
                 self._traces.on_persisted(persisted)
             self.pipeline.flush()
-            if self.intake.has_writes or self.applies.has_surplus:
+            if self.proposer.has_writes or self.applies.has_surplus:
                 self._scheduler.schedule()  # this work waited for the log write to finish
             elif not self._scheduler.is_due:
                 self._outbox.send()

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.replica.intake import Intake
+from kvstore.replica.proposer import Proposer
 from tests.conftest import Command
 
 TWO_SEEDS = ("--profile", "calm", "--from", "9", "--seeds", "2")
@@ -39,7 +39,7 @@ def test_seeds_are_run_in_several_processes(command: Command) -> None:
 def test_a_broken_promise_is_shown_with_the_command_that_shows_it_again(
     command: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Intake, "propose", lambda _intake: None)
+    monkeypatch.setattr(Proposer, "propose", lambda _proposer: None)
     finished = command("simulate", "--profile", "calm", "--from", "3", "--seeds", "2")
     assert finished.code == 1
     assert "seed 3 breaks: liveness" in finished.err

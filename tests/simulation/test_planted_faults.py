@@ -20,7 +20,7 @@ from kvstore.proof.simulation.runtime.disk import MemoryFile
 from kvstore.proof.simulation.runtime.engine import SilentDamage
 from kvstore.proof.simulation.runtime.trace import Failure
 from kvstore.replica.host import Host
-from kvstore.replica.intake import Intake
+from kvstore.replica.proposer import Proposer
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, Status
 from kvstore.replica.scrub import scrub_rounds
@@ -97,7 +97,7 @@ def test_replicas_that_differ_are_found(monkeypatch: pytest.MonkeyPatch) -> None
 
 def test_operations_that_are_never_done_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """A leader that proposes nothing looks alive to its followers."""
-    monkeypatch.setattr(Intake, "propose", lambda _intake: None)
+    monkeypatch.setattr(Proposer, "propose", lambda _proposer: None)
     assert failure_of("calm", 3).invariant == "liveness"
 
 

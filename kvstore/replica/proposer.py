@@ -21,7 +21,7 @@ from kvstore.replica.requests import ReadRequest, SectionResult, Status, WriteRe
 from kvstore.replica.reservations import Reservations
 
 
-class Intake(Part):
+class Proposer(Part):
     """Queues writes and linearizable reads, and submits them to the Raft cores in each round."""
 
     def __init__(
