@@ -1,6 +1,6 @@
 """The host, which runs all Raft replicas of a node together, in rounds.
 
-Read requests.py, replica.py, context.py, part.py, proposer.py, rounds.py and host.py, in this order.
-Entries reach the disk through log/log_pipeline.py and the state machine through apply_queue.py. The
-packages reads/, snapshot/, watch/ and scrub/ build on these.
+Read requests.py, replica.py, context.py, part.py, proposer.py, rounds.py and host.py, in this
+order. Entries reach the disk through log/log_pipeline.py and the state machine through
+apply_queue.py. The packages reads/, snapshot/, watch/ and scrub/ build on these.
 """
