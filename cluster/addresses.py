@@ -43,9 +43,11 @@ class AddressBook:
 
     @property
     def announced(self) -> str:
-        """The address that this node announces to its peers. From feature level 1 on, the address
-        is empty until the node has determined it: the local map may be stale, and peers would trust
-        a wrong address."""
+        """The address that this node announces to its peers.
+
+        From feature level 1 on, the address is empty until the node has determined it: the local
+        cluster map may be stale, and peers would trust a wrong address.
+        """
         has_levels = self._map is not None and self._map.level >= ELASTIC
         return self._heard.get(self._me, "") if has_levels else self.own
 
@@ -58,7 +60,7 @@ class AddressBook:
         )
 
     def follow(self, cluster_map: ClusterMap) -> None:
-        """Adopts a first or newer map, whose changes usually supersede the addresses heard so far.
+        """Adopts a first or newer cluster map, which usually supersedes the addresses heard so far.
 
         A lagging node replays outdated addresses from its log, however, so superseded addresses are
         still tried as a last resort.
@@ -131,7 +133,7 @@ class AddressBook:
         return tuple(dict.fromkeys(ways)) or (nowhere(replica),)
 
     def _is_outdated(self, replica: ReplicaId, address: str, before: ClusterMap | None) -> bool:
-        """Returns whether the change from map `before` to the current map supersedes `address`."""
+        """Returns whether the cluster map's change since the map `before` supersedes `address`."""
         was = None if before is None else before.replica(replica)
         now = None if self._map is None else self._map.replica(replica)
         if was is None or now is None:
@@ -139,7 +141,7 @@ class AddressBook:
         return now.address not in (was.address, address)
 
     def knows(self, replica: ReplicaId) -> bool:
-        """Returns whether `replica` is in the map or among the initial addresses."""
+        """Returns whether `replica` is in the cluster map or among the initial addresses."""
         known = self._map is not None and self._map.replica(replica) is not None
         return known or replica in self._first
 

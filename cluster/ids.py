@@ -39,8 +39,8 @@ MEMBER_MAX: Final = (1 << 64) - 1
 
 
 def member_of(replica: ReplicaId, member_epoch: int) -> MemberId:
-    """Returns the member id of `replica` with member epoch `member_epoch` (0 for an original
-    member)."""
+    """Returns the Raft member id of `replica`, which the cluster map of epoch `member_epoch`
+    added to its group. `member_epoch` is 0 for an original member."""
     return MemberId(member_epoch << _REPLICA_BITS | replica)
 
 
@@ -50,8 +50,8 @@ def replica_of(member: MemberId) -> ReplicaId:
 
 
 def member_epoch_of(member: MemberId) -> int:
-    """Returns the epoch of the map that added `member` to its group, or 0 for an original
-    member."""
+    """Returns the epoch of the cluster map that added `member` to its group, or 0 for an
+    original member."""
     return member >> _REPLICA_BITS
 
 

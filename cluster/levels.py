@@ -9,7 +9,8 @@
 |       |          | nodes send keep-alives only to their neighbors                         |
 
 Each node announces the level of its release to its peers. The cluster's own level is recorded in
-the map (`ClusterMap.level`). Nothing is stored or sent that a node of that level cannot read.
+the cluster map (`ClusterMap.level`). Nothing is stored or sent that a node of that level cannot
+read.
 """
 
 from __future__ import annotations

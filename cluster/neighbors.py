@@ -55,7 +55,7 @@ class Neighbors:
         return is_voter or is_new or cluster_map.level < VERSIONED_RULES
 
     def follow_map(self, cluster_map: ClusterMap) -> None:
-        """Adopts a newer map, and forgets the meta group voters that other nodes have reported.
+        """Adopts a newer cluster map, and forgets the meta group voters that others reported.
 
         Those reports are no longer needed: the map's arrival shows that the meta group reaches this
         node.
@@ -69,15 +69,17 @@ class Neighbors:
         """Records the meta group's voters and the partitions' members according to the local Raft
         logs.
 
-        The logs may be ahead of the map or behind it. Returns whether either set changed.
+        The logs may be ahead of the cluster map or behind it. Returns whether either set changed.
         """
         before = self._logged_voters, self._logged_members
         self._logged_voters, self._logged_members = meta_voters, members
         return before != (meta_voters, members)
 
     def learn_voters(self, voters: Iterable[ReplicaId]) -> None:
-        """Records the meta group's voters as another node reports them. After a long downtime,
-        all neighbors in this node's own map may be gone."""
+        """Records the meta group's voters as another node reports them.
+
+        After a long downtime, all neighbors in this node's own cluster map may be gone.
+        """
         self._reported_voters = frozenset(voters)
 
     def note_call(self, peer: ReplicaId) -> bool:

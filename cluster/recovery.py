@@ -40,8 +40,11 @@ _META_VOTERS_MAX: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class TransactionPart:
-    """One prepared part of a transaction. Links the partition that has the intent with the primary
-    partition, which decides the transaction."""
+    """One prepared part of a transaction.
+
+    Links the partition that holds the transaction's locks (intent) with the primary partition,
+    which decides the transaction.
+    """
 
     name: bytes
     """The transaction's public name."""
@@ -157,11 +160,11 @@ def plan_recovery(
 
 
 def has_missed_recovery(own_epoch: int, known_epoch: int) -> bool:
-    """Returns whether a client's map is from after a disaster recovery that this node has missed.
+    """Returns whether a client's cluster map is from after a recovery that this node missed.
 
-    A recovery makes the map's epoch jump, so the client's `known_epoch` is then far above the
-    node's `own_epoch`. Half the jump suffices, since the node may have a somewhat newer map than
-    the survivors had.
+    A disaster recovery makes the map epoch jump, so the client's `known_epoch` is then far above
+    the node's `own_epoch`. Half the jump suffices, since the node may have a somewhat newer map
+    than the survivors had.
     """
     return known_epoch - own_epoch > _EPOCHS_SKIPPED // 2
 
@@ -215,7 +218,7 @@ def _recovered_map(
 
 
 def _nodes(old: ClusterMap, survivors: Sequence[Survivor]) -> tuple[NodeInfo, ...]:
-    """Returns the survivors' entries for the recovered map.
+    """Returns the survivors' entries for the recovered cluster map.
 
     Each comes from the map `old`, or from the survivor's own report if that map does not list it.
     """

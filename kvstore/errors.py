@@ -239,9 +239,9 @@ class ConfigurationError(KVStoreError):
 
 
 class IncarnationEnded(KVStoreError):
-    """The node's incarnation has ended permanently: its data was lost or replaced.
+    """The node's data were lost or replaced, so its former identity (incarnation) has ended.
 
-    The cluster will never accept the node's current data as that incarnation. The message says what
+    The cluster will never accept the node's current data under that identity. The message says what
     to do.
     """
 

@@ -1,4 +1,4 @@
-"""The result of a meta group command: a new map, or the reason why nothing changed."""
+"""The result of a meta group command: a new cluster map, or the reason why nothing changed."""
 
 from __future__ import annotations
 
@@ -33,7 +33,10 @@ class MetaResult:
 
 
 def changed(state: ClusterMap, **fields: Any) -> MetaResult:
-    """Returns a result whose map has the next epoch and the given `fields`. Raises InvalidMap."""
+    """Returns a result with a new cluster map: the next map epoch, and the given `fields`.
+
+    Raises InvalidMap.
+    """
     return MetaResult(replace(state, epoch=state.epoch + 1, **fields), Effect.CHANGED)
 
 

@@ -154,9 +154,10 @@ class ClusterSettings:
 
 @dataclass(frozen=True, slots=True)
 class ClusterMap:
-    """The cluster's layout at one epoch. Raises InvalidMap if the fields are inconsistent.
+    """The cluster's layout at one version (epoch).
 
-    Lookups take constant time, regardless of the size of the map.
+    Raises InvalidMap if the fields are inconsistent. Lookups take constant time, regardless of the
+    size of the map.
     """
 
     cluster_id: str
@@ -264,7 +265,7 @@ def _check_name(name: str, text: str) -> None:
 
 
 def _check_plain(cluster_map: ClusterMap) -> None:
-    """Raises InvalidMap if the map uses features that release 0.1.0 cannot read."""
+    """Raises InvalidMap if the cluster map uses features that release 0.1.0 cannot read."""
     if (
         cluster_map.meta_voters
         or cluster_map.is_paused

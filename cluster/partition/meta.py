@@ -124,7 +124,10 @@ MetaCommand = (
 
 
 def apply(state: ClusterMap | None, command: MetaCommand) -> MetaResult:
-    """Applies `command` to `state`. The epoch increases by one if and only if the map changes."""
+    """Applies `command` to `state`.
+
+    The map epoch increases by one if and only if the cluster map changes.
+    """
     if isinstance(command, BootstrapCluster):
         return _bootstrap(state, command)
     if state is None:

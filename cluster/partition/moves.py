@@ -56,8 +56,8 @@ class CancelMove:
 class EndMove:
     """Completes a move: the group has committed the removal of `old`, and `new` is a voter.
 
-    `old` then deletes its data. Both members must match the map (0 where it has none), so that a
-    delayed command for an earlier move cannot complete a later one.
+    `old` then deletes its data. Both members must match the cluster map (0 where it has none), so
+    that a delayed command for an earlier move cannot complete a later one.
     """
 
     partition: PartitionId
@@ -145,7 +145,7 @@ def end_move(state: ClusterMap, command: EndMove) -> MetaResult:
 
 
 def partition_in(state: ClusterMap, partition: PartitionId) -> PartitionInfo | None:
-    """Returns the map's entry for `partition`, or None if there is none."""
+    """Returns the cluster map's entry for `partition`, or None if there is none."""
     return state.partitions[partition] if 0 <= partition < len(state.partitions) else None
 
 

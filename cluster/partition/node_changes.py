@@ -29,7 +29,8 @@ class RecordAddresses:
 class AddNode:
     """Adds a node to the cluster. The node holds no partitions yet, and is a meta group learner.
 
-    Repeating the command with the same incarnation changes nothing, so it is safe to retry.
+    Repeating the command with the same incarnation (the random id of the node's data) changes
+    nothing, so it is safe to retry.
     """
 
     node_id: NodeId
@@ -67,9 +68,10 @@ class RemoveNode:
 
 @dataclass(frozen=True, slots=True)
 class ReplaceReplica:
-    """Replaces a node's replica in every group with a new one, for a new incarnation of the node.
+    """Replaces a node's replica in every group with a new one, after the node's data were lost.
 
-    Repeating the command with the same incarnation changes nothing, so it is safe to retry.
+    Repeating the command with the same incarnation (the random id of the node's new data) changes
+    nothing, so it is safe to retry.
     """
 
     node_id: NodeId
@@ -80,7 +82,10 @@ class ReplaceReplica:
 
 
 def record_incarnations(state: ClusterMap, command: RecordIncarnations) -> MetaResult:
-    """Applies `RecordIncarnations`. Refuses to change an incarnation that is already recorded."""
+    """Applies `RecordIncarnations`: stores the random id of each node's data in the cluster map.
+
+    Refuses to change an id that is already recorded.
+    """
     for replica, incarnation in sorted(command.incarnations.items()):
         node = state.replica(replica)
         if node is None:

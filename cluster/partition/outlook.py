@@ -1,4 +1,4 @@
-"""The planner's working state: the projected map, and the reports of nodes and groups."""
+"""The planner's working state: the projected cluster map, and the reports of nodes and groups."""
 
 from __future__ import annotations
 
@@ -208,7 +208,7 @@ class Outlook:
                     self._sending.add(group.leader)
 
     def _has_followed(self, info: PartitionInfo, group: GroupReport, old: MemberId) -> bool:
-        """Returns whether the group has finished its last move: all members in the map are voters.
+        """Returns whether the group's last move is done: all members in the cluster map vote.
 
         Member `old` is exempt, since it may never have caught up.
         """

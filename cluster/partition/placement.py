@@ -33,7 +33,7 @@ M = TypeVar("M", bound=int)
 
 @dataclass(frozen=True, slots=True)
 class LedReplica:
-    """A leader's view of the voters that could take over its group."""
+    """What a leader knows about the voters that could take over its group."""
 
     lags: Mapping[ReplicaId, int]
     """How many entries each other voter lags. Omits voters that were not heard from recently."""
@@ -58,7 +58,7 @@ def initial_map(
     settings: ClusterSettings,
     hash64: Callable[[bytes], int],
 ) -> ClusterMap:
-    """Returns the first map of a cluster, given its nodes and their addresses ("host:port").
+    """Returns the first cluster map, given its nodes and their addresses ("host:port").
 
     Every node computes the same map, regardless of the order of `initial_nodes`. Replica ids are 1
     to N, in natural order of the names. With P partitions and R replicas each (the replication
@@ -114,7 +114,7 @@ def leaders_to_hand_over(
 
     `leads` has the partitions that `me` leads. A partition is transferred if its preferred leader
     is another replica that is active and lags by at most `lag_max` entries, so leadership converges
-    on the map. Partitions that are not in the map are skipped.
+    on the cluster map. Partitions that are not in the map are skipped.
 
     Moving partitions are skipped too: a new leader would have to restart any snapshot in flight.
     """

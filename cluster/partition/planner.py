@@ -1,7 +1,8 @@
 """Plans which partitions move next, and reports why other moves are blocked.
 
-The leader of the meta group calls `plan` periodically and proposes the resulting commands. The map
-is the desired state and groups converge on it, so a new leader can simply continue the work.
+The leader of the meta group calls `plan` periodically and proposes the resulting commands. The
+cluster map is the desired state and groups converge on it, so a new leader can simply continue the
+work.
 
 The priorities are:
 
@@ -80,7 +81,7 @@ def plan(
 def _descriptions(
     cluster_map: ClusterMap, nodes: Mapping[ReplicaId, NodeReport]
 ) -> Iterator[DescribeNode]:
-    """Yields a command for each node whose configured zone or weight differs from the map."""
+    """Yields a command for each node whose configured zone or weight the cluster map lacks."""
     for node in cluster_map.nodes:
         said = nodes.get(node.replica)
         if said is None:

@@ -60,8 +60,8 @@ def meta_step(members: Members, wanted: Members, lags: Mapping[MemberId, int]) -
 
     Stricter than `membership_step`, because a node may have died just before it was chosen as a
     voter. Each new voter, and a majority of all voters after the step, must have no lag at all.
-    Such a member has acknowledged the map that names the new voters, so it was alive after they
-    were chosen.
+    Such a member has acknowledged the cluster map that names the new voters, so it was alive after
+    they were chosen.
     """
     step = membership_step(members, wanted, lags, lag_max=0)
     if step is None or step.voters == members.voters:

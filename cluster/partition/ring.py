@@ -7,7 +7,7 @@ Trees", 1997).
 
 That alone spreads load unevenly, so `assign` places many points at once and skips nodes that are
 full (Mirrokni, Thorup, Zadimoghaddam, "Consistent Hashing with Bounded Loads", 2018). `assign`
-builds the first map; later, balance.py uses the `distance` of individual nodes.
+builds the first cluster map; later, balance.py uses the `distance` of individual nodes.
 """
 
 from __future__ import annotations

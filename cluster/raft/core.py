@@ -134,9 +134,9 @@ class Raft(ReplicaView):
         """Starts one leadership check (a ReadIndex round) for all waiting reads, without
         heartbeats.
 
-        The host itself then asks each peer to `confirm`. Returns the round's number, or 0 if the
-        host need not ask: no peer is needed, or heartbeats will carry the round. Heartbeats also
-        retry a round whose responses were lost.
+        The host itself then asks each peer to `confirm`. Returns the check's number, or 0 if the
+        host need not ask: no peer is needed, or heartbeats will carry the check. Heartbeats also
+        retry a check whose responses were lost.
         """
         leader = self._roles.leader
         return 0 if leader is None else leader.reads.begin_unsent_round()

@@ -171,7 +171,7 @@ class HeartbeatRequest:
 
 @dataclass(init=False, slots=True, unsafe_hash=True)
 class HeartbeatResponse:
-    """The response to a HeartbeatRequest, which repeats the request's read round."""
+    """The response to a HeartbeatRequest. It repeats the request's ReadIndex round number."""
 
     sender: MemberId
     to: MemberId

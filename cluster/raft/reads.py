@@ -46,12 +46,14 @@ class Reads:
 
     @property
     def open_round(self) -> int:
-        """The number of the ReadIndex round that heartbeats should carry; 0 if all are
-        confirmed."""
+        """The number of the leadership check (ReadIndex round) that heartbeats should carry.
+
+        It is 0 if all checks are confirmed.
+        """
         return self.round if self._rounds else 0
 
     def add(self, context: int) -> None:
-        """Queues a read for the next round. Raises TooManyReads."""
+        """Queues a read for the next leadership check (ReadIndex round). Raises TooManyReads."""
         if self._count >= self._count_max:
             raise TooManyReads(f"{self._count} reads wait; the limit is {self._count_max}")
         self._count += 1

@@ -1,5 +1,7 @@
 """Encodes and decodes every part of a backup file. docs/format-backup.md has drawings.
 
+A *section* holds the data of one partition.
+
 ```
 file      prologue | header frame | users frame* | section* | footer frame
 section   start frame | rows frame* | end frame
@@ -208,22 +210,28 @@ def decode_header(data: bytes, version: int) -> Header:
 
 
 def encode_start(start: SectionStart) -> bytes:
-    """Encodes the payload of a section's start frame."""
+    """Encodes the payload of the frame that starts one partition's data (section)."""
     return _START.pack(*astuple(start))
 
 
 def decode_start(data: bytes) -> SectionStart:
-    """Decodes the payload of a section's start frame. Raises CodecError."""
+    """Decodes the payload of the frame that starts one partition's data (section).
+
+    Raises CodecError.
+    """
     return SectionStart(*_unpack(_START, data, "a section's beginning"))
 
 
 def encode_end(end: SectionEnd) -> bytes:
-    """Encodes the payload of a section's end frame."""
+    """Encodes the payload of the frame that ends one partition's data (section)."""
     return _END.pack(*astuple(end))
 
 
 def decode_end(data: bytes) -> SectionEnd:
-    """Decodes the payload of a section's end frame. Raises CodecError."""
+    """Decodes the payload of the frame that ends one partition's data (section).
+
+    Raises CodecError.
+    """
     return SectionEnd(*_unpack(_END, data, "a section's end"))
 
 

@@ -117,7 +117,7 @@ class BackupReader:
             raise self._damaged(at, f"the users are unreadable: {problem}") from problem
 
     def _rows(self, tally: SectionTally) -> Iterator[Chunk]:
-        """Yields the chunks of one section."""
+        """Yields the chunks of one partition's data (a section of the file)."""
         while True:
             at = self.position_bytes
             kind, payload, frame = self._frame()

@@ -37,9 +37,10 @@ class _Mark:
 class BackupWriter:
     """Writes one backup file. Use it as a context manager; without `finish`, no file is left.
 
-    Sections must be written in partition order. The open section may be restarted, which discards
-    its contents so far. The constructor raises ConfigurationError if the target or its temporary
-    file already exists. All methods may raise OSError.
+    The file has one *section* for each partition, and they must be written in partition order. The
+    open section may be restarted, which discards its contents so far. The constructor raises
+    ConfigurationError if the target or its temporary file already exists. All methods may raise
+    OSError.
     """
 
     def __init__(self, path: Path, *, replace: bool = False, compress: bool = False) -> None:
@@ -115,7 +116,10 @@ class BackupWriter:
         self._open, self._sections = None, []
 
     def start(self, start: SectionStart) -> None:
-        """Begins the section of one partition. If that section is already open, empties it."""
+        """Begins one partition's section of the file.
+
+        If that section is already open, empties it.
+        """
         if self._open is not None:
             before, mark = self._open
             if before.partition != start.partition:
@@ -125,11 +129,11 @@ class BackupWriter:
         self._frame(FrameKind.SECTION_START, file_format.encode_start(start))
 
     def rows(self, rows: bytes) -> None:
-        """Adds a verified chunk (codec/backup.py) to the open section."""
+        """Adds a verified chunk (codec/backup.py) to the partition that is being written."""
         self._frame(FrameKind.ROWS, rows, compress=self._compress)
 
     def end(self, end: SectionEnd) -> None:
-        """Ends the open section."""
+        """Ends the data of the partition that is being written."""
         section, self._open = self._open, None
         if section is None:
             raise InvariantViolation("a section ends that did not begin")

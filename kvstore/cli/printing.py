@@ -64,7 +64,7 @@ def write_line(text: str) -> None:
 
 
 def write_json(record: Mapping[str, object]) -> None:
-    """Writes an object as one line of JSON to standard output."""
+    """Writes a dict as one line of JSON to standard output."""
     write(json_line(record))
 
 
@@ -128,7 +128,7 @@ def _escape(found: re.Match[str]) -> str:
 
 
 def json_line(record: Mapping[str, object]) -> bytes:
-    """Encodes an object as one line of JSON."""
+    """Encodes a dict as one line of JSON."""
     import json  # noqa: PLC0415 - most commands start faster without
 
     return json.dumps(record, ensure_ascii=False).encode() + b"\n"

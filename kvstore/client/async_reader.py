@@ -250,7 +250,7 @@ class AsyncReader(ClientView[V]):
         min_index: int | None = None,
         timeout_s: float | None = None,
     ) -> Answer:
-        """Returns the record of `key` or None, with a receipt that names the node and log index.
+        """Returns the record of `key` or None, with a receipt: the serving node and log index.
 
         `consistency` is "linearizable" (served by the leader), "session" or Stale(max_staleness_s)
         (served by any replica that is recent enough). A session covers this client's reads and
@@ -294,8 +294,8 @@ class AsyncReader(ClientView[V]):
 
         Each read is linearizable, unless `consistency` selects a weaker level. Different keys may
         be read at different times; use a `transaction` of Get operations for an atomic read. If any
-        key cannot be read, the call raises that error. The call appends a receipt to `receipts` for
-        each request to a partition.
+        key cannot be read, the call raises that error. The call appends a receipt (which node
+        answered, from which state) to `receipts` for each request to a partition.
         """
         found = await get_each(
             self._core, self._near_cache, self._prefix, keys, consistency, receipts, timeout_s
@@ -391,8 +391,8 @@ class AsyncReader(ClientView[V]):
 
         The scan's `cursor` is its current position. Pass it as `cursor` to resume from there, with
         any client of the cluster. If you leave the loop early, close the scan
-        (`contextlib.aclosing`) to release prefetched pages. The call appends a receipt to
-        `receipts` for each page; you may clear the list at any time.
+        (`contextlib.aclosing`) to release prefetched pages. The call appends a receipt (which node
+        answered, from which state) to `receipts` for each page; you may clear the list at any time.
         """
         asked = asked_scan(self._prefix, prefix, start, end, limit, reverse, cursor)
         how = (consistent, consistency, receipts, timeout_s)
@@ -466,7 +466,8 @@ class AsyncReader(ClientView[V]):
 
         The nodes count page by page. Each page is linearizable, but pages are read at different
         times. After each page, the call passes the running count to `progress`, and appends a
-        receipt to `receipts`. `timeout_s` applies to each page.
+        receipt (which node answered, from which state) to `receipts`. `timeout_s` applies to each
+        page.
         """
         wanted = asked_range(self._prefix, prefix, start, end)
         return await count_keys(self._core, wanted, progress, checked_receipts(receipts), timeout_s)

@@ -1,8 +1,9 @@
-"""Consistency levels of reads (docs/consistency.md), and receipts that describe responses.
+"""Consistency levels of reads (docs/consistency.md), and receipts.
 
-A caller that wants receipts passes a list. The call returns its usual result, and appends one
-receipt for each request to a partition. Other callers pay nothing: nodes always send this
-information, and the client only decodes it on request.
+A *receipt* says which node served a request, and from which state. A caller that wants receipts
+passes a list. The call returns its usual result, and appends one receipt for each request to a
+partition. Other callers pay nothing: nodes always send this information, and the client only
+decodes it on request.
 """
 
 from __future__ import annotations
@@ -102,7 +103,7 @@ class Receipt:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """The result of `read`: a record and its receipt."""
+    """The result of `read`: a record, and which node served it from which state (the receipt)."""
 
     record: Record | None
     """The record, or None if the key does not exist."""
@@ -115,7 +116,7 @@ class Answer:
 
 
 class ReceiptFuture(Future[T]):
-    """The future of an operation whose caller wants a receipt."""
+    """The future of an operation whose caller also wants to know who served it (a receipt)."""
 
     __slots__ = ("receipts",)
 

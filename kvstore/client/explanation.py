@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 async def explain(
     client: AsyncClient, key: bytes, token: str | None = None, max_staleness_s: float | None = None
 ) -> dict[str, Any]:
-    """Returns the result of `explain_key` for the live cluster, plus any intent on the key.
+    """Returns what `explain_key` finds in the live cluster, plus any transaction lock on the key.
 
     `token` is a session token. Raises InvalidArgument if the key is invalid.
     """
@@ -46,7 +46,7 @@ def _held(holder: Holder) -> dict[str, object]:
 def explain_key(
     key: bytes, status: ClusterStatus, min_index: int | None, max_staleness_s: float | None
 ) -> dict[str, Any]:
-    """Returns the object that --output json prints (docs/cli.md).
+    """Returns the JSON object that --output json prints (docs/cli.md).
 
     `min_index` is the highest index that the session has seen in the partition, or None without a
     token.

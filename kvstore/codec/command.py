@@ -10,7 +10,8 @@ list of n keys | list of n arguments                                  (codec/byt
 
 The client encodes a command once. Leader and followers store and forward it without decoding it,
 and each replica decodes it to apply it. The leader adds the time to *timed* commands, so that a TTL
-starts at the same logged moment on every replica. Format 2 is a scrub mark (codec/peer/scrub.py).
+starts at the same logged moment on every replica. Format 2 is the entry at which replicas compare
+their data, a scrub mark (codec/peer/scrub.py).
 
 From feature level 2 on, the leader also adds the version of the *rules* by which replicas apply the
 command. So an entry keeps its meaning when a release corrects the state machine.

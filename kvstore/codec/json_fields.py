@@ -75,11 +75,11 @@ class JsonFields:
         return value
 
     def nested(self, name: str) -> JsonFields:
-        """Consumes an object field."""
+        """Consumes a field that is a JSON object."""
         return JsonFields(f"{self.path}.{name}", self._take(name))
 
     def nested_list(self, name: str) -> list[JsonFields]:
-        """Consumes a field that is a list of objects."""
+        """Consumes a field that is a list of JSON objects."""
         return [JsonFields(path, value) for path, value in self._list(name)]
 
     def numbers(self, name: str) -> list[int]:

@@ -9,8 +9,9 @@ page       u8 format = 1 | u8 more | list of keys | list of records (empty when 
            u8 format = 2 | u8 more | u64 revision | u64 count | list of keys | list of records
 ```
 
-An absent `end` means no upper bound. `more` says that the page ended before the range did. Format 1
-is used whenever it suffices, so that older nodes and clients can read it.
+A `view` is a snapshot that the node keeps open for the scan. An absent `end` means no upper bound.
+`more` says that the page ended before the range did. Format 1 is used whenever it suffices, so that
+older nodes and clients can read it.
 """
 
 from __future__ import annotations

@@ -19,7 +19,8 @@ holder       16 bytes name | u64 ms for which it has held the key | u32 primary 
 ```
 
 A transaction status is what a partition knows about a transaction: its outcome, or that it has an
-intent there.
+intent there. An *intent* is a prepared transaction's locks and pending writes. The *ticket* is a
+log index of the primary partition that was applied before any partition prepared.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ _NOBODY: Final = bytes(ID_BYTES)
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Prepare:
-    """Locks a transaction's keys in one partition with an intent, until the outcome is known."""
+    """Locks a transaction's keys in one partition and holds its writes, until it is decided."""
 
     id: bytes
     timeout_ms: int
@@ -112,7 +113,10 @@ class Commit:
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Resolve:
-    """Removes an intent, and applies its writes if the transaction committed with that intent."""
+    """Releases a prepared transaction's locks (its intent) in one partition.
+
+    Applies the prepared writes if the transaction committed with that intent.
+    """
 
     id: bytes
     intent: int
@@ -132,7 +136,7 @@ class Resolve:
 
 @unique
 class StepStatus(IntEnum):
-    """The outcome of a step."""
+    """The outcome of one step of a two-phase commit, such as a prepare."""
 
     DONE = 0
     """`rest` has the results (codec/results.py). For a prepare, `number` is the
@@ -157,7 +161,10 @@ class StepStatus(IntEnum):
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class StepAnswer:
-    """The response to a step. The meaning of `number` and `rest` depends on `status`."""
+    """The response to a two-phase commit step.
+
+    The meaning of `number` and `rest` depends on `status`.
+    """
 
     status: StepStatus
     number: int = 0
@@ -199,7 +206,7 @@ class TxnStatusKind(IntEnum):
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class TxnStatus:
-    """What a partition knows about a transaction: its outcome, or that it has an intent here."""
+    """What a partition knows about a transaction: its outcome, or that it is prepared here."""
 
     kind: TxnStatusKind
     index: int
@@ -346,7 +353,7 @@ def encode_step_answer(answer: StepAnswer) -> bytes:
 
 
 def decode_step_answer(data: bytes) -> StepAnswer:
-    """Decodes the response to a step. Raises CodecError."""
+    """Decodes the response to a two-phase commit step. Raises CodecError."""
     try:
         status, number, writes, name = _ANSWER.unpack_from(data)
         return StepAnswer(StepStatus(status), number, writes, name, data[_ANSWER.size :])
@@ -385,9 +392,9 @@ def _unpacked(form: Struct, data: bytes, *, whole: bool = False) -> tuple[Any, .
 
 
 def _places(data: bytes, at: int, count: int) -> tuple[Sequence[int], list[bytes], int]:
-    """Decodes `count` intent numbers, and a key that locates the partition of each.
+    """Decodes which prepares a transaction consists of, and returns them with the end offset.
 
-    Also returns the end offset.
+    Each of the `count` prepares has a number, and a key that locates its partition.
     """
     if at + 8 * count > len(data):
         raise CodecError(f"{count} holds do not fit in {len(data)} bytes")

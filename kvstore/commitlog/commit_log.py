@@ -308,7 +308,7 @@ class CommitLog:
         return positions
 
     def _note_synced(self) -> None:
-        """Records in the sync mark that all appended batches are on stable storage."""
+        """Records in the sync mark file that all appended batches are on stable storage."""
         if self._mark is not None:
             self._mark.note(self._next_batch - 1)
 

@@ -31,11 +31,16 @@ _MARK: Final = Struct("<4sI8s")
 
 
 class SyncMark:
-    """Writes the number of the last synced batch to the mark file. For one thread at a time."""
+    """Writes the number of the last synced batch to a small file, the sync mark.
+
+    Not thread-safe.
+    """
 
     def __init__(self, files: FileSystem, folder: str) -> None:
-        """Opens or creates the mark file, or continues without one if space is short. Raises
-        OSError."""
+        """Opens or creates the file that records the last synced batch. Raises OSError.
+
+        Continues without the file if space is short.
+        """
         path = posixpath.join(folder, MARK_NAME)
         self._file: File | None = None
         try:
@@ -45,8 +50,11 @@ class SyncMark:
                 raise
 
     def note(self, batch: int) -> None:
-        """Records that all batches up to `batch` are synced. Raises OSError if the disk fails. A
-        lack of space or other resources is ignored, and only leaves the mark too low."""
+        """Records that all batches up to `batch` are synced.
+
+        Raises OSError if the disk fails. A lack of space or other resources is ignored, and only
+        leaves the recorded number too low.
+        """
         if self._file is None:
             return
         try:
@@ -71,13 +79,13 @@ def read_mark(files: FileSystem, folder: str) -> int:
 
 
 def encode_mark(batch: int) -> bytes:
-    """Returns the contents of the mark file for `batch`."""
+    """Returns the contents of the file that records `batch` as the last synced batch."""
     number = _BATCH.pack(batch)
     return _MARK.pack(MAGIC, crc32c(number), number)
 
 
 def decode_mark(data: bytes) -> int:
-    """Returns the batch number in the contents of a mark file, or 0 if they are damaged."""
+    """Returns the last synced batch that a sync mark file records, or 0 if it is damaged."""
     if len(data) != _MARK.size:
         return 0
     magic, crc, number = _MARK.unpack(data)

@@ -53,7 +53,10 @@ _NOT_NOW: Final = SectionResult(
 
 
 class IntentResolver:
-    """Resolves abandoned intents and deletes unneeded transaction statuses, on their leaders."""
+    """Releases abandoned transaction locks (intents), and deletes unneeded transaction statuses.
+
+    Acts only on the partitions that this node leads.
+    """
 
     def __init__(self, host: Host, client: AsyncClient, tick_ms: int) -> None:
         """`client` sends the requests to other partitions, wherever they are led."""
@@ -77,7 +80,7 @@ class IntentResolver:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def tick(self) -> None:
-        """Periodically looks for old intents and statuses in the partitions led here."""
+        """Periodically looks for old transaction locks and statuses in the partitions led here."""
         self._ticks += 1
         if self._ticks % _LOOK_TICKS:
             return
@@ -97,9 +100,10 @@ class IntentResolver:
     # Intents, which their primary partitions decide
 
     def ask(self, replica: Replica, intent: Intent) -> None:
-        """Starts asking the transaction's primary partition for its outcome, to resolve `intent`.
+        """Starts asking a transaction's primary partition for its outcome.
 
-        If such a check is already running, reads that arrived after its start get a second check.
+        The outcome is needed to release the transaction's locks here (`intent`). If such a check is
+        already running, reads that arrived after its start get a second check.
         """
         place = replica.group, intent.step.id
         if place not in self._asked:

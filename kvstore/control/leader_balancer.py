@@ -64,7 +64,7 @@ class LeaderBalancer:
             self._hasten_elections(cluster_map)
 
     def _begin_cluster(self) -> None:
-        """Proposes the first map, once in each term in which this node leads the meta group."""
+        """Proposes the first cluster map, once per term in which this node leads the meta group."""
         core = self._host.replicas[META_GROUP].core
         if self._host.replicas[META_GROUP].is_leader and self._proposed_in != core.term:
             self._proposed_in = core.term

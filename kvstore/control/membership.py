@@ -1,7 +1,7 @@
 """Reconciles the membership of the groups led here with the cluster map.
 
-cluster/partition/regrouping.py decides each step. If the core refuses a step, because another
-change is in progress or a learner is not ready, a later tick retries it.
+cluster/partition/regrouping.py decides each membership change. If the core refuses one, because
+another change is in progress or a learner is not ready, a later tick retries it.
 """
 
 from __future__ import annotations
@@ -22,19 +22,22 @@ _log: Final = structlog.get_logger(__name__)
 
 
 class MembershipReconciler:
-    """Proposes membership changes, step by step, until each group led here matches the map."""
+    """Proposes membership changes until each group led here matches the cluster map."""
 
     def __init__(
         self, host: Host, may_follow: Callable[[Replica], bool] = lambda _replica: True
     ) -> None:
-        """`may_follow` returns whether the local map is fresh enough for a leader to act on."""
+        """`may_follow` returns whether the local cluster map is fresh enough to act on."""
         self._host = host
         self._may_follow = may_follow
         # The previous change has usually taken effect by then.
         self._period_ticks = 2 * host.config.heartbeat_ticks
 
     def tick(self) -> None:
-        """Proposes the next step for each group that differs. Call this after the host's tick."""
+        """Proposes the next membership change for each group that differs from the cluster map.
+
+        Call this after the host's tick.
+        """
         cluster_map = self._host.meta.map
         if cluster_map is None or self._host.ticks % self._period_ticks:
             return

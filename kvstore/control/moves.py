@@ -24,7 +24,7 @@ from kvstore.replica.requests import ReadRequest, SectionResult, Status
 
 
 class Moves:
-    """Checks that a leader's map is fresh, and reports finished moves to the meta group."""
+    """Checks that a leader's cluster map is fresh, and reports finished moves to the meta group."""
 
     def __init__(self, host: Host, tell: Callable[[EndMove], None]) -> None:
         """`tell` reports the end of a move to the meta group. A lost report is repeated."""
@@ -36,7 +36,7 @@ class Moves:
         first commit."""
 
     def may_follow(self, replica: Replica) -> bool:
-        """Whether the leader `replica` may change its group's membership to match the local map."""
+        """Whether the leader `replica` may change its group to match this node's cluster map."""
         cluster_map, core = self._host.meta.map, replica.core
         if cluster_map is None:
             return False
@@ -75,7 +75,7 @@ class Moves:
 
 
 def _has_followed(replica: Replica, info: PartitionInfo) -> bool:
-    """Whether the group's membership change is complete: exactly the map's members, all voters."""
+    """Whether the group has exactly the members in the cluster map, and all are voters."""
     configuration = replica.core.configuration
     return not replica.core.is_changing_members and (
         configuration.members == configuration.voters == frozenset(info.members)

@@ -1,7 +1,7 @@
 """Records what nodes report about themselves in the cluster map. Runs on the meta leader.
 
-The map gets each node's incarnation and address, and a higher feature level once
-all nodes support it.
+The map gets each node's address and the random id of its data (incarnation), and a higher feature
+level once all nodes support it.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _log: Final = structlog.get_logger(__name__)
 
 
 class NodeRecorder:
-    """Proposes the meta commands that bring the map up to date with the nodes' handshakes."""
+    """Proposes the meta commands that update the cluster map from the nodes' handshakes."""
 
     def __init__(self, host: Host, met: Mapping[ReplicaId, Introduction]) -> None:
         """`met` holds the handshakes of this node and of the peers that have connected to it."""
@@ -52,7 +52,7 @@ class NodeRecorder:
             _log.info("recording the details of nodes in the map", command=command)
 
     def _missing(self, cluster_map: ClusterMap) -> Sequence[MetaCommand]:
-        """Returns the next commands needed to bring the map up to date."""
+        """Returns the next commands needed to bring the cluster map up to date."""
         incarnations = {
             replica: said.incarnation
             for replica, said in sorted(self._met.items())

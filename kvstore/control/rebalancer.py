@@ -47,7 +47,7 @@ class Reports(Protocol):
         ...
 
     def ask(self) -> bool:
-        """Starts a poll of all nodes; returns False if one is still running."""
+        """Starts polling all nodes for their status; returns False if a poll is still running."""
         ...
 
     def nodes(self) -> Mapping[ReplicaId, NodeReport]:
@@ -82,7 +82,7 @@ class Planning:
 
     @property
     def is_settled(self) -> bool:
-        """Whether the planner found nothing left to do for the newest map."""
+        """Whether the planner found nothing left to do for the newest cluster map."""
         cluster_map = self._host.meta.map
         return cluster_map is not None and cluster_map.epoch == self._settled_epoch
 

@@ -12,6 +12,8 @@ epoch.
 A replica that never got beyond its first snapshot has no state. Its partial snapshot stays for a
 while (replica/snapshot/partials.py): a move is cancelled when its target is down, and usually
 starts again when the target returns.
+
+Here "epoch" always means a member epoch.
 """
 
 from __future__ import annotations
@@ -90,7 +92,10 @@ def has_state(engine: Engine, group: GroupId) -> bool:
 
 
 def delete_state(engine: Engine, group: GroupId) -> None:
-    """Deletes all of the state of `group`, and advances its generation so no key is reused."""
+    """Deletes all of the state of `group`.
+
+    Also advances the number in its engine keys (the generation), so that no key is reused.
+    """
     batch = engine.new_batch()
     batch.delete_range(replica_prefix(group, 0), replica_prefix(GroupId(group + 1), 0))
     following = Generation(load_generation(engine, group).number + 1)

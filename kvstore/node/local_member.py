@@ -1,7 +1,8 @@
-"""Determines a node's membership in its cluster: its replica id, incarnation and peers.
+"""Determines a node's membership in its cluster: its replica id, data id and peers.
 
-These normally come from the data directory, or from the settings at the first start. A node whose
-data are lost or damaged first asks the cluster for a new replica id.
+The data id (incarnation) is random, and changes when the data are lost. All three normally come
+from the data directory, or from the settings at the first start. A node whose data are lost or
+damaged first asks the cluster for a new replica id.
 """
 
 from __future__ import annotations
@@ -113,8 +114,7 @@ def record_cluster(
 
 
 def incarnation_ended(reason: str, directory: DataDirectory, folder: Path) -> IncarnationEnded:
-    """Returns the error for a node whose data in `folder` are not the incarnation that its peers
-    know."""
+    """Returns the error for a node whose data in `folder` have another id than its peers know."""
     if directory.cluster_id is None:
         advice = f"this node's data in {folder} were lost. Start it with --rejoin"
         advice += " to replace them"

@@ -107,8 +107,8 @@ class Node:
         Raises ConfigurationError or CorruptionError, after closing whatever it had opened. The port
         is bound before any write, so starting the same node twice touches nothing.
 
-        A CorruptionError marks the data as damaged. The next start asks the cluster for a new
-        incarnation, for as long as that takes.
+        A CorruptionError marks the data as damaged. The next start asks the cluster for readmission
+        with empty data (as a new incarnation), for as long as that takes.
         """
         node = cls(settings, seams)
         inheritance = Inheritance(settings, seams)
@@ -392,7 +392,7 @@ class Node:
     # Callbacks from the host
 
     def _on_incarnation_ended(self, reason: str) -> None:
-        """Fails the node, because its peers have recorded a different incarnation of its data."""
+        """Fails the node, because its peers have recorded another id (incarnation) for its data."""
         self.host.fail(incarnation_ended(reason, self._directory, self._settings.data_dir))
 
     def _on_map(self) -> None:

@@ -1,4 +1,4 @@
-"""Tracks the other nodes: their addresses, their incarnations and the links to them."""
+"""Tracks the other nodes: their addresses, the ids of their data, and the links to them."""
 
 from __future__ import annotations
 
@@ -47,8 +47,8 @@ class Peers:
         random: Random,
         on_incarnation_ended: Callable[[str], None],
     ) -> None:
-        """`on_incarnation_ended` is called with the reason if peers have recorded a different
-        incarnation of this node's data."""
+        """`on_incarnation_ended` is called with the reason if peers have recorded another random
+        id (incarnation) for this node's data."""
         self._me = local_member.me
         self._contacts = contacts
         self._book = AddressBook(local_member.me, local_member.addresses, initial_nodes)
@@ -169,7 +169,11 @@ class Peers:
         self._links.follow({peer: self._ways[peer] for peer in linked})
 
     def follow_map(self, cluster_map: ClusterMap) -> str | None:
-        """Adopts a new map. Returns why the map rejects this node's incarnation, or None."""
+        """Adopts a new cluster map. Returns why the cluster no longer accepts this node, or None.
+
+        Either the map has replaced this node's replica, or it records another random id
+        (incarnation) for the node's data, as after a wiped disk.
+        """
         self._book.follow(cluster_map)
         self._introductions.follow(cluster_map)
         self._neighbors.follow_map(cluster_map)
@@ -215,7 +219,7 @@ class KeptIncarnations:
         self._incarnations: dict[ReplicaId, int] = {}
 
     def follow_map(self, cluster_map: ClusterMap) -> None:
-        """Flushes the engine, which stores the map, if an incarnation has changed."""
+        """Flushes the engine, which stores the cluster map, if any node's data has a new id."""
         incarnations = {node.replica: node.incarnation for node in cluster_map.nodes}
         if incarnations != self._incarnations:
             self._incarnations = incarnations

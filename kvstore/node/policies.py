@@ -66,7 +66,10 @@ def scrub_policy(settings: NodeSettings) -> ScrubPolicy:
 def first_map(
     settings: NodeSettings, random: Random, incarnations: Mapping[ReplicaId, int]
 ) -> ClusterMap:
-    """Returns the first map of a new cluster. `incarnations` has the incarnations known so far."""
+    """Returns the cluster map with which a new cluster starts.
+
+    `incarnations` has the random ids of the nodes' data, as far as they are known.
+    """
     limits = settings.limits
     first = initial_map(
         uuid.UUID(int=random.getrandbits(128), version=4).hex,

@@ -2,7 +2,7 @@
 
 A node holds a partition while it is a member of the group, or is leaving it. After that, the
 replica is closed and deleted (`control/replica_gc.py`). If the node returns to the group, its new
-member epoch starts empty, and only after all data of the previous epoch are gone.
+replica starts empty, and only after all data of the previous one are gone.
 
 After a restart, the map may be older than a group's state on disk. The disk then takes precedence
 until the meta group has caught up.
@@ -31,7 +31,7 @@ from kvstore.storage.engine.engine import Engine
 
 
 class ReplicaManager:
-    """Keeps the host's replicas in line with the partitions that the map assigns to this node."""
+    """Keeps the host's replicas in line with what the cluster map assigns to this node."""
 
     def __init__(
         self, host: Host, local_member: LocalMember, maker: ReplicaMaker, engine: Engine
@@ -55,8 +55,9 @@ class ReplicaManager:
         return min((first for first in firsts if first is not None), default=None)
 
     def follow(self, cluster_map: ClusterMap) -> int:
-        """Opens the replicas that the map assigns to this node. Returns how many log entries,
-        committed or not, the new replicas have yet to apply.
+        """Opens the replicas that the cluster map assigns to this node.
+
+        Returns how many log entries, committed or not, the new replicas have yet to apply.
         """
         to_replay = 0
         for group, member in list(self._to_open(cluster_map)):
@@ -76,7 +77,10 @@ class ReplicaManager:
         return to_replay
 
     def tick(self) -> None:
-        """Closes the replicas that the map has removed from this node. Call between rounds."""
+        """Closes the replicas that the cluster map has removed from this node.
+
+        Call this only between the host's passes over its Raft groups (rounds).
+        """
         cluster_map = self._host.meta.map
         if cluster_map is None or cluster_map.epoch == self._followed:
             return

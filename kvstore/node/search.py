@@ -4,8 +4,8 @@ While a majority is unreachable, the node asks every address that it knows where
 are, and which of them vote in the meta group.
 
 The leader of the meta group also asks for the addresses of silent nodes. Only that leader records
-addresses in the map, and a node that returns at a new address may not know the leader yet, and so
-may have told only other nodes.
+addresses in the cluster map, and a node that returns at a new address may not know the leader yet,
+and so may have told only other nodes.
 """
 
 from __future__ import annotations
@@ -71,8 +71,8 @@ class AddressSearch:
             self._task.cancel()
 
     def _silent_if_leading(self, cluster_map: ClusterMap) -> dict[ReplicaId, str]:
-        """Returns the nodes that have gone silent, with their addresses in the map, if this node
-        leads the meta group and a search for them is due."""
+        """Returns the nodes that have gone silent, with their addresses in the cluster map, if
+        this node leads the meta group and a search for them is due."""
         host = self._host
         is_time = host.ticks % (_SILENT_ROUNDS * host.config.election_ticks_max) == 0
         if not is_time or not host.replicas[META_GROUP].is_leader:
@@ -94,7 +94,7 @@ class AddressSearch:
             self._peers.learn({key: at for key, at in said.items() if silent.get(key, at) != at})
 
     async def _maps(self, cluster_id: str, addresses: list[str]) -> list[admin_pb2.GetMapResponse]:
-        """Returns the maps of the nodes at `addresses`, with the addresses that they now use."""
+        """Fetches the cluster map from each of `addresses`, with the addresses now in use."""
         request = admin_pb2.GetMapRequest(with_current_addresses=True)
         answers = await ask_nodes(self._open_channel, addresses, GET_MAP, request)
         return [each for each in answers if each and each.map.cluster_id == cluster_id]

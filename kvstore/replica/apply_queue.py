@@ -1,10 +1,11 @@
 """Queues committed entries, and decides when they are applied to the engine.
 
-Entries that a request waits for are applied in the round that commits them. Otherwise a follower
-delays them until enough have accumulated or some ticks have passed. The entries of many rounds then
-share one engine write, which stores each partition's position and each session's last results only
-once. The oldest entries go first, a few partitions at a time. A follower avoids applying while it
-writes to its log, because the leader and all callers of that round wait for that write.
+Entries that a request waits for are applied in the same *round* (the host's pass over all its
+groups) that commits them. Otherwise a follower delays them until enough have accumulated or some
+ticks have passed. The entries of many rounds then share one engine write, which stores each
+partition's position and each session's last results only once. The oldest entries go first, a few
+partitions at a time. A follower avoids applying while it writes to its log, because the leader and
+all callers of that round wait for that write.
 
 One turn of the event loop applies about TURN_BYTES_MAX in total. If more is due, the queue is
 *behind*: the next rounds continue, oldest group first, until it is empty.
@@ -144,9 +145,9 @@ class ApplyQueue:
     def run(self, write_under_way: int | None = None) -> None:
         """Applies the entries that requests wait for, and delayed entries if there are too many.
 
-        Call this once per round of the host. It does nothing while entries that the engine has
-        refused await their retry. `write_under_way` is the sequence number of the log write in
-        progress, if any.
+        Call this once in each of the host's passes over its groups (rounds). It does nothing while
+        entries that the engine has refused await their retry. `write_under_way` is the sequence
+        number of the log write in progress, if any.
         """
         self._budget.begin_round()
         if self.refused_ticks:

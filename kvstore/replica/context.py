@@ -1,7 +1,7 @@
 """The context that all parts of a host share: replicas, stores and common helpers.
 
 - `Participation` tracks whether the host is running. An exception in its `with` block stops it.
-- `Scheduler` tracks which replicas have work, and schedules rounds.
+- `Scheduler` tracks which replicas have work, and schedules the passes (rounds) that do it.
 - `PeerOutbox` batches the node's messages to its peers.
 """
 
@@ -128,9 +128,9 @@ class Participation:
 
 
 class EngineSteps:
-    """Runs steps that write to the engine, and retries them while it is full or stalled.
+    """Runs callbacks that write to the engine, and retries them while it is full or stalled.
 
-    Any other failure of a step stops the node.
+    Any other failure of a callback stops the node.
     """
 
     def __init__(self, stores: Stores, participation: Participation) -> None:
@@ -139,7 +139,7 @@ class EngineSteps:
         self._refused: list[Callable[[], None]] = []
 
     def tick(self) -> None:
-        """Retries the steps that the engine refused."""
+        """Retries the writes that the engine refused because it was full or stalled."""
         refused, self._refused = self._refused, []
         for step in refused:
             self.take(step)
@@ -155,7 +155,7 @@ class EngineSteps:
                 self._refused.append(step)
 
     def flush(self, then: Callable[[], None]) -> None:
-        """Flushes the engine, and afterwards runs the step `then`."""
+        """Flushes the engine, and afterwards runs the callback `then`."""
 
         def flushed(outcome: BaseException | None) -> None:
             if isinstance(outcome, ResourceExhausted):
@@ -169,7 +169,7 @@ class EngineSteps:
 
 
 class Scheduler:
-    """Tracks which replicas need the next round, and which need ticks.
+    """Tracks which replicas have work for the host's next pass (round), and which need ticks.
 
     One round runs per turn of the event loop, however much arrives in that turn.
 
@@ -196,25 +196,27 @@ class Scheduler:
         """The replicas that get ticks, because their groups are not quiescent."""
 
     def touch(self, replica: Replica) -> None:
-        """Marks `replica` as having work, and schedules a round of the host."""
+        """Marks `replica` as having work, and schedules the host's next pass over its groups."""
         self._dirty[replica.group] = replica
         if not self._is_scheduled:
             self.schedule()
 
     def schedule(self) -> None:
-        """Schedules a round for work that belongs to no particular group."""
+        """Schedules a pass of the host (round) for work that belongs to no particular group."""
         if not self._is_scheduled and not self._participation.is_over:
             self._is_scheduled = True
             self._call_soon(self._run)
 
     @property
     def is_due(self) -> bool:
-        """Whether a round will run soon."""
+        """Whether the host's next pass over its groups (round) is already scheduled."""
         return self._is_scheduled
 
     def take(self) -> dict[GroupId, Replica]:
-        """Returns and clears the set of replicas with work. A later `touch` counts for the next
-        round."""
+        """Returns and clears the set of replicas with work.
+
+        A later `touch` counts for the host's next pass over its groups.
+        """
         dirty, self._dirty = self._dirty, {}
         return dirty
 
@@ -260,7 +262,7 @@ class Scheduler:
 
 
 class PeerOutbox:
-    """Batches a node's outgoing messages: one batch per peer and round."""
+    """Batches a node's outgoing messages: one batch per peer and turn of the event loop."""
 
     def __init__(self, transport: Transport, contacts: PeerContacts, scheduler: Scheduler) -> None:
         self._transport = transport
@@ -272,7 +274,10 @@ class PeerOutbox:
         """Excludes keep-alive messages (`greet`)."""
 
     def add(self, group: GroupId, message: PeerMessage) -> None:
-        """Queues a message during a round. The message is sent before the round ends."""
+        """Queues a message while the host processes its groups.
+
+        It is sent before that pass ends.
+        """
         peer = ReplicaId(message.to & REPLICA_MAX)  # replica_of, without a call
         outgoing = self._outgoing.get(peer)
         if outgoing is None:
@@ -281,12 +286,12 @@ class PeerOutbox:
             outgoing.append((group, message))
 
     def say(self, group: GroupId, message: PeerMessage) -> None:
-        """Queues a message between rounds, and schedules a round to send it."""
+        """Queues a message between the host's passes (rounds), and schedules one to send it."""
         self.add(group, message)
         self._scheduler.schedule()
 
     def reply(self, group: GroupId, message: PeerMessage) -> None:
-        """Sends a response at once, or with the next round if one is already scheduled."""
+        """Sends a response at once, or with the host's next batch if one is already scheduled."""
         self.add(group, message)
         if not self._scheduler.is_due:
             self.send()

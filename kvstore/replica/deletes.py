@@ -12,8 +12,8 @@ from kvstore.codec.steps import transaction_in
 def only_deletes(command: bytes) -> bool:
     """Returns whether every write in the valid `command` is a delete, conditional or not.
 
-    The steps that end a prepared transaction count as deletes: its values are already on disk, and
-    its keys cannot be deleted while its intents lock them.
+    The operations that end a prepared transaction count as deletes: its values are already on disk,
+    and its keys cannot be deleted while it has them locked.
     """
     decoded = decode_command(command)
     return _only_deletes(decoded.kinds, decoded.arguments)

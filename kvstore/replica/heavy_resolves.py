@@ -24,7 +24,8 @@ def resolves_ahead(state: PartitionState, data: bytes) -> list[bytes]:
     """Returns extra commands to propose before the valid command `data`, if it would apply too many
     prepared writes at once.
 
-    They take over the work of its first resolve steps. Usually there are none.
+    They take over the work of its first *resolve* operations, each of which applies a prepared
+    transaction's writes. Usually there are none.
     """
     if kinds_of(data).count(_RESOLVE) < 2:
         return []

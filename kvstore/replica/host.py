@@ -1,8 +1,8 @@
 """The host: runs all replicas of a node together, in rounds.
 
-A round passes everything that arrived since the last round to the Raft cores. It starts one write
-to the commit log, sends one message to each peer, applies committed entries with one engine write,
-serves confirmed reads, and responds to clients.
+A *round* runs at most once per turn of the event loop. It passes everything that arrived since the
+last round to the Raft cores. It starts one write to the commit log, sends one message to each peer,
+applies committed entries with one engine write, serves confirmed reads, and responds to clients.
 
 ```
  clients ─▶ Proposer ─┐                        ┌─▶ PeerOutbox ─▶ peers
@@ -147,11 +147,11 @@ class Host:
 
     @property
     def rounds(self) -> int:
-        """The number of rounds run so far."""
+        """The number of passes (rounds) that the host has made over its groups so far."""
         return self._rounds.count
 
     def take_longest_round_s(self) -> float:
-        """Returns the duration of the longest round since the last call, in seconds."""
+        """Returns the seconds of the host's longest pass over its groups since the last call."""
         return self._rounds.take_longest_s()
 
     @property
@@ -175,7 +175,8 @@ class Host:
     def remove_replica(self, replica: Replica) -> None:
         """Closes `replica` after this node has left its group, and answers its waiting requests.
 
-        Call this only between rounds, and not while the replica is installing a snapshot.
+        Call this only between the host's passes over its groups (rounds), and not while the replica
+        is installing a snapshot.
         """
         group = replica.group
         del self.replicas[group]

@@ -18,4 +18,4 @@ class Part:
         """Forgets `group`, whose replica has closed."""
 
     def close(self) -> None:
-        """Releases the part's views and waiting requests, because the host has stopped."""
+        """Releases this part's engine snapshots and waiting requests once the host has stopped."""

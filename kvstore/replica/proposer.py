@@ -22,7 +22,7 @@ from kvstore.replica.reservations import Reservations
 
 
 class Proposer(Part):
-    """Queues writes and linearizable reads, and submits them to the Raft cores in each round."""
+    """Queues writes and linearizable reads, and submits them to the Raft cores in batches."""
 
     def __init__(
         self,

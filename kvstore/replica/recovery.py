@@ -68,9 +68,9 @@ class RecoveredLogs:
             )
 
     def _begin_member_epoch(self, group: GroupId, member_epoch: MemberEpoch) -> None:
-        """Discards the group's earlier records when a member epoch begins or ends.
+        """Discards the group's earlier records when this node joins or leaves the group.
 
-        A repeat of the current epoch's record changes nothing.
+        A repeat of the record for the current period of membership (member epoch) changes nothing.
         """
         if member_epoch != self._member_epochs.get(group):
             self._member_epochs[group] = member_epoch
@@ -84,7 +84,10 @@ class RecoveredLogs:
         return sorted(self._logs.keys() | self._hard_states.keys() | self._member_epochs.keys())
 
     def member_epoch(self, group: GroupId, me: ReplicaId) -> MemberEpoch | None:
-        """Returns the last member epoch of this node (`me`) in `group`; None without records."""
+        """Returns the last period of membership of this node (`me`) in `group`.
+
+        Returns None if the log has no records of the group.
+        """
         is_known = group in self._logs or group in self._hard_states
         return self._member_epochs.get(group) or (
             MemberEpoch(member_of(me, 0)) if is_known else None

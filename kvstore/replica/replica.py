@@ -24,8 +24,8 @@ GONE = SectionResult(Status.NOT_LEADER, detail="this node has no replica of the 
 class Replica:
     """One member of a Raft group, with the client requests that wait for it.
 
-    A request is queued until a round passes it to the core. It is settled when it is applied (a
-    write) or confirmed (a read), or when leadership is lost.
+    A request is queued until the host hands it to the Raft core. It is settled when it is applied
+    (a write) or confirmed (a read), or when leadership is lost.
     """
 
     def __init__(

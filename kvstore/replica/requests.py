@@ -195,7 +195,7 @@ class TransactionsRead(ReadRequest):
 
 
 class SnapshotRead(ReadRequest):
-    """A read of keys or a range, from this node's view in a snapshot of the cluster."""
+    """A read of keys or a range, from this node's part of a snapshot of the cluster."""
 
     __slots__ = ("snapshot_id",)
 

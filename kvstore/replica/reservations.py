@@ -164,7 +164,10 @@ class Reservations(Part):
             }
 
     def _of(self, state: PartitionState) -> _Reserved | None:
-        """Returns the partition's reservations; None if it has neither intents nor reservations."""
+        """Returns the partition's keys that are reserved for waiting writes.
+
+        Returns None if it has neither reservations nor transaction locks (intents).
+        """
         reserved = self._groups.get(state.group)
         if reserved is None and len(state.intents):
             reserved = self._groups[state.group] = _Reserved()

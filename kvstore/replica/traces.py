@@ -149,8 +149,10 @@ class Traces:
     def on_proposed(
         self, round_s: float, replicas: Mapping[GroupId, Replica]
     ) -> list[tuple[GroupId, TracedEntry]]:
-        """Records the proposals of the round that began at `round_s`. Returns messages
-        for peers."""
+        """Records the traced writes proposed in the host's pass that began at `round_s`.
+
+        Returns messages for peers.
+        """
         said: list[tuple[GroupId, TracedEntry]] = []
         waiting, self._waiting = self._waiting, []
         for traced in waiting:

@@ -1,7 +1,7 @@
 """Bounds one kind of work per turn of the event loop, over all groups of a node.
 
 A node that is silent for an election timeout loses its leaderships. So heavy work stops when the
-budget is spent, and a later round continues it. The budget counts bytes, not time: that lets a
+budget is spent, and a later turn continues it. The budget counts bytes, not time: that lets a
 simulation replay a run exactly.
 """
 
@@ -16,8 +16,10 @@ no time, and let the node run overdue ticks, send heartbeats and receive peer me
 
 
 class TurnBudget:
-    """The bytes that may still be processed before the next round. Work that has begun may
-    overdraw the budget: a command or a read is never split."""
+    """The bytes that may still be processed in this turn of the event loop.
+
+    Work that has begun may overdraw the budget: a command or a read is never split.
+    """
 
     def __init__(self, size: int, schedule_round: Callable[[], None]) -> None:
         self._size = size
@@ -27,15 +29,18 @@ class TurnBudget:
         """The bytes left in the budget. No work begins unless this is positive."""
 
     def spend(self, size: int) -> None:
-        """Charges `size` bytes of work. If that exhausts the budget, schedules another round of the
-        host, so that the remaining work continues."""
+        """Charges `size` bytes of work.
+
+        If that exhausts the budget, schedules another pass of the host over its groups, so that the
+        remaining work continues.
+        """
         self.left -= size
         if self.left <= 0:
             self._pause_rounds = PAUSE_ROUNDS
             self._schedule_round()
 
     def begin_round(self) -> None:
-        """Renews the budget at the start of a host round.
+        """Renews the budget at the start of a pass of the host over its groups (round).
 
         An exhausted budget stays empty for PAUSE_ROUNDS rounds first, so that other work can run.
         """

@@ -129,14 +129,17 @@ class AccessChange:
 
 
 class Access:
-    """All users and roles as of one epoch. Immutable: `changed` returns the next state."""
+    """All users and roles as of one version (epoch).
+
+    Immutable: `changed` returns the next state.
+    """
 
     __slots__ = ("_of_tokens", "_rights", "epoch", "roles", "users")
 
     def __init__(
         self, epoch: int = 0, roles: Iterable[Role] = (), users: Iterable[User] = ()
     ) -> None:
-        """Epoch 0 is the initial state, before any change."""
+        """Version (`epoch`) 0 is the initial state, before any change."""
         self.epoch: Final = epoch
         self.roles: Final[Mapping[str, Role]] = _by_name("roles", roles, ROLES_MAX)
         self.users: Final[Mapping[str, User]] = _by_name("users", users, USERS_MAX)

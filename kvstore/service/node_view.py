@@ -64,7 +64,7 @@ class NodeView:
 
     @property
     def epoch(self) -> int:
-        """The epoch of the map; 0 before there is one."""
+        """The version (epoch) of the cluster map; 0 before there is one."""
         cluster_map = self.host.meta.map
         return 0 if cluster_map is None else cluster_map.epoch
 
@@ -76,7 +76,7 @@ class NodeView:
 
     @property
     def partitions(self) -> int:
-        """The number of partitions; 0 before there is a map."""
+        """The number of partitions; 0 before there is a cluster map."""
         cluster_map = self.host.meta.map
         return 0 if cluster_map is None else len(cluster_map.partitions)
 
@@ -89,8 +89,10 @@ class NodeView:
         }
 
     def serves(self) -> bool:
-        """Returns whether the node has a map and knows a leader for each of its partitions. Moving
-        partitions are exempt, since their local replica may be new or about to be removed."""
+        """Returns whether the node has a cluster map and knows a leader for each of its partitions.
+
+        Moving partitions are exempt, since their local replica may be new or about to be removed.
+        """
         cluster_map = self.host.meta.map
         # A node that has just joined may only have a map from before it joined.
         if cluster_map is None or cluster_map.replica(self.me) is None:
@@ -114,5 +116,5 @@ class NodeView:
         return map_to_wire(cluster_map, self.limits, self.leaders(), addresses)
 
     def newer_map(self, known_epoch: int) -> map_pb2.ClusterMap | None:
-        """Returns the map if it is newer than the client's `known_epoch`, or else None."""
+        """Returns the cluster map if it is newer than the client's `known_epoch`, or else None."""
         return self.map_message() if known_epoch < self.epoch else None

@@ -51,7 +51,7 @@ class Transport(Protocol):
     reorder them."""
 
     def send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
-        """Sends one round's messages, possibly none, to a peer. Never blocks."""
+        """Sends a batch of Raft messages, possibly none, to a peer. Never blocks."""
 
 
 class File(Protocol):

@@ -109,12 +109,15 @@ class ReadService:
 
     @property
     def wants_heartbeats(self) -> bool:
-        """Whether heartbeats are needed to confirm an open round or to renew the lease."""
+        """Whether heartbeats are needed to confirm waiting reads or to renew the lease."""
         return bool(self._reads.open_round) or self._usable_lease() is not None
 
     def heartbeat_round(self, now_us: int | None) -> int:
-        """Returns the read round for the outgoing heartbeats, or 0 for none. While a lease is
-        usable, every call starts a new round to renew the lease."""
+        """Returns the number of the leadership check (ReadIndex round) for outgoing heartbeats.
+
+        Returns 0 if there is none. While a lease is usable, every call starts a new round to renew
+        the lease.
+        """
         lease = self._usable_lease()
         if lease is None or now_us is None:
             return self._reads.open_round
@@ -132,9 +135,9 @@ class ReadService:
                 self._confirm()
 
     def on_configuration(self) -> None:
-        """Drops the lease and rechecks open rounds after a configuration change.
+        """Drops the lease and recounts unconfirmed ReadIndex rounds after a configuration change.
 
-        The new voters have made no lease promise. They may already form a quorum for an open round,
+        The new voters have made no lease promise. They may already form a quorum for such a round,
         in which case no further response would arrive to trigger the check.
         """
         self.drop_lease()

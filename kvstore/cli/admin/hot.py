@@ -60,7 +60,7 @@ def key_record(key: HotKey) -> dict[str, object]:
 
 
 def spot_record(spot: HotSpot) -> dict[str, object]:
-    """Converts a hot partition to an object for `kvstore status --output json`."""
+    """Converts a hot partition to a JSON object for `kvstore status --output json`."""
     return {**as_record(spot), "keys": [key_record(each) for each in spot.keys]}
 
 

@@ -128,7 +128,7 @@ def _outcome(key: bytes, result: bytes) -> tuple[int, Found | None]:
 
 
 class _Calls:
-    """The calls of one command, routed by the map of the first reachable node."""
+    """The calls of one command, routed by the cluster map of the first reachable node."""
 
     def __init__(self, door: Door) -> None:
         self._door = door

@@ -51,7 +51,7 @@ def dump_rows(pieces: Iterator[str], dump: Dump, warn: Callable[[str], None]) ->
 def _object_entries(
     stream: JsonStream, dump: Dump, warn: Callable[[str], None]
 ) -> Iterator[Record]:
-    """Yields the entries of the next object: an etcd response, or one entry extracted by jq."""
+    """Yields the entries of the next JSON object: an etcd response, or one entry from jq."""
     line = stream.line
     fields: dict[str, object] = {}
     for name in stream.names():

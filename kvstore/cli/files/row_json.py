@@ -142,7 +142,10 @@ class JsonStream:
             yield self.line, self.value()
 
     def names(self) -> Iterator[str]:
-        """Yields the names in the object that comes next. The caller reads the value of each."""
+        """Yields the names in the JSON object that comes next.
+
+        The caller reads the value of each.
+        """
         for _ in self._entries("{", "}"):
             name = self.value()
             if not isinstance(name, str) or not self.skip(":"):

@@ -37,7 +37,7 @@ class Format(StrEnum):
 
     @property
     def is_json(self) -> bool:
-        """Whether rows are objects. Otherwise they are lines of cells."""
+        """Whether rows are JSON objects. Otherwise they are lines of cells."""
         return self in (Format.JSON, Format.JSONL)
 
 
@@ -222,7 +222,7 @@ def _pattern(parts: Sequence[tuple[bytes, str | None]]) -> re.Pattern[bytes]:
 
 
 def _field(fields: Mapping[str, object], name: str) -> object:
-    """Returns the field `name`, ignoring case if needed. "a.b" may name field b of object a."""
+    """Returns the field `name`, ignoring case if needed. "a.b" may name a nested JSON field."""
     if name in fields:
         return fields[name]
     alike = [each for each in fields if each.casefold() == name.casefold()]

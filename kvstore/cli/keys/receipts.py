@@ -1,4 +1,7 @@
-"""The options for consistency levels and receipts, and the printing of receipts."""
+"""The options for consistency levels and receipts, and the printing of receipts.
+
+A receipt says which node served a request, and from which state.
+"""
 
 from __future__ import annotations
 
@@ -54,12 +57,12 @@ async def join_session(client: AsyncClient, typed: Namespace) -> None:
 
 
 def add_receipt_option(parser: Parser) -> None:
-    """Adds --receipt."""
+    """Adds --receipt, which prints which node served each request, and from which state."""
     parser.switch("--receipt", "Print which node answered, and from which state.")
 
 
 class Receipts:
-    """The receipts of one command, if requested."""
+    """Collects a command's receipts (which node served a request, from which state), if asked."""
 
     def __init__(self, wanted: bool) -> None:
         self.taken: list[Receipt] | None = [] if wanted else None
@@ -69,7 +72,10 @@ class Receipts:
     def run(
         self, options: Options, work: Callable[[AsyncClient], Awaitable[T]], *, in_json: bool = True
     ) -> T:
-        """Runs `work` and prints its receipts, unless they go into the JSON result (`in_json`)."""
+        """Runs `work` and prints its receipts, unless they go into the JSON result (`in_json`).
+
+        A receipt says which node served a request, and from which state.
+        """
 
         async def noting(client: AsyncClient) -> T:
             try:
@@ -88,20 +94,23 @@ class Receipts:
         return result
 
     def as_json(self) -> dict[str, object]:
-        """Returns the field that --receipt adds to a JSON result."""
+        """Returns the JSON field that --receipt adds: who served the requests, from which state."""
         if self.taken is None:
             return {}
         return {"receipt": self._described(self.taken[-1], True) if self.taken else None}
 
     def say(self) -> None:
-        """Prints the last receipt of each partition. The final line also has the session token."""
+        """Prints which node last served each partition, and from which state (its last receipt).
+
+        The final line also has the session token.
+        """
         last = self._last()
         for each in last:
             said = self._described(each, each is last[-1]).items()
             say("receipt: " + ", ".join(f"{name} {value}" for name, value in said))
 
     def shorten(self) -> None:
-        """Keeps only each partition's last receipt, once many receipts have accumulated."""
+        """Bounds memory: once many requests are recorded, keeps only the last of each partition."""
         if self.taken is not None and len(self.taken) > KEPT_MAX:
             self.taken[:] = self._last()
 

@@ -40,7 +40,10 @@ _ERRORS_SHOWN: Final = 6
 
 
 def run_chaos(typed: Namespace, options: Options) -> int:
-    """Runs, judges and reports, and returns the exit code. Raises ConfigurationError or OSError."""
+    """Runs a chaos test, checks its history, writes the report, and returns the exit code.
+
+    Raises ConfigurationError or OSError.
+    """
     names = tuple(WORKLOADS) if typed.workload is None else workloads_named(typed.workload)
     chosen = None if typed.faults is None else kinds_named(typed.faults)
     target = choose_target(typed, options)

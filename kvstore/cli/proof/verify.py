@@ -143,9 +143,9 @@ def _judge(history: History, timeout_s: float, bank_total: int | None) -> tuple[
 
 
 def judge_run(directory: Path, timeout_s: float, bank_total: int | None) -> tuple[Judgement, bool]:
-    """Judges the run in `directory`, and writes its report.
+    """Checks the history of the chaos run in `directory`, and writes its report.
 
-    Returns the judgement, and whether Ctrl-C cut it short. Raises ConfigurationError or OSError.
+    Returns the result, and whether Ctrl-C cut it short. Raises ConfigurationError or OSError.
     """
     from kvstore.proof.report.report import REPORT_NAME, write_report  # noqa: PLC0415
 
@@ -157,7 +157,7 @@ def judge_run(directory: Path, timeout_s: float, bank_total: int | None) -> tupl
 
 @contextmanager
 def _limits(timeout_s: float) -> Iterator[tuple[Limits, list[int]]]:
-    """Yields limits that stop the judge on timeout or Ctrl-C, and a list that records the signal.
+    """Yields limits that end the check on timeout or Ctrl-C, and a list that records the signal.
 
     The first Ctrl-C keeps the findings so far; the second aborts.
     """

@@ -111,7 +111,8 @@ class Users:
     async def _add_missing(self, saved: Access, present: Access) -> int | None:
         """Adds the users and roles of `saved` that `present` lacks.
 
-        Returns the epoch after the last addition, or None if a concurrent change interfered.
+        Returns the version (epoch) of the users and roles after the last addition, or None if a
+        concurrent change interfered.
         """
         requests = [
             pb.ChangeAccessRequest(set_role=_role_message(role))

@@ -71,7 +71,10 @@ class ChangeRun:
         self._may_be_taken = False
 
     async def _taken(self, ask: Callable[[ClusterMap], Awaitable[T | None]]) -> T:
-        """Calls `ask` with the newest map until it returns a response. Raises at the deadline."""
+        """Calls `ask` with the newest cluster map until it returns a response.
+
+        Raises at the deadline.
+        """
         while True:
             self._problems.clear()
             answer = await ask(await self._newest_map())
@@ -90,8 +93,8 @@ class ChangeRun:
         """Returns the first response of any node, or None. Raises InvalidArgument on rejection.
 
         If a node is slow, the next one is asked without cancelling the first, because all may be
-        slow. So a request may arrive late; the epoch that it carries keeps it from undoing a later
-        change.
+        slow. So a request may arrive late; the version (epoch) that it carries keeps it from
+        undoing a later change.
         """
         answers: list[R] = []
 
@@ -148,7 +151,10 @@ class LeaderRun(ChangeRun):
     async def _ask(
         self, request: admin_pb2.PreferLeadersRequest, cluster_map: ClusterMap
     ) -> ClusterMap | None:
-        """Sends `request` to the meta group's leader. Returns the new map, or None to retry."""
+        """Sends `request` to the meta group's leader.
+
+        Returns the new cluster map, or None to retry.
+        """
         status = await ask_status(self._connections, cluster_map, self._left_s())
         node = None if status.meta.leader is None else cluster_map.node(status.meta.leader)
         if node is None:

@@ -65,7 +65,7 @@ class Survey:
 
 @dataclass(frozen=True, slots=True)
 class _Wait:
-    """The wait for one step of a recovery."""
+    """Waits for the nodes to finish one step of a disaster recovery, and reports progress."""
 
     verb: str
     tell: Tell
@@ -183,7 +183,7 @@ class Recovery:
     # Finding the survivors
 
     async def _discover(self) -> Reports:
-        """Queries the endpoints, and then all nodes in the newest map that they report."""
+        """Queries the endpoints, and then all nodes in the newest cluster map that they report."""
         reports: Reports = {}
         asked: set[str] = set()
         addresses = list(self._core.endpoints)

@@ -10,8 +10,8 @@ committed, and the stream passes a prepare only when its transaction is resolved
 
 The cache also serves stale reads, if the stream has reached a state that the partition had recently
 enough. The stream's progress cannot prove that, because the polled node may lag or may no longer be
-the leader. A stale read from a replica does prove it, because its receipt has an age. So from time
-to time, one of a partition's stale reads goes to a replica.
+the leader. A stale read from a replica does prove it, because the response states the age of its
+data. So from time to time, one of a partition's stale reads goes to a replica.
 """
 
 from __future__ import annotations
@@ -126,7 +126,10 @@ class NearCache:
         return entry if turn == self.stream.turns else None
 
     def answer(self, key: bytes, level: Level) -> tuple[bytes | None, Receipt] | None:
-        """Returns the cached record and a receipt, or None if a read at `level` cannot use them."""
+        """Returns the cached record, or None if a read at consistency `level` cannot use the cache.
+
+        The record comes with a receipt, which says from which state of the partition it is.
+        """
         entry = self.find(key, level)
         if entry is None:
             return None

@@ -172,7 +172,7 @@ class Core:
         return self.dispatcher, deadline_s
 
     async def refreshed(self, timeout_s: float | None) -> Begun:
-        """Connects if necessary, refreshes the map, and returns the dispatcher and the deadline."""
+        """Connects if needed, refreshes the cluster map; returns the dispatcher and deadline."""
         dispatcher, deadline_s = await self.begin(timeout_s)
         await dispatcher.refresh(deadline_s)
         return dispatcher, deadline_s

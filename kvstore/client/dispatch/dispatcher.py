@@ -5,7 +5,7 @@ A pending operation is either in the queue of its partition (`outbox`) or in a c
 two calls (`write_queue`). So the client always knows whether a write was sent, and its errors say
 so.
 
-A non-empty queue is either on the lane to its node, or parked until its backoff ends or
+A non-empty queue is either waiting to be sent to its node, or parked until its backoff ends or
 another leader is known.
 """
 
@@ -58,7 +58,7 @@ _IDLE: Final = QueueState.IDLE
 
 
 class Dispatcher:
-    """Queues operations by partition, assigns the queues to lanes, and enforces deadlines.
+    """Queues operations by partition, routes the queues to nodes, and enforces deadlines.
 
     The queues exist only once the first cluster map has been adopted.
     """
@@ -106,7 +106,7 @@ class Dispatcher:
 
     @property
     def lanes(self) -> list[Lane]:
-        """All lanes (per-node send queues), including those to nodes that have left the map."""
+        """All per-node send queues (lanes), including those to nodes that left the cluster."""
         return [*self._lanes.values(), *self._retiring]
 
     @property
@@ -123,10 +123,11 @@ class Dispatcher:
         deadline_s: float,
         receipts: list[Receipt] | None = None,
     ) -> asyncio.Future[Any]:
-        """Queues a write. Its receipt is appended to `receipts`, if given.
+        """Queues a write.
 
-        The future yields the revision for a put or delete, and otherwise the revision and the
-        encoded result.
+        If `receipts` is given, a record of which node served the write, and at which log index, is
+        appended to it. The future yields the revision for a put or delete, and otherwise the
+        revision and the encoded result.
         """
         queue = self.writes.queues[partition_for(key, self.partitions)]
         future = self._add(queue, key, len(argument), deadline_s, receipts)
@@ -263,7 +264,7 @@ class Dispatcher:
     def resubmit(self, queue: Queue) -> None:
         """Hands `queue` to the lane (send queue) of the node that should now serve its partition.
 
-        The queue may be waiting for a backoff, or be on the lane to another node.
+        The queue may be waiting for a backoff, or be in the lane to another node.
         """
         queue.unpark()
         if queue.lane is not None and queue.lane is not self._lane_for(queue):
@@ -315,7 +316,7 @@ class Dispatcher:
     # --- the map
 
     async def start(self, deadline_s: float) -> None:
-        """Waits for the first map; raises Unavailable when `deadline_s` is past."""
+        """Waits for the first cluster map; raises Unavailable when `deadline_s` is past."""
         self._check_open()
         if not self.partitions:
             await self._ask_for_map(
@@ -323,7 +324,7 @@ class Dispatcher:
             )
 
     async def refresh(self, deadline_s: float) -> None:
-        """Refreshes the map. Raises Unavailable if no node responds before `deadline_s`."""
+        """Refreshes the cluster map. Raises Unavailable if no node responds before `deadline_s`."""
         await self.start(deadline_s)
         await self._ask_for_map("no answer before the deadline", deadline_s)
 
@@ -346,12 +347,12 @@ class Dispatcher:
             raise ClientClosed("the client is closed; nothing was done")
 
     def _addresses(self) -> list[str]:
-        """Returns the addresses to ask for the map: the user's endpoints, then the map's nodes."""
+        """Returns where to ask for the cluster map: the user's endpoints, then the known nodes."""
         nodes = (node.address for node in self.routing.nodes.values())
         return list(dict.fromkeys((*self._endpoints, *nodes)))
 
     def adopt(self, message: map_pb2.ClusterMap) -> str | None:
-        """Adopts a map if newer, and its leader hints.
+        """Adopts a cluster map if newer, and its leader hints.
 
         Returns the reason if the map is unusable.
         """

@@ -1,7 +1,8 @@
-"""A lane sends the queues of one kind of operation to one node, in as few calls as possible.
+"""A *lane* is a client's send queue to one node, for one kind of operation.
 
-An idle lane sends at once, and operations accumulate while a call is in flight, so batching needs
-no delay. A call that carries such a batch is a *main* call. A lane has one at a time.
+It sends the operations of all partitions in as few calls as possible. An idle lane sends at once,
+and operations accumulate while a call is in flight, so batching needs no delay. A call that carries
+such a batch is a *main* call. A lane has one at a time.
 
 If a main call takes longer than usual, one of its partitions may be stuck and delay the results of
 all the others. That call then stops blocking the next main call, and its partitions become
@@ -146,7 +147,7 @@ class Lane(ABC):
 
     @abstractmethod
     def _unreachable(self, queues: list[Queue]) -> None:
-        """Handles a failure to connect. `queues` were removed from the lane and not sent."""
+        """Handles a failure to connect to the node. `queues` were dequeued here, but not sent."""
 
     @abstractmethod
     def _slow(self, parts: Parts) -> None:

@@ -25,10 +25,10 @@ class Carrier(Protocol):
     """The interface that a partition's queue needs from its lane (the send queue to a node)."""
 
     def enlist(self, queue: PartitionQueue[Any]) -> None:
-        """Adds `queue` to the lane, to be sent soon."""
+        """Schedules `queue` to be sent to this node soon."""
 
     def unlist(self, queue: PartitionQueue[Any]) -> None:
-        """Removes `queue` from the lane."""
+        """Withdraws `queue`, so that it is not sent to this node."""
 
 
 class QueueState(Enum):
@@ -92,7 +92,7 @@ class PartitionQueue(Generic[S]):
         self.state, self.lane = QueueState.ON_LANE, lane
 
     def leave(self) -> None:
-        """Records that this queue was removed from its lane."""
+        """Records that this queue is no longer scheduled to be sent to a node."""
         self.state, self.lane = QueueState.IDLE, None
 
     def park(self, timer: TimerHandle, due_s: float = 0.0) -> None:
@@ -155,7 +155,7 @@ class PartitionQueue(Generic[S]):
         return True
 
     def settle(self, section: S) -> None:
-        """Marks `section` as finished: its callers were notified, and it is not sent again."""
+        """Marks the batch `section` as finished: its callers know, and it is not sent again."""
 
     def expire(self, now_s: float, margin_s: float = 0.0) -> float:
         """Fails the operations overdue at `now_s`, and returns the earliest remaining deadline.

@@ -1,4 +1,4 @@
-"""The sections for reads and scans, one class per consistency level (docs/consistency.md).
+"""Batches of reads and scans, one class per consistency level (docs/consistency.md).
 
 Because the levels are kept apart, plain reads pay for no other level, and one caller's choice never
 slows down callers at another level.
@@ -51,7 +51,10 @@ class ReadSection(Section):
 
 
 class ReceiptReads(ReadSection):
-    """Linearizable reads. Each caller gets a pair: the stored record or None, and the receipt."""
+    """A batch of linearizable reads whose callers also learn which node and state served them.
+
+    Each caller gets a pair: the stored record or None, and that information (the receipt).
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -110,7 +113,7 @@ class StaleReads(SessionReads):
         return encode_level_read(min(self.bounds), self.keys)
 
     def answer(self, result: bytes) -> Section | None:
-        """Moves the age in `result` to the receipt, and resolves the callers with the records."""
+        """Resolves the callers with the records in `result`, and notes the data's age for them."""
         self.receipt, records = _with_age(self.receipt, result)
         return super().answer(records)
 
@@ -180,13 +183,17 @@ class StaleScans(SessionScans):
     level: ClassVar[Consistency] = Consistency.STALE
 
     def answer(self, result: bytes) -> Section | None:
-        """Moves the age in `result` to the receipt, and resolves the caller with the page."""
+        """Resolves the caller with the page in `result`, and notes the data's age for it."""
         self.receipt, page = _with_age(self.receipt, result)
         return super().answer(page)
 
 
 def _with_age(receipt: Receipt | None, result: bytes) -> tuple[Receipt | None, bytes]:
-    """Splits the age off a stale result. Returns the receipt with that age, and the rest."""
+    """Splits the age of the data off a stale read's result.
+
+    Returns the receipt (which node answered, from which state) with that age added, and the rest of
+    the result.
+    """
     age_ms, rest = split_bound(result)
     return receipt and replace(receipt, age_s=age_ms / 1000), rest
 

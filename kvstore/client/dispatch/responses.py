@@ -93,7 +93,7 @@ class AnsweredLane(Lane):
         self._ask_for_map()
 
     def _slow(self, parts: Parts) -> None:
-        """Handles a slow RPC: refreshes the map, and resends writes whose leader has changed."""
+        """Handles a slow RPC: refreshes the cluster map, and resends writes to new leaders."""
         self._ask_for_map()
         for queue, section in parts:
             leader = self._routing.routes[queue.partition].leader
@@ -187,7 +187,10 @@ class AnsweredLane(Lane):
     def _receipt(
         self, partition: PartitionId, response: kv_pb2.BatchResponse, number: int
     ) -> Receipt | None:
-        """Returns the receipt for the response's batch `number`, or None if data is missing."""
+        """Returns which node and state served the response's batch `number`, as a `Receipt`.
+
+        Returns None if the response lacks that information.
+        """
         if not len(response.indexes) == len(response.terms) == len(response.revisions):
             return None
         term, revision = response.terms[number], response.revisions[number]

@@ -46,7 +46,10 @@ class Route:
 
 
 class Routing:
-    """A client's map, known leaders and highest seen log indexes. Empty until it gets a map."""
+    """A client's cluster map, known leaders and highest seen log indexes.
+
+    Empty until it gets a map.
+    """
 
     def __init__(
         self, random: Random, now_s: Callable[[], float], is_down: Callable[[str], bool]
@@ -79,13 +82,13 @@ class Routing:
 
     @property
     def map(self) -> ClusterMap:
-        """The newest map, once there is one."""
+        """The newest cluster map, once there is one."""
         if self._map is None:
             raise InvariantViolation("operations are queued although no map is known")
         return self._map
 
     def adopt(self, message: map_pb2.ClusterMap) -> str | None:
-        """Adopts the map if it is newer. Returns why the map is unusable, or None."""
+        """Adopts the cluster map if it is newer. Returns why the map is unusable, or None."""
         cluster_id, epoch = self.header
         if not message.partitions:
             return "the cluster is still starting: its map has no partitions yet"
@@ -155,7 +158,8 @@ class Routing:
         """Records leader hints, and returns the partitions whose leader changed.
 
         Outdated hints are ignored: a hint that names no replica of the partition is from another
-        epoch, and a hint that names an unreachable replica is from a node that has not noticed yet.
+        version of the cluster map, and a hint that names an unreachable replica is from a node that
+        has not noticed yet.
         """
         news = []
         for partition, leader in leaders.items():

@@ -109,7 +109,7 @@ class Section(ABC):
         return None
 
     def columns(self) -> tuple[list[Any], ...]:
-        """Returns the section's parallel lists, which have one item per operation."""
+        """Returns this batch's parallel lists, which have one item per operation."""
         return (self.keys, self.futures, self.deadlines, self.bounds)
 
     def cost_bytes(self) -> int:
@@ -117,7 +117,7 @@ class Section(ABC):
         return sum(map(len, self.keys)) + OPERATION_COST_BYTES * len(self.futures)
 
     def first_cost_bytes(self) -> int:
-        """Returns the cost of the first operation, or 0 if the section is empty."""
+        """Returns the cost of the first operation, or 0 if this batch is empty."""
         return self._cost_of(0) if self.futures else 0
 
     def drop_done(self) -> int:
@@ -188,7 +188,7 @@ class WriteSection(Section):
     Each caller gets the revision of its write, or 0 for a delete of a missing key. For writes with
     options and for transactions, the caller gets a pair: the revision and the encoded result.
 
-    The section is *sealed* when it is first sent (`Session.seal`). It then stays unchanged even if
+    The batch is *sealed* when it is first sent (`Session.seal`). It then stays unchanged even if
     callers give up, so that every attempt sends the same command, byte for byte.
     """
 
@@ -261,9 +261,9 @@ class WriteSection(Section):
         """Resolves the callers from the write results in `result`, or returns the refusal in it.
 
         Returns the operations that had no effect and must be retried: those whose keys were locked
-        by an intent, and those refused because earlier operations had reached the command's limit
-        on rewritten or returned bytes. The first operation is never retried for the latter reason,
-        so every command makes progress.
+        by a prepared transaction, and those refused because earlier operations had reached the
+        command's limit on rewritten or returned bytes. The first operation is never retried for the
+        latter reason, so every command makes progress.
         """
         results = decode_results(result)
         if isinstance(results, Refusal):
@@ -296,7 +296,7 @@ class WriteSection(Section):
         return rest
 
     def columns(self) -> tuple[list[Any], ...]:
-        """Returns the section's parallel lists, which have one item per write."""
+        """Returns this batch's parallel lists, which have one item per write."""
         return (self.keys, self.futures, self.deadlines, self.codes, self.arguments)
 
     def cost_bytes(self) -> int:
@@ -333,9 +333,10 @@ def _why_repeat(code: int, extra: bytes) -> ChangeStatus | None:
 
 
 def settle(futures: list[Future[T]], results: Iterable[T], receipt: Receipt | None = None) -> None:
-    """Completes each pending future with its result, after handing out any requested receipt.
+    """Completes each pending future with its result.
 
-    Raises CodecError, and resolves nothing, if the numbers of results and callers differ.
+    Callers that asked for it first get the `receipt`: which node answered, from which state. Raises
+    CodecError, and resolves nothing, if the numbers of results and callers differ.
     """
     given = list(results)
     if len(given) != len(futures):

@@ -1,7 +1,7 @@
 """Tells nodes which operations of a call are traced (docs/traces.md).
 
-A client without tracing uses the plain dispatcher and lanes, and pays nothing. A client with
-tracing searches a call for traced operations only while some are pending.
+A client without tracing uses the plain dispatcher and send queues (lanes), and pays nothing. A
+client with tracing searches a call for traced operations only while some are pending.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ class TracedDispatcher(Dispatcher):
 
 
 class TracedLane(AnsweredLane):
-    """A lane that marks the traced operations in each request."""
+    """A send queue to one node (lane) that marks the traced operations in each request."""
 
     def __init__(
         self, followed: Followed, dispatcher: Dispatcher, kind: type[Section], node: NodeInfo

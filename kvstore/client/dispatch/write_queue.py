@@ -1,4 +1,4 @@
-"""The queued writes of one partition: new writes, and sections waiting for a retry.
+"""The queued writes of one partition: new writes, and batches (sections) waiting for a retry.
 
 A section is in one of these states, until `settle` ends it:
 
@@ -120,7 +120,10 @@ class WriteQueue(PartitionQueue[WriteSection]):
         knows_intents: Callable[[], bool],
     ) -> None:
         """`known_index` returns the log index that a partition is known to have applied.
-        `knows_intents` returns whether all nodes support intents."""
+
+        `knows_intents` returns whether all nodes support cross-partition transactions, whose locks
+        (intents) make a write retry.
+        """
         super().__init__(partition, outbox)
         self._known_index = known_index
         self._knows_intents = knows_intents
@@ -243,7 +246,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
         return True
 
     def settle(self, section: WriteSection) -> None:
-        """Marks `section` as finished: it is not resent, and its result is no longer needed."""
+        """Marks the batch `section` as finished: it is not resent, and its result is not needed."""
         section.is_settled = True
         if section.request_id is not None:
             self.session.settle(section.request_id)

@@ -32,7 +32,7 @@ class _AttemptFailed(Exception):
 
 
 async def take_snapshot(core: Core, timeout_s: float | None, extra_wait_s: float = 0.0) -> Views:
-    """Takes a snapshot, and returns its per-partition views, which the caller must close.
+    """Takes a snapshot of the cluster, and returns a handle for reading it. The caller closes it.
 
     Nodes enforce a delay between snapshots. Up to `extra_wait_s` of that delay does not count
     against `timeout_s`. Raises Unavailable, ResourceExhausted and PermissionDenied.

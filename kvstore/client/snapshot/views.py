@@ -1,7 +1,8 @@
-"""The per-partition views of a snapshot, each on the node that was leader when it was taken.
+"""Reads a cluster snapshot, which consists of one point-in-time *view* of each partition.
 
-A view stays on its node when leadership changes. So requests go straight to that node, and not
-through the dispatcher's queues, which follow the leaders.
+Each view is on the node that led the partition when the snapshot was taken. A view stays on its
+node when leadership changes. So requests go straight to that node, and not through the dispatcher's
+queues, which follow the leaders.
 """
 
 from __future__ import annotations
@@ -44,7 +45,10 @@ _VERDICTS: Final[dict[int, Verdict]] = {
 
 
 class Views:
-    """Sends the steps of one snapshot attempt to the nodes, and then reads from the snapshot."""
+    """Sends the requests that take a cluster snapshot to the nodes, and then reads from it.
+
+    Each attempt to take a snapshot has its own instance.
+    """
 
     def __init__(self, dispatcher: Dispatcher, random: Random) -> None:
         """Generates a snapshot id, and assigns each partition to its presumed leader."""
@@ -87,7 +91,7 @@ class Views:
         await asyncio.gather(*sent, return_exceptions=True)
 
     def keep_alive(self) -> None:
-        """Keeps the views open until `close`, or until the client is closed."""
+        """Keeps the snapshot open on the nodes until `close`, or until the client is closed."""
         self._keeper = self.dispatcher.loop.create_task(self._keep())
 
     async def _keep(self) -> None:

@@ -105,7 +105,7 @@ class BlockingCalls:
     # --- KeyDispatcher
 
     async def refresh(self, deadline_s: float) -> None:
-        """Implements `KeyDispatcher.refresh`: has the event loop fetch the map, and blocks."""
+        """Implements `KeyDispatcher.refresh`: blocks while the loop fetches the cluster map."""
         self._background.run(self._dispatcher.refresh(deadline_s))
 
     def partition_of(self, key: bytes) -> PartitionId:

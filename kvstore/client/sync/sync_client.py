@@ -124,7 +124,7 @@ class Client(ThreadedClient[V]):
         min_index: int | None = None,
         timeout_s: float | None = None,
     ) -> Answer:
-        """Returns the record of `key` or None, with a receipt that names the node and log index.
+        """Returns the record of `key` or None, with a receipt: the serving node and log index.
 
         `consistency` is "linearizable" (served by the leader), "session" or Stale(max_staleness_s)
         (served by any replica that is recent enough). A session covers this client's reads and
@@ -158,8 +158,8 @@ class Client(ThreadedClient[V]):
 
         Each read is linearizable, unless `consistency` selects a weaker level. Different keys may
         be read at different times; use a `transaction` of Get operations for an atomic read. If any
-        key cannot be read, the call raises that error. The call appends a receipt to `receipts` for
-        each request to a partition.
+        key cannot be read, the call raises that error. The call appends a receipt (which node
+        answered, from which state) to `receipts` for each request to a partition.
         """
         return self._background.run(
             self._client.get_many(
@@ -248,8 +248,8 @@ class Client(ThreadedClient[V]):
 
         The scan's `cursor` is its current position. Pass it as `cursor` to resume from there, with
         any client of the cluster. If you leave the loop early, close the scan
-        (`contextlib.closing`) to release prefetched pages. The call appends a receipt to
-        `receipts` for each page; you may clear the list at any time.
+        (`contextlib.closing`) to release prefetched pages. The call appends a receipt (which node
+        answered, from which state) to `receipts` for each page; you may clear the list at any time.
         """
         return SyncScan(
             self._client.scan(
@@ -350,7 +350,8 @@ class Client(ThreadedClient[V]):
 
         The nodes count page by page. Each page is linearizable, but pages are read at different
         times. After each page, the call passes the running count to `progress`, and appends a
-        receipt to `receipts`. `timeout_s` applies to each page.
+        receipt (which node answered, from which state) to `receipts`. `timeout_s` applies to each
+        page.
         """
         return self._background.run(
             self._client.count(

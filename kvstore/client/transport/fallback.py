@@ -1,4 +1,4 @@
-"""Fallback routes: reach nodes through the user's endpoints if their map addresses do not work.
+"""Fallback routes: reach nodes through the user's endpoints if their own addresses do not work.
 
 A machine that can reach only published ports, a tunnel or a load balancer cannot use the addresses
 by which the nodes know each other. An endpoint does not reveal which node is behind it, and the
@@ -100,7 +100,7 @@ class FallbackRoute:
 class FallbackRoutes:
     """Finds and keeps a client's fallback routes, which reach nodes through the user's endpoints.
 
-    There are none until a map is known, or if all endpoints are addresses in the map.
+    There are none until a cluster map is known, or if all endpoints are addresses in the map.
     """
 
     def __init__(self, open_channel: OpenChannel) -> None:
@@ -124,11 +124,14 @@ class FallbackRoutes:
         """Whether the node reached most recently needed a fallback route."""
 
     def __contains__(self, address: str) -> bool:
-        """Returns whether the node at `address` in the map may have a fallback route."""
+        """Returns whether the node with the cluster map's `address` may have a fallback route."""
         return address in self._replaceable
 
     def follow(self, endpoints: Collection[str], cluster_map: ClusterMap) -> None:
-        """Adopts a new map. The `endpoints` that are not in the map are candidates for routes."""
+        """Adopts a new cluster map.
+
+        The `endpoints` that are not in the map are candidates for routes.
+        """
         self._cluster_id = cluster_map.cluster_id
         before = self._addresses
         self._addresses = {node.node_id: node.address for node in cluster_map.nodes}
@@ -143,7 +146,7 @@ class FallbackRoutes:
         self._replaceable = known if self._endpoints else frozenset()
 
     def to(self, address: str) -> FallbackRoute | None:
-        """Returns the open route to the node at `address` in the map, if one was found."""
+        """Returns the open route to the node with the cluster map's `address`, if one was found."""
         fallback_route = self._found.get(address)
         if fallback_route is not None and not fallback_route.is_ready():
             del self._found[address]
@@ -164,7 +167,10 @@ class FallbackRoutes:
         return self.to(address)
 
     async def address_behind(self, channel: Channel) -> str | None:
-        """Returns the map address of the node that `channel` reaches; None if unknown or silent."""
+        """Returns the address that the cluster map lists for the node that `channel` reaches.
+
+        Returns None if the node is unknown or silent.
+        """
         if not await channel.connected(CONNECT_TIMEOUT_S):
             return None
         try:

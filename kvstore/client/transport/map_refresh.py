@@ -27,7 +27,7 @@ Adopt = Callable[[map_pb2.ClusterMap], str | None]
 
 
 class Refresher:
-    """Refreshes the map by calling Admin.GetMap on the user's endpoints and the known nodes."""
+    """Refreshes the cluster map, by calling Admin.GetMap on the endpoints and known nodes."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class Refresher:
         """The authentication or permission error of the last refresh, if any."""
 
     def request(self, avoid: str | None = None) -> asyncio.Task[bool]:
-        """Starts a refresh of the map unless one is running, and returns the refresh's task.
+        """Starts a refresh of the cluster map unless one is running, and returns its task.
 
         The task's result says whether a map was accepted. `avoid` is an address to ask last,
         because its node probably knows the least.

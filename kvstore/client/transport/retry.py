@@ -164,7 +164,7 @@ def expired_in_queue(failure: Failure | None) -> KVStoreError:
 
 
 def expired_while_held() -> KVStoreError:
-    """Returns the error for a write whose key was locked by an intent until the deadline."""
+    """Returns the error for a write whose key a transaction kept locked until the deadline."""
     return DeadlineExceeded(
         "a transaction over several partitions held the key all the time; nothing was applied"
     )

@@ -1,4 +1,4 @@
-"""Requests that inspect or abort cross-partition transactions, to resolve their intents."""
+"""Requests that inspect or abort cross-partition transactions, to release their locks."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ class TxnStatusReads(ReadSection):
 
 
 class HolderReads(ReadSection):
-    """Reads which transaction has an intent on each key."""
+    """Reads which transaction has a lock (intent) on each key."""
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_HOLDERS
 
 
 async def holder_of(client: ClientView[Any], key: bytes) -> Holder | None:
-    """Returns the cross-partition transaction that has an intent on `key`, or None."""
+    """Returns the cross-partition transaction that has a lock (intent) on `key`, or None."""
     dispatcher, deadline_s = await client._core.begin(None)
     if dispatcher.routing.map.level < levels.ELASTIC:
         return None

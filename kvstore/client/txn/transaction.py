@@ -415,7 +415,7 @@ class AsyncTransaction(TransactionWrites[V]):
             raise not_applied(dispatcher, problem) from None
 
     async def _released(self) -> None:
-        """Waits until the transaction's intents are released, or until its deadline."""
+        """Waits until the transaction's locks (intents) are released, or until its deadline."""
         if self._is_free is not None and not self._is_free.done():
             dispatcher, deadline_s = self._context
             await wait((self._is_free,), timeout=max(0.0, deadline_s - dispatcher.loop.time()))

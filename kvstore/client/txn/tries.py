@@ -65,7 +65,7 @@ class Tries(Generic[V]):
         return await self._last.__aenter__()
 
     def close(self) -> None:
-        """Ends the last attempt. Queued transactions proceed once its intents are released."""
+        """Ends the last attempt. Queued transactions proceed once its locks are released."""
         if self._count:
             self._last._is_over = True
             self._turn.end_after(self._last._is_free)

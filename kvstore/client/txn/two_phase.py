@@ -1,8 +1,8 @@
 """Two-phase commit of a transaction that spans partitions (docs/transactions.md).
 
-All partitions but one prepare: they lock their keys with intents. The last one, the primary
-partition, then decides with one log entry, and the caller can continue. The other
-partitions resolve their intents right afterwards.
+All partitions but one prepare: each stores an *intent*, the transaction's locks and pending writes.
+The last one, the primary partition, then decides with one log entry, and the caller can continue.
+The other partitions resolve their intents right afterwards.
 
 If the client dies in between, the nodes finish or abort the transaction.
 """
@@ -100,8 +100,9 @@ class TwoPhase:
         transactions gets all its keys. Raises TransactionConflict, OutcomeUnknown, or the error of
         a rejected operation.
 
-        Writes get their revisions when their partition resolves its intents. So with `receipts`,
-        the call also waits for that, and appends the receipt of each partition's last step.
+        Writes get their revisions when their partition applies them, after the decision. So with
+        `receipts`, the call also waits for that, and appends a receipt (node, log index and
+        revision) for the last request to each partition.
         """
         if receipts is None:
             return await self._commit(in_order)
@@ -114,7 +115,7 @@ class TwoPhase:
             receipts += {each.partition: each for each in self._receipts}.values()
 
     async def resolved(self) -> None:
-        """Waits until the prepared partitions have resolved their intents, or the deadline."""
+        """Waits until the prepared partitions have released their locks, or until the deadline."""
         left_s = self._deadline_s - self._dispatcher.loop.time()
         await asyncio.wait((self.is_free,), timeout=max(0.0, left_s))
 
@@ -175,7 +176,7 @@ class TwoPhase:
     ) -> None:
         """Sends the commit to the primary partition, and reports the outcome to `decided`.
 
-        Then resolves the intents in the other partitions, by applying or discarding them.
+        Then tells the other partitions to apply or discard their prepared writes (intents).
         """
         step = Commit(
             self._id,
@@ -209,9 +210,9 @@ class TwoPhase:
     def _send_late(
         self, kind: OperationKind, partition: PartitionId, step: bytes, beat_s: float
     ) -> Future[Any]:
-        """Sends a cleanup step to `partition`, after the transaction has been decided.
+        """Sends a cleanup request to `partition`, after the transaction has been decided.
 
-        The step has its own deadline. Such steps are batched, and sent every `beat_s`.
+        The request has its own deadline. Such requests are batched, and sent every `beat_s`.
         """
         self._dispatcher._check_open()
         deadline_s = self._dispatcher.loop.time() + _END_S
@@ -220,7 +221,10 @@ class TwoPhase:
         return self._dispatcher.write_late(kind, key, step, deadline_s, beat_s, receipts)
 
     def _checked(self, partition: PartitionId, answered: tuple[int, bytes]) -> StepAnswer:
-        """Decodes the response to a step. Raises the matching error unless the step succeeded."""
+        """Decodes the response to a two-phase commit request.
+
+        Raises the matching error on failure.
+        """
         part = self._parts[partition]
         try:
             answer = decode_step_answer(answered[1])
@@ -278,7 +282,7 @@ def require_level(dispatcher: Dispatcher) -> None:
 
 
 def not_applied(dispatcher: Dispatcher, problem: str) -> KVStoreError:
-    """Returns the error for a commit step that got no response, but cannot have applied a write."""
+    """Returns the error for an unanswered two-phase commit request that cannot have written."""
     return closed() if dispatcher.closed else Unavailable(f"{problem}; nothing was applied")
 
 
@@ -289,7 +293,7 @@ def _ignore(done: Future[Any]) -> None:
 
 
 def _conflict(part: Part, answer: StepAnswer, cut: int) -> TransactionConflict:
-    """Returns the TransactionConflict that explains why a step failed."""
+    """Returns the TransactionConflict that explains why a two-phase commit request failed."""
     key: bytes | None = None
     if answer.status is StepStatus.HELD:
         key = answer.rest[cut:]

@@ -1,4 +1,4 @@
-"""One stream of changes, shared by all watches of a client that are up to date.
+"""The *feed*: one stream of changes, shared by all watches of a client that are up to date.
 
 Nodes keep no state for subscribers. The feed long-polls each node for new events in the partitions
 that the node leads, in one call for all subscribers. A subscriber that has fallen behind reads the
@@ -89,8 +89,10 @@ class Following:
 
 
 class Feed:
-    """Polls the nodes for changes and delivers them to subscribers. A client has one feed for each
-    combination of `keys_only` and `previous`."""
+    """Polls the nodes for changes and delivers them to subscribers.
+
+    A client has one such change feed for each combination of `keys_only` and `previous`.
+    """
 
     def __init__(
         self, dispatcher: Dispatcher, random: Random, *, keys_only: bool, previous: bool

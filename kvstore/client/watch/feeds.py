@@ -24,7 +24,7 @@ _SAME_S: Final = 0.05
 
 
 class Feeds:
-    """The feeds of one client, created on demand. `feeds_of` returns the client's instance."""
+    """A client's shared change streams (feeds), created on demand. `feeds_of` returns them."""
 
     def __init__(self, dispatcher: Dispatcher, random: Random) -> None:
         self._random = random
@@ -36,7 +36,10 @@ class Feeds:
         self.snapshots = asyncio.Semaphore(SNAPSHOTS_MAX)
 
     def feed(self, *, keys_only: bool = False, previous: bool = False) -> Feed:
-        """Returns the feed for these options: without values, or with the previous records."""
+        """Returns the shared change stream with these options, creating it on first use.
+
+        `keys_only` omits values, and `previous` adds the replaced records.
+        """
         if self._is_closed:
             raise ClientClosed("the client is closed; nothing can be watched")
         kind = (keys_only, previous)
@@ -88,5 +91,5 @@ def _look_at(future: Future[Any]) -> None:
 
 
 def feeds_of(core: Core, dispatcher: Dispatcher) -> Feeds:
-    """Returns the feeds of a client, creating them on first use."""
+    """Returns the shared change streams (feeds) of a client, creating them on first use."""
     return core.shared(Feeds, dispatcher, core.random)

@@ -3,7 +3,8 @@
 The keys returned so far always reflect one revision of each partition. The scan runs in *stints*.
 Each stint continues after the last key of the previous one, at later revisions, and first delivers
 the changes between those revisions to the keys already returned. So the scan may take longer than
-the cluster keeps its history, and an expired view ends only the current stint.
+the cluster keeps its history, and an expired point-in-time view of a partition ends only the
+current stint.
 """
 
 from __future__ import annotations

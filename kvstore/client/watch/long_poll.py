@@ -1,4 +1,4 @@
-"""The state of a feed's long poll of one node. Does no I/O."""
+"""The state of a client's long poll of one node for changes. Does no I/O."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ starve the others.
 
 
 class LongPoll:
-    """Tracks what a feed should request from one node, and what the poll in flight requested."""
+    """Tracks which changes to request from one node, and which the poll in flight requested."""
 
     def __init__(self) -> None:
         self.partitions: list[int] = []

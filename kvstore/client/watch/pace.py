@@ -1,4 +1,4 @@
-"""Slows a feed down at the request of nodes that have very many watchers. Does no I/O.
+"""Slows polling for changes at the request of nodes that have very many watchers. Does no I/O.
 
 Such a node suggests a longer wait for polls, so that idle watchers cost it a bounded number of
 calls per second. Events still end a poll at once. When a node fails, all its watchers notice at the

@@ -30,7 +30,7 @@ _REFUSALS: Final = (Verdict.INVALID, Verdict.STRANGER, Verdict.DENIED)
 
 
 class PollRequests:
-    """Sends the `Events` requests of one feed and interprets the responses."""
+    """Sends the `Events` requests of one change stream (feed), and interprets the responses."""
 
     def __init__(
         self, dispatcher: Dispatcher, random: Random, *, keys_only: bool, previous: bool

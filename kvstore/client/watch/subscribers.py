@@ -1,7 +1,8 @@
-"""Tracks the subscribers of a feed and their positions, and routes events to them. Does no I/O.
+"""Tracks a change stream's subscribers and positions, and routes events to them. Does no I/O.
 
-A feed reads each partition once for all subscribers that are up to date there. The others are
-*behind* in that partition: the feed reads it separately for each of them until they catch up.
+The stream (*feed*) reads each partition once for all subscribers that are up to date there. The
+others are *behind* in that partition: the feed reads it separately for each of them until they
+catch up.
 """
 
 from __future__ import annotations
@@ -80,7 +81,7 @@ class PartitionAnswer:
 
 
 class Subscriber:
-    """One consumer of a feed: its key ranges, its positions and its callback."""
+    """One consumer of a shared change stream: its key ranges, its positions and its callback."""
 
     __slots__ = ("asked", "behind", "deliver", "events_only", "is_full", "ranges", "seen")
 
@@ -113,7 +114,7 @@ class Subscriber:
 
 
 class Subscribers:
-    """The subscribers of one feed, and the position of their shared stream."""
+    """The subscribers of one shared change stream (feed), and the position of that stream."""
 
     def __init__(self, *, keys_only: bool) -> None:
         self._keys_only = keys_only

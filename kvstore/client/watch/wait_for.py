@@ -27,7 +27,7 @@ class KeyReader(Protocol):
     _prefix: bytes
 
     async def read(self, key: bytes | str, *, timeout_s: float) -> Answer:
-        """Returns the record of `key` or None, with a receipt."""
+        """Returns the record of `key` or None, with a receipt: the serving node and revision."""
 
     async def get_record(self, key: bytes | str, *, timeout_s: float) -> Record | None:
         """Returns the record of `key`, or None."""
@@ -83,9 +83,11 @@ async def _wait(
 async def _happens(
     client: KeyReader, key: bytes | str, until: Until, behind: Receipt, timeout_s: float
 ) -> Record | None:
-    """Watches `key` until the condition `until` holds, and returns the key's record or None.
+    """Watches `key` until it exists, is gone or has changed, as `until` says.
 
-    The watch starts after the revision in the receipt `behind`.
+    `behind` describes the caller's last read of the key: the watch starts after that read's
+    revision. Returns the key's record, or None if the key was deleted and `until` is "gone" or
+    "changed".
     """
     since = asked_watch(client._prefix, key, None, None, None, None)
     since = replace(since, revisions={behind.partition: behind.revision})

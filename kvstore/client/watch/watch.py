@@ -159,7 +159,7 @@ class AsyncWatch(Generic[V]):
         """For each partition, the revision up to which the watch has returned every change.
 
         The revisions also advance when unwatched keys change. To tell whether the watch has caught
-        up with a write, compare them with the revision in the write's receipt.
+        up with a write, compare them with the write's revision, which its `Receipt` has.
         """
         place = self._watched.since if self._run is None else self._run.place
         return dict(place.revisions)

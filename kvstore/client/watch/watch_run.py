@@ -1,4 +1,4 @@
-"""Runs a watch: finds its starting position, then has the feed fill its inbox."""
+"""Runs a watch: finds its starting position, then has the shared change stream fill its inbox."""
 
 from __future__ import annotations
 

@@ -150,7 +150,10 @@ class StateAck:
 
 @dataclass(slots=True)
 class ScrubHash:
-    """Reports a replica's state hash at a scrub mark to the leader. Resent until answered."""
+    """Reports a replica's state hash to the leader, which compares the replicas (a scrub).
+
+    The hash is taken at the log entry that started the scrub. It is resent until answered.
+    """
 
     sender: MemberId
     to: MemberId

@@ -1,4 +1,4 @@
-"""Marks: the log entries with which a scrub starts.
+"""Marks: the log entries that start a scrub, a comparison of the replicas' data.
 
 A mark changes nothing. Every replica hashes its state as of the mark's index, so that all hash the
 same state. Term and index identify a mark within its group.
@@ -27,7 +27,10 @@ def encode_mark(*, at_full_pace: bool) -> bytes:
 
 
 def is_mark(entry: Entry) -> bool:
-    """Returns whether `entry` is a scrub mark. Called for every applied entry."""
+    """Returns whether `entry` is a scrub mark, at which replicas hash and compare their states.
+
+    Called for every applied entry.
+    """
     data = entry.data
     return len(data) == _MARK_BYTES and data[0] == MARK_FORMAT and entry.kind is EntryKind.NORMAL
 
@@ -40,8 +43,10 @@ def is_at_full_pace(mark: bytes) -> bool:
 
 
 def split_after_marks(entries: Sequence[Entry]) -> list[Sequence[Entry]]:
-    """Splits `entries` into consecutive runs, so that a scrub mark is always the last entry of its
-    run."""
+    """Splits `entries` into consecutive runs, with a cut after each scrub mark.
+
+    A scrub mark is an entry at which replicas hash and compare their states.
+    """
     parts: list[Sequence[Entry]] = []
     start = 0
     for position, entry in enumerate(entries, 1):

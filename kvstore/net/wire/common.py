@@ -1,8 +1,8 @@
 """Encodes the most frequent Raft messages as rows of numbers: `CommonMessages` in
 proto/cluster/v1/peer.proto.
 
-A round of a node that leads many groups carries dozens of appends and heartbeats. As rows, they
-cost one list conversion instead of an object and several fields each.
+One message batch (round) of a node that leads many groups carries dozens of appends and heartbeats.
+As rows, they cost one list conversion instead of an object and several fields each.
 
 Here and on other hot paths, repeated fields are read with a slice. That takes half the time of
 `list()` or a loop, which protobuf ends by raising an error and formatting its text.
@@ -160,7 +160,7 @@ def decode_member_epochs(
 
 
 class _Entries:
-    """The log entries of all messages in a round, consumed in order."""
+    """The log entries of all messages in one batch between nodes, consumed in order."""
 
     __slots__ = ("_data", "_kinds", "_position", "_terms")
 

@@ -57,7 +57,7 @@ def map_to_wire(
 
 
 def map_from_wire(message: map_pb2.ClusterMap) -> ClusterMap:
-    """Decodes the map in `message`. Raises InvalidMap if it is inconsistent."""
+    """Decodes the cluster map in `message`. Raises InvalidMap if it is inconsistent."""
     nodes = tuple(
         NodeInfo(ReplicaId(node.replica_id), NodeId(node.node_id), node.address)
         for node in message.nodes

@@ -122,7 +122,7 @@ def encode_messages(messages: Iterable[GroupMessage]) -> pb.Round:
 
 def is_introduced_as(message: pb.Round, known: Introduction) -> bool:
     """Returns whether the handshake in a message batch still matches `known`: the same cluster,
-    incarnations and address."""
+    address, and ids of the nodes' data (incarnations)."""
     said = message.introduction
     return (
         said.life == known.incarnation
@@ -146,7 +146,7 @@ def decode_introduction(message: pb.Round) -> Introduction:
 
 
 def decode_round(message: pb.Round) -> list[GroupMessage]:
-    """Decodes the messages of a round. Raises CodecError for an unknown kind.
+    """Decodes the messages of a batch (round) from a peer. Raises CodecError for an unknown kind.
 
     Messages of the common kinds come first; Raft does not depend on their order.
     """
@@ -323,7 +323,7 @@ class _Plain:
         self._fields = fields
 
     def encode(self, add: _Add, group: GroupId, message: PeerMessage) -> None:
-        """Appends `message` to a round."""
+        """Appends `message` to the batch (round) for a peer."""
         values = {place: getattr(message, name) for name, place in self._fields.items()}
         add(group_id=group, kind=self._kind, **values)
 

@@ -1,1 +1,4 @@
-"""A node's data directory: layout, identity and damage marks. Begin with `data_directory.py`."""
+"""A node's data directory: layout, identity and the DAMAGED file.
+
+Begin with `data_directory.py`.
+"""

@@ -1,7 +1,7 @@
-"""The DAMAGED file: why a node's data must not be used, and which incarnation will replace them.
+"""The DAMAGED file: why a node's data must not be used, and the id of their replacement.
 
-The file exists from the moment damage is found until the new incarnation has begun, across any
-number of restarts (docs/format-data-directory.md).
+The file exists from the moment damage is found until the node has started over with empty data
+under that id (a new incarnation), across any number of restarts (docs/format-data-directory.md).
 """
 
 from __future__ import annotations
@@ -29,9 +29,10 @@ class Damage:
 
 
 def read_damage(files: FileSystem, path: str) -> Damage | None:
-    """Returns the damage mark of the directory at `path`, or None if it has none. Changes nothing.
+    """Reads the DAMAGED file of the data directory at `path`; returns None if there is none.
 
-    Raises ConfigurationError if the mark itself is damaged, since its content must not be guessed.
+    Changes nothing. Raises ConfigurationError if the file itself is damaged, since its content must
+    not be guessed.
     """
     file_path = posixpath.join(path, DAMAGED_NAME)
     if not files.exists(file_path):
@@ -59,6 +60,9 @@ def write_damage(files: FileSystem, path: str, damage: Damage) -> None:
 
 
 def remove_damage(files: FileSystem, path: str) -> None:
-    """Durably removes the mark, once the incarnation that it names has begun. Raises OSError."""
+    """Durably removes the DAMAGED file, once the node has started over with empty data.
+
+    Raises OSError.
+    """
     files.remove(posixpath.join(path, DAMAGED_NAME))
     files.sync_folder(path)

@@ -1,8 +1,8 @@
-"""A node's data directory: its owner, its incarnation, and the lock that admits one process.
+"""A node's data directory: its owner, the id of its data, and the lock that admits one process.
 
-An incarnation begins with an empty directory, or when damaged data are discarded. Each incarnation
-has a random id, which is durable before the node talks to any peer. `directory_layout.py` lists the
-files.
+An *incarnation* is one lifetime of the node's data. It begins with an empty directory, or when
+damaged data are discarded. Each incarnation has a random id, which is durable before the node talks
+to any peer. `directory_layout.py` lists the files.
 """
 
 from __future__ import annotations
@@ -58,9 +58,9 @@ class DataDirectory:
     ) -> DataDirectory:
         """Opens and locks the data directory at `path`, creating it if necessary.
 
-        `process_id` is shown to other processes that want the lock. `random` generates incarnation
-        ids. A directory that has data but has lost its identity is opened as damaged, because the
-        incarnation of the data is unknown.
+        `process_id` is shown to other processes that want the lock. `random` generates the ids that
+        identify a node's data (incarnations). A directory that has data but has lost its identity
+        is opened as damaged, because the incarnation of the data is unknown.
 
         Raises ConfigurationError, leaving existing files unchanged, if the directory is in use,
         belongs to another node, has a newer format, has a damaged identity and no data, is not a
@@ -109,7 +109,7 @@ class DataDirectory:
 
     @property
     def incarnation(self) -> int:
-        """The incarnation of the data; 0 if the identity was lost."""
+        """The random id of this directory's data; 0 if the identity was lost."""
         return self._identity.incarnation
 
     @property
@@ -204,10 +204,10 @@ class DataDirectory:
         self._identity = identity
 
     def mark_damaged(self, reason: str) -> Damage:
-        """Durably records that the data must no longer be used, and returns the mark.
+        """Durably records that the data must no longer be used, and returns that record.
 
-        The first damage mark, with the id of the next incarnation, is kept until that incarnation
-        begins. Raises ConfigurationError if the write fails.
+        The record has the id for the node's next, empty data (incarnation). The first record is
+        kept until the node starts over under that id. Raises ConfigurationError if the write fails.
         """
         if self._damage is None:
             damage = Damage(reason, _new_incarnation(self._random))
@@ -235,8 +235,9 @@ class DataDirectory:
         members: Mapping[ReplicaId, str],
         level: int = 0,
     ) -> None:
-        """Begins a new incarnation as `replica_id`, in a cluster with these `members` and `level`.
+        """Starts with empty data under a new random id (a new incarnation).
 
+        The node becomes `replica_id`, in a cluster with these `members` and feature `level`.
         Damaged data are first set aside, replacing any data that were set aside earlier. If the
         call is interrupted, repeating it completes the work. Raises ConfigurationError on failure.
         """
@@ -288,7 +289,7 @@ class DataDirectory:
         self._identity = identity
 
     def _set_aside(self) -> None:
-        """Moves the data aside for diagnosis. Only the data of the latest incarnation are kept."""
+        """Moves the data aside for diagnosis. Replaces any data that were set aside earlier."""
         aside = posixpath.join(self.path, SET_ASIDE_FOLDER)
         self._files.make_folder(aside)
         for folder in (LOG_FOLDER, ENGINE_FOLDER):

@@ -9,6 +9,8 @@ log/        the commit log
 engine/     the engine's files
 set-aside/  log/ and engine/ of the previous, damaged incarnation
 ```
+
+An *incarnation* is one lifetime of the node's data, identified by a random id.
 """
 
 from __future__ import annotations

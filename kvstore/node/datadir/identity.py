@@ -24,7 +24,7 @@ IDENTITY_NAME: Final = "IDENTITY"
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The node, cluster and incarnation that a data directory belongs to."""
+    """The node and cluster that a data directory belongs to, and the random id of its data."""
 
     node_id: NodeId
     cluster_id: str | None = None

@@ -60,7 +60,10 @@ async def finish_recovery(settings: NodeSettings, seams: Seams, required: Requir
 
 @dataclass(slots=True)
 class _FrozenNode:
-    """The two recovery steps of a frozen node. Each step reopens the data, and can be repeated."""
+    """A node's two steps in a disaster recovery: report its logs, then rewrite its data.
+
+    Each step reopens the data, and can be repeated.
+    """
 
     settings: NodeSettings
     seams: Seams
@@ -156,7 +159,7 @@ class _FrozenCalls:
         raise Unavailable(_FROZEN)
 
     async def get_map(self, _request: object, _context: Context) -> admin_pb2.GetMapResponse:
-        """Returns the map from before the recovery."""
+        """Returns the cluster map from before the recovery."""
         cluster_map = self.recovery.meta.map
         if cluster_map is None:
             raise Unavailable(_FROZEN)

@@ -31,7 +31,7 @@ class LoggedMeta:
 
     @property
     def map(self) -> ClusterMap | None:
-        """The newest map."""
+        """The newest cluster map."""
         return self._newest()[0]
 
     @property

@@ -73,7 +73,7 @@ class RecoveryService:
         }
 
     async def survey(self, _request: pb.SurveyRequest, context: Context) -> pb.SurveyResponse:
-        """Returns the node's identity, map and users, and the end of each of its logs."""
+        """Returns the node's identity, cluster map and users, and the end of each of its logs."""
         directory, cluster_map = self.directory, self.meta.map
         token = hash_of(token_in(context.headers.get(TOKEN_HEADER, "")))
         return pb.SurveyResponse(

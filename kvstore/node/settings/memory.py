@@ -1,7 +1,7 @@
 """Divides a node's memory (`--memory-bytes`) among its large buffers (docs/sizing.md).
 
 The buffers get less than two thirds of it. The rest is for the interpreter, connections, requests
-in progress, the memtables that open views pin, and the allocator's fragmentation.
+in progress, the memtables that open engine snapshots pin, and the allocator's fragmentation.
 """
 
 from __future__ import annotations

@@ -124,5 +124,5 @@ def _joining(settings: NodeSettings, addresses: Iterable[str]) -> NodeSettings:
 
 
 def _addresses(settings: NodeSettings, cluster_map: map_pb2.ClusterMap) -> list[str]:
-    """Returns the addresses of the other nodes in the map."""
+    """Returns the addresses of the other nodes in the cluster map."""
     return [node.address for node in cluster_map.nodes if node.node_id != settings.node_id]

@@ -75,7 +75,7 @@ async def discover(settings: NodeSettings, seams: Seams) -> map_pb2.ClusterMap |
 async def newest_map(
     addresses: Iterable[str], open_channel: OpenChannel
 ) -> map_pb2.ClusterMap | None:
-    """Returns the newest map of the nodes at `addresses`, or None if none responds with a map."""
+    """Returns the newest cluster map of the nodes at `addresses`, or None if none sends one."""
     request = pb.GetMapRequest(with_current_addresses=True)
     responses = await ask_nodes(open_channel, addresses, GET_MAP, request)
     maps = [response.map for response in responses if response is not None]

@@ -118,7 +118,7 @@ def runs(pid: int) -> bool:
 
 
 def _listed(*words: str) -> list[dict[str, Any]]:
-    """Returns the objects that `ip -j` lists.
+    """Returns the JSON objects that `ip -j` lists.
 
     Some versions of `ip` print nothing for an empty list, and `{}` for entries that they omit.
     """

@@ -29,10 +29,11 @@ WaitUntil = Callable[[float], Awaitable[None]]
 def schedule(
     seed: int, kinds: Sequence[type[Fault]], nodes: Sequence[str], election_timeout_s: float
 ) -> Iterator[Round]:
-    """Yields rounds forever. Each kind occurs once before any kind repeats.
+    """Yields the faults of a chaos run forever, one per round.
 
-    The same arguments give the same rounds in every release. How many rounds a run completes, and
-    which node is leading when a fault begins, depends on the cluster.
+    Each kind occurs once before any kind repeats. The same arguments give the same rounds in every
+    release. How many rounds a run completes, and which node is leading when a fault begins, depends
+    on the cluster.
     """
     random = Random(f"chaos {seed}")
     number = 0
@@ -114,7 +115,10 @@ class Rounds:
         """A description of the active fault, or empty if there is none."""
 
     async def run(self, round_: Round, wait: WaitUntil) -> None:
-        """Runs one round. Raises KVStoreError if the cluster does not recover."""
+        """Injects one fault, heals it, and waits for the cluster to recover.
+
+        Raises KVStoreError if it does not.
+        """
         scene = Scene(self._target, round_, self._watcher.leading, self.whole, self._note)
         fault, name = round_.kind(scene), round_.kind.name
         self.now = f"{name} begins"

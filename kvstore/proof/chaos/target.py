@@ -148,7 +148,7 @@ class Target(ABC):
         self._cannot("start all nodes")
 
     async def rejoin(self, node: str) -> None:
-        """Deletes the data of a node that is down, and lets it rejoin as a new incarnation."""
+        """Deletes the data of a node that is down, and lets it rejoin under a new identity."""
         self._cannot(f"wipe {node}")
 
     async def pause(self, node: str) -> None:

@@ -76,7 +76,7 @@ def member(record: Record, name: str, kind: type[E]) -> E:
 
 
 def counts(record: Record, name: str) -> dict[str, int]:
-    """Returns the field as an object of non-negative integers."""
+    """Returns the field as a JSON object of non-negative integers."""
     value = record.get(name)
     if not isinstance(value, dict):
         raise wrong(record, name, "an object of whole numbers")

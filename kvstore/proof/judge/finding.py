@@ -63,7 +63,7 @@ def _arguments(operation: Operation) -> str:
 
 
 def _step(step: Step) -> str:
-    """Formats a step, such as `get "k" = "1"` or `append "k" "2"`."""
+    """Formats one operation of a transaction, such as `get "k" = "1"` or `append "k" "2"`."""
     equals = "= " if step.op is Kind.GET else ""
     return f"{step.op.value} {_shown(step.key)} {equals}{_shown(step.value)}"
 

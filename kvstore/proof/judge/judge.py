@@ -1,8 +1,8 @@
-"""The judge's entry point: checks each object against its kind's guarantee, and checks sessions.
+"""The history checker's entry point: checks each key against its guarantee, and checks sessions.
 
-The operations on a key determine what kind of object it is. Registers are decided by proof or by a
-search, which may run out of time, and the smallest bad registers are explained. All other checks
-are fast. Scans are first split into reads of single keys.
+The operations on a key determine what kind of *object* it is, such as a register, a counter or a
+list. Registers are decided by proof or by a search, which may run out of time, and the smallest bad
+registers are explained. All other checks are fast. Scans are first split into reads of single keys.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def judge(
     progress: Progress | None = None,
     earliest_expiry: EarliestExpiry = at_any_time,
 ) -> Judgement:
-    """Judges all of `history`, applying `limits` to each key.
+    """Checks all of `history` against the guarantees, applying `limits` to each key.
 
     `bank_total` is the initial total of each bank; None uses the total that most of its reads show.
     If the end of the history is missing, anything that the missing operations could explain is
@@ -131,7 +131,7 @@ class _Judge:
         self._explain_registers()
 
     def judge_calls(self, history: History, earliest_expiry: EarliestExpiry) -> None:
-        """Judges the calls of the mixed workload, which uses all features on the same keys."""
+        """Checks the calls of the mixed workload, which uses all features on the same keys."""
         calls = [each for each in history.operations if each.call is not None]
         limited = [each for each in calls if each.call and each.call.limit_s is not None]
         if limited:
@@ -153,7 +153,7 @@ class _Judge:
                 self._cannot_say(Promise.MIXED, prefix, why)
 
     def _judge_scans(self, scans: list[Operation], objects: dict[bytes, list[Operation]]) -> None:
-        """Judges the scans, and adds their results to `objects` as reads of single keys."""
+        """Checks the scans, and adds what they saw to each key's operations in `objects`."""
         if not scans:
             return
         readable = {
@@ -172,7 +172,7 @@ class _Judge:
     def _judge_transactions(
         self, transactions: list[Operation], objects: dict[bytes, list[Operation]]
     ) -> None:
-        """Judges the transactions, and takes the operations on their keys out of `objects`."""
+        """Checks the transactions, and removes their keys from `objects`, the operations by key."""
         if not transactions:
             return
         promise = Promise.TRANSACTIONS
@@ -359,7 +359,10 @@ def _no_such_object(kinds: Iterable[Kind]) -> str:
 
 
 def _promise_of(operations: Iterable[Operation]) -> Promise | None:
-    """Returns the guarantee for an object with these operations, or None if no kind fits them."""
+    """Returns the guarantee to check for a key with these operations.
+
+    Returns None if they fit no kind of data, such as a register or a counter.
+    """
     kinds = {each.op for each in operations}
     for promise, of_it in _BY_KINDS:
         if kinds <= of_it:

@@ -27,7 +27,7 @@ class Ruling(Enum):
 
 @unique
 class Promise(Enum):
-    """The guarantees that the judge checks. The values appear in JSON."""
+    """The guarantees that a history is checked against. The values appear in JSON."""
 
     REGISTERS = "registers"
     COUNTERS = "counters"

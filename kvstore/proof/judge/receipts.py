@@ -1,4 +1,4 @@
-"""Judges receipts: a client's revisions never go back, and match the values that it reads."""
+"""Checks the revisions in responses (receipts): they never go back, and match the values read."""
 
 from __future__ import annotations
 
@@ -96,14 +96,14 @@ def _judge_read(session: _Session, read: Operation, receipt: Receipt) -> list[Fi
 
 
 def judge_revisions(operations: Sequence[Operation]) -> list[Finding]:
-    """Returns findings for reads of one register that do not match their receipt's revision.
+    """Returns findings for reads of one register that contradict the revision they report.
 
     Returns no findings if no write has a known revision, because others may have written the key.
 
-    A receipt gives the revision of the state that served a read. So, at every consistency level and
-    on every replica, the read must return the last write up to that revision, or a write of unknown
-    revision that may have followed it. Any other result was either already overwritten at that
-    revision, or written later.
+    A response's receipt gives the revision of the state that served a read. So, at every
+    consistency level and on every replica, the read must return the last write up to that revision,
+    or a write of unknown revision that may have followed it. Any other result was either already
+    overwritten at that revision, or written later.
     """
     writes = [each for each in operations if each.op in _WRITES and _may_have_written(each)]
     dated = sorted([each for each in writes if each.receipt is not None], key=_revision)

@@ -2,7 +2,7 @@
 
 A scan reveals the presence and value of every key with its prefix. So it counts as a `get` of each
 key that it found, lasting from the scan's invocation to its end. It also counts as a `get` of each
-key that it missed, where that adds information (`AnsweredScans`). The judges of single keys then
+key that it missed, where that adds information (`AnsweredScans`). The checkers of single keys then
 check these reads. Errors that no `get` can express, such as a duplicate key or a key outside the
 prefix, are detected here.
 """

@@ -151,7 +151,7 @@ def _counterexample(number: int, finding: Finding) -> str:
 
 
 def open_questions(judgement: Judgement) -> str:
-    """Renders the undecided objects and the judge's assumptions."""
+    """Renders what the history checker could not decide, and what it had to assume."""
     if not judgement.undecided and not judgement.notes:
         return ""
     lines = [f"undecided: {each.text()}" for each in judgement.undecided[:_LISTED_MAX]]

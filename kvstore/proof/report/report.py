@@ -1,4 +1,4 @@
-"""Judges a chaos run, and writes its HTML report and its JSON verdict."""
+"""Checks a chaos run's history, and writes its HTML report and its JSON verdict."""
 
 from __future__ import annotations
 
@@ -40,10 +40,10 @@ def write_report(
     bank_total: int | None = None,
     progress: Progress | None = None,
 ) -> Judgement:
-    """Judges the run in `directory`, and atomically replaces its report.html and verdict.json.
+    """Checks the run in `directory`, and atomically replaces its report.html and verdict.json.
 
     `bank_total` overrides the value in run.json. Raises OSError, or ConfigurationError for a run
-    that cannot be read or judged.
+    that cannot be read or checked.
     """
     run, events = read_run(directory), read_events(directory)
     history = History.read(directory / HISTORY_NAME)
@@ -85,7 +85,7 @@ def _replace(path: Path, content: str) -> None:
 
 
 def verdict_record(found: Found) -> dict[str, object]:
-    """Returns the object in verdict.json."""
+    """Returns the contents of verdict.json."""
     run, events, latency, buckets = found.run, found.events, found.latency, found.series.buckets
     ok = sum([bucket.reads + bucket.writes for bucket in buckets])
     return {

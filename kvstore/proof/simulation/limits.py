@@ -1,8 +1,8 @@
 """Lowers, for some seeds, limits that a short run would never reach.
 
-Then readers fall behind, snapshots take several steps, and responses are partial. Nodes abort
-transactions that are still in flight, and forget those aborts early. The limits must not be
-`Final`, because compiled modules would ignore the change.
+Then readers fall behind, a watch's initial scan is read in several parts, and responses are
+partial. Nodes abort transactions that are still in flight, and forget those aborts early. The
+limits must not be `Final`, because compiled modules would ignore the change.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def smaller_limits(random: Random, *, is_busy: bool) -> Iterator[None]:
 
 @contextmanager
 def late_resolves(random: Random) -> Iterator[None]:
-    """Delays the resolution of committed transactions' intents in half of all runs."""
+    """In half of all runs, delays applying the prepared writes of committed transactions."""
     before = {name: getattr(two_phase, name) for name in _LATE_RESOLVES}
     if random.random() < 0.5:
         vars(two_phase).update(_LATE_RESOLVES)

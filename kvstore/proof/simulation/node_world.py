@@ -1,4 +1,4 @@
-"""The simulated dependencies of a node: its port, engine, log thread, peer links and rounds.
+"""The simulated dependencies of a node: its port, engine, log thread, peer links and scheduling.
 
 They also report the real node's activity to the trace and the checkers.
 """
@@ -189,7 +189,7 @@ class World:
         machine.observe("on_round")
 
     def _follow(self, cluster_map: ClusterMap | None) -> None:
-        """Records a map that the node has applied, if it is the newest so far."""
+        """Records a cluster map that the node has applied, if it is the newest so far."""
         newest = self._cluster.map
         if cluster_map is not None and (newest is None or cluster_map.epoch > newest.epoch):
             self._cluster.map = cluster_map

@@ -52,7 +52,7 @@ class OlderServer(SimulatedServer):
         return super().receive_round(key, method, data)
 
     def look_at(self, cluster_map: ClusterMap | None) -> None:
-        """Checks that this node supports the feature level of the map that it has applied."""
+        """Checks that this node supports the feature level of its applied cluster map."""
         if cluster_map is not None and cluster_map.level > self._level:
             raise Violation("old nodes understand", f"{self.machine} has a map of a later level")
 

@@ -40,7 +40,7 @@ class Operator(Machine):
         """By node: the number of requested drains that are still undecided."""
 
     def is_about_to_drain(self, name: str) -> bool:
-        """Returns whether the map may soon mark the node as draining."""
+        """Returns whether the cluster map may soon mark the node as draining."""
         return name in self.doing or self._drains[name] > 0
 
     def caller(self) -> Caller:

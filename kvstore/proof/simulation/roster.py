@@ -94,7 +94,7 @@ class Roster:
         )
 
     def newest_map(self) -> ClusterMap | None:
-        """Returns the newest map among the nodes that are up."""
+        """Returns the newest cluster map among the nodes that are up."""
         maps = [node.host.meta.map for node in self.up]
         return max(
             (each for each in maps if each is not None), key=lambda each: each.epoch, default=None

@@ -80,7 +80,7 @@ class Run:
         self._undecided = 0
 
     def run(self) -> None:
-        """Runs both phases and judges the history. Raises the first violation."""
+        """Runs both phases and checks the history. Raises the first violation."""
         kernel = self.kernel
         for node in self.cluster.machines.values():
             node.start()

@@ -221,8 +221,8 @@ def with_leases(shape: Shape, random: Random) -> Shape:
 def _for_shared_keys(random: Random, shape: Shape) -> Shape:
     """Returns a short run in which the guests do most of the work.
 
-    The judge needs the whole change stream, so the cluster retains it, and any majority of the
-    nodes serves all partitions.
+    The history checker needs the whole change stream, so the cluster retains it, and any majority
+    of the nodes serves all partitions.
     """
     settings = {
         "partitions": random.choice((1, 2, 3, 3, 4, 4)),

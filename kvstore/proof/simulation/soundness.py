@@ -42,7 +42,7 @@ class Soundness:
         """
 
     def follow(self, cluster_map: ClusterMap) -> None:
-        """Records the meta group's voters in a newer map."""
+        """Records the meta group's voters in a newer cluster map."""
         voters = frozenset(_name_of(cluster_map, voter) for voter in cluster_map.voters)
         if voters != self.electorates[-1]:
             self.electorates.append(voters)
@@ -105,7 +105,7 @@ class Soundness:
 
     @property
     def member_names(self) -> frozenset[str]:
-        """The nodes of the newest map."""
+        """The nodes of the newest cluster map."""
         if self._cluster.map is None:
             return frozenset(self._cluster.shape.settings)
         return frozenset(node.node_id for node in self._cluster.map.nodes)
@@ -160,7 +160,7 @@ class Soundness:
         self.rebuilding[name] = self._cluster.machines[name].replica_id
 
     def do_all_know(self, name: str) -> bool:
-        """Returns whether all other nodes have durably recorded this node's incarnation."""
+        """Returns whether all other nodes have durably recorded the id of this node's data."""
         me = self._cluster.machines[name].replica_id
         others = [node for each, node in self._cluster.machines.items() if each != name]
         for node in others:

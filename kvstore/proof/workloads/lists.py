@@ -44,7 +44,7 @@ class Lists(Workload):
         await _run(session, name, _draw_plan(random, name, random.randint(1, _STEPS_MAX)))
 
     async def read_back(self, session: Session, key: bytes) -> None:
-        """Reads all lists and registers of the object in one transaction."""
+        """Reads all lists and registers that belong to `key` in one transaction."""
         if not await self.knows_transactions(session):
             return
         plan = [(Kind.GET, each) for each in (*_lists(key), *_registers(key))]

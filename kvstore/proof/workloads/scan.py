@@ -14,7 +14,7 @@ _KEYS: Final = 8
 
 
 class Scans(Workload):
-    """Puts, deletes and scans the keys under a prefix. Each object is one prefix."""
+    """Puts, deletes and scans the keys under a prefix. Each prefix is checked on its own."""
 
     name = "scan"
     operations_max = 200

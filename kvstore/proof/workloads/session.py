@@ -37,7 +37,10 @@ _LEVELS: Final[tuple[tuple[Level | None, int], ...]] = (
 
 
 def draw_level(random: Random) -> Level | None:
-    """Draws a consistency level, mostly linearizable. None means `get`, without a receipt."""
+    """Draws a consistency level, mostly linearizable.
+
+    None means a plain `get`, which does not report the state that served it.
+    """
     (level,) = random.choices([each for each, _share in _LEVELS], [share for _, share in _LEVELS])
     return level
 
@@ -191,7 +194,7 @@ class Session:
         return found.record
 
     async def put(self, key: bytes, value: bytes, **conditions: Any) -> Receipt | None:
-        """Puts a key, and returns a receipt with the revision of that write.
+        """Puts a key, and returns a `Receipt` that has exactly the revision of that write.
 
         The receipt from AsyncClient has the partition's revision at the time of the response
         instead. That may include later writes by others, which a session read need not see.

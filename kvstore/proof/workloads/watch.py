@@ -1,6 +1,6 @@
 """Watches: readers follow changing keys, stop at any point, and resume from a cursor.
 
-The judge checks the delivered changes against each other and against the writes.
+The history checker compares the delivered changes with each other and with the writes.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Bookmark:
 
 
 class Watches(Workload):
-    """Writes and watches keys. Each object is a prefix whose keys share a partition."""
+    """Writes and watches keys under prefixes. The keys of each prefix share a partition."""
 
     name = "watch"
     objects = 2

@@ -17,10 +17,10 @@ READ_BACK_S: Final = 10.0
 
 
 class Workload(ABC):
-    """A load on one kind of object, shared by all clients.
+    """A load that all clients share, on one kind of checked *object*, such as a key or a lock.
 
-    Each object is replaced after a fixed number of operations, so that the judge has few operations
-    to consider at a time.
+    Each object is replaced after a fixed number of operations, so that the history checker has few
+    operations to consider at a time.
     """
 
     name: ClassVar[str]
@@ -45,7 +45,7 @@ class Workload(ABC):
         return self._prefix + self.object_name % (generation, random.randrange(self.objects))
 
     def all_objects(self) -> list[bytes]:
-        """Returns all objects that were in use so far."""
+        """Returns the name of every checked object (a key or a key prefix) used so far."""
         return [
             self._prefix + self.object_name % (generation, place)
             for generation in range(self._operations // self.operations_max + 1)
@@ -77,12 +77,15 @@ class Workload(ABC):
 
     @abstractmethod
     async def step(self, session: Session, random: Random) -> None:
-        """Performs one step on one object.
+        """Performs the next operation, or a few related ones, on one key or key prefix.
 
         Raises KVStoreError if an operation failed or has an unknown outcome, and Violation if a
         single response violates a guarantee.
         """
 
     async def read_back(self, session: Session, key: bytes) -> None:
-        """Reads the whole object `key` after the load has ended. Raises KVStoreError."""
+        """Reads everything stored for `key`, a key or a key prefix, after the load has ended.
+
+        Raises KVStoreError.
+        """
         await session.get(key)

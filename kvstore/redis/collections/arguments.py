@@ -52,7 +52,10 @@ def parse_choice(data: bytes, choices: tuple[bytes, bytes]) -> bool:
 
 
 def parse_multi_pop(arguments: list[bytes], ends: tuple[bytes, bytes]) -> MultiPop:
-    """Parses `numkeys key... end [COUNT count]`."""
+    """Parses the arguments of LMPOP or ZMPOP: `numkeys key... end [COUNT count]`.
+
+    `end` says where to pop, and is one of `ends`: LEFT or RIGHT, or MIN or MAX.
+    """
     after_keys = 1 + parse_numkeys(arguments[0])
     if after_keys >= len(arguments):
         raise syntax_error()

@@ -28,7 +28,10 @@ class Sample(NamedTuple):
 
 
 async def scan(mapped: Mapped, cursor: int, options: list[bytes]) -> tuple[bytes, list[Item]]:
-    """Returns the next cursor and the items of one step. A small collection takes one step."""
+    """Returns the next cursor and the items for one HSCAN, SSCAN or ZSCAN call.
+
+    A small collection is returned whole.
+    """
     if not mapped:
         return b"0", []
     count, pattern = 10, b"*"

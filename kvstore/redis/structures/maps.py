@@ -102,7 +102,7 @@ def _item(entry: bytes) -> Item:
 
 
 class Mapped(Structure):
-    """A collection type whose first tree is a Map."""
+    """A collection type whose first tree maps names to values (a `Map`)."""
 
     SEPARATORS: ClassVar[tuple[int, ...]] = (HASH_BYTES,)
 
@@ -113,7 +113,7 @@ class Mapped(Structure):
 
 
 class Set(Mapped):
-    """A set: a map with empty values."""
+    """A set: a name-to-value map whose values are empty."""
 
     KIND: ClassVar[Kind] = Kind.SET
 
@@ -163,10 +163,10 @@ class Hash(Mapped):
 
     @staticmethod
     def decoded(items: Iterable[Item]) -> list[Item]:
-        """Converts items of the underlying map to fields and values."""
+        """Converts the stored name-value pairs to fields and values."""
         return [(field, stored[_ORDER_BYTES:]) for field, stored in items]
 
     @classmethod
     def in_order(cls, items: Iterable[Item]) -> list[Item]:
-        """Converts items of the underlying map to fields and values, in insertion order."""
+        """Converts the stored name-value pairs to fields and values, in insertion order."""
         return cls.decoded(sorted(items, key=lambda item: item[1]))

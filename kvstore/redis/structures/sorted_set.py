@@ -95,7 +95,7 @@ class SortedSet(Mapped):
 
     @staticmethod
     def decoded(items: Iterable[Item]) -> list[Scored]:
-        """Converts items of the underlying map to members and scores."""
+        """Converts the stored name-value pairs to members and scores."""
         return [(member, _decode(stored)) for member, stored in items]
 
 

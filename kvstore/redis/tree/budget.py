@@ -31,7 +31,7 @@ class Budget:
             raise _exceeded(f"needs more than {PAGE_BYTES_MAX >> 20} MiB of pages")
 
     async def visit(self, entries: Sequence[bytes]) -> None:
-        """Counts one step of a command, and periodically yields to other connections."""
+        """Charges the command for reading `entries`; periodically yields to other connections."""
         turn = self._visited_bytes // _BYTES_PER_TURN
         self._visited_bytes += _CALL_BYTES + _ENTRY_BYTES * len(entries) + sum(map(len, entries))
         if self._visited_bytes > VISITED_BYTES_MAX:

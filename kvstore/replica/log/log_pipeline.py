@@ -1,7 +1,7 @@
 """Group commit: writes to the commit log, one batch at a time.
 
-A *bundle* is one `Ready` of a Raft core. While the log thread writes and syncs, the bundles of
-later rounds queue up here. They form the next write, so batching needs no timer.
+A *bundle* is one `Ready` of a Raft core. While the log thread writes and syncs, later bundles queue
+up here. They form the next write, so batching needs no timer.
 
 If the disk has no space for a write, the log is unchanged. The bundles return to the head of the
 queue, and a retry writes them first. So the log never has a gap, and nothing is reported as

@@ -9,8 +9,9 @@ kind 4, stay         u64 member | u8 1: it has left                             
 
 All numbers are little-endian. Only the latest sticky record of a kind counts for its group. An
 entries record replaces its group's log from `first index` on. A bounds record names the last entry
-that the log no longer contains. A stay record starts or ends a member epoch: it names the member
-that writes from there on, and voids the group's earlier records. Without one, the epoch is 0.
+that the log no longer contains. A stay record starts or ends a member epoch (one period of this
+node's membership in the group): it names the member that writes from there on, and voids the
+group's earlier records. Without one, the epoch is 0.
 """
 
 from __future__ import annotations
@@ -157,7 +158,7 @@ def decode_bounds(payload: bytes) -> Bounds:
 
 
 def decode_member_epoch(payload: bytes) -> MemberEpoch:
-    """Decodes the member epoch in a record's payload."""
+    """Decodes a record that starts or ends a period of this node's membership in a group."""
     if len(payload) != _MEMBER_EPOCH.size:
         raise CodecError(f"a member epoch has {_MEMBER_EPOCH.size} bytes, not {len(payload)}")
     member, has_left = _MEMBER_EPOCH.unpack(payload)

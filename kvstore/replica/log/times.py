@@ -1,4 +1,4 @@
-"""Latency measurements for reports: ticks, rounds, and writes to the commit log and engine."""
+"""Latency measurements for reports: ticks, the host's passes, and log and engine writes."""
 
 from __future__ import annotations
 

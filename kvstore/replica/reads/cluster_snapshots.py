@@ -225,7 +225,10 @@ class ClusterSnapshots(Part):
     # Closing
 
     def release(self, user: str, snapshot_id: int) -> None:
-        """Ends the write pause of a snapshot and closes its views. Ignores an unknown snapshot."""
+        """Ends a cluster snapshot's write pause, and closes its engine snapshots (views).
+
+        Ignores an unknown snapshot.
+        """
         snapshot = self._snapshots.pop((user, snapshot_id), None)
         if snapshot is not None:
             self.resume(snapshot)
@@ -233,7 +236,7 @@ class ClusterSnapshots(Part):
                 snapshot.views.popitem()[1].close()
 
     def drop(self, group: GroupId) -> None:
-        """Closes the views of `group`, whose replica has closed."""
+        """Closes the engine snapshots (views) of `group`, whose replica has closed."""
         for snapshot in self._snapshots.values():
             if group in snapshot.views:
                 snapshot.views.pop(group).close()

@@ -9,7 +9,8 @@ The age of a stale read is measured at its arrival. A read that waits for a read
 after its arrival therefore has age 0, and every bound can be met.
 
 A multi-partition transaction that holds a key may already have committed. If a read would have to
-see that write, a follower waits until the intent is resolved, and the leader reads linearizably.
+see that write, a follower waits until the transaction's outcome is applied here, and the leader
+reads linearizably.
 """
 
 from __future__ import annotations
@@ -94,7 +95,7 @@ class _Reader:
         self.points = Points()
 
     def serve(self, request: LevelRead) -> bool:
-        """Answers `request`; returns False if the state is too old or an intent blocks it."""
+        """Answers `request`; returns False if the state is too old or a transaction blocks it."""
         state = self.state
         if not self._is_new_enough(request) or self.meets_intent(request):
             return False

@@ -1,4 +1,4 @@
-"""Reads of keys on which a multi-partition transaction has a write intent.
+"""Reads of keys on which a multi-partition transaction has a pending write (intent).
 
 An intent is a write that is prepared but not yet applied. Only the transaction's primary partition
 knows whether the transaction has committed, so such a read waits for a status check there. If it
@@ -28,7 +28,7 @@ Ask = Callable[[Replica, Intent], None]
 
 
 class IntentReads:
-    """Defers reads that meet write intents until the status of those transactions is known."""
+    """Defers reads of keys with prepared writes (intents) until their status is known."""
 
     def __init__(self, shared: Shared, pauses: WritePauses) -> None:
         self._pauses = pauses

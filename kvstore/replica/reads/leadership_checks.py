@@ -1,14 +1,14 @@
 """Confirms that this node still leads the groups that have waiting reads.
 
-The check runs once per round for all groups together, and asks only as many peers as a majority
-needs.
+The check runs at most once per turn of the event loop, for all groups together, and asks only as
+many peers as a majority needs.
 
 ```
  reads ─▶ core.begin_read_round ──▶ request ──▶ peer: core.confirm ─┐
  reads ◀─ core.take_read_states ◀── core.on_confirmed ◀── response ◀┘
 ```
 
-The check needs no `Ready`, no per-group message and no extra round. If a request or its response is
+The check needs no `Ready`, no per-group message and no extra turn. If a request or its response is
 lost, or the peer does not follow this leader, the group's next heartbeat settles the matter.
 """
 
@@ -47,7 +47,7 @@ class LeadershipChecks:
         """The requests to send at the end of this round, by node."""
 
     def begin(self, replica: Replica) -> None:
-        """Adds the group of `replica`, which has new reads, to this round's requests."""
+        """Adds the group of `replica`, which has new reads, to the next leadership check."""
         core, me = replica.core, replica.me
         read_round = core.begin_read_round()
         if read_round:
@@ -65,7 +65,7 @@ class LeadershipChecks:
         replica.take_confirmed()  # a sole voter confirms its reads at once
 
     def send(self) -> None:
-        """Queues this round's requests in the outbox."""
+        """Queues the collected leadership check requests in the outbox."""
         if not self._open:
             return
         self._prompt.on_asked(list(self._open))

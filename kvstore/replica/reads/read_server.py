@@ -1,4 +1,4 @@
-"""Serves reads from a partition's state: keys, scans, and the views behind consistent scans.
+"""Serves reads from a partition's state: keys, scans and consistent scans.
 
 Linearizable reads arrive here once leadership is confirmed and their read index is applied.
 
@@ -103,7 +103,10 @@ CLOSED: Final = SectionResult(Status.OK, encode_page(_NOTHING))
 
 
 class ScanViews(Part):
-    """The views that a node keeps open for consistent scans. Time is measured in ticks."""
+    """The engine snapshots (views) that a node keeps open for consistent scans.
+
+    Time is measured in ticks.
+    """
 
     def __init__(self, shared: Shared) -> None:
         self._replicas = shared.replicas
@@ -113,13 +116,14 @@ class ScanViews(Part):
         self._views: dict[tuple[GroupId, int], tuple[PartitionView, int, str]] = {}
 
     def __len__(self) -> int:
-        """Returns the number of open views."""
+        """Returns the number of engine snapshots that are open for scans."""
         return len(self._views)
 
     def open(self, group: GroupId, state: PartitionState, scan: Scan, user: str) -> SectionResult:
-        """Opens the scan's view of `state`, unless it is already open, and returns its first page.
+        """Opens an engine snapshot (view) of `state` for the scan, and returns its first page.
 
-        Call this only when a read of `state` would be linearizable.
+        A view that is already open is reused. Call this only when a read of `state` would be
+        linearizable.
         """
         if (group, scan.view) not in self._views:
             views_max = max(VIEWS_MAX, 2 * len(self._replicas))
@@ -133,7 +137,7 @@ class ScanViews(Part):
         return self.answer(group, scan)
 
     def answer(self, group: GroupId, scan: Scan) -> SectionResult:
-        """Serves `scan` from a view that was opened earlier.
+        """Serves `scan` from an engine snapshot (view) that was opened earlier.
 
         A follower without that view redirects to the leader: a failed call may have sent the client
         to the wrong node.
@@ -157,12 +161,12 @@ class ScanViews(Part):
         return SectionResult(Status.OK, encode_page(page), "", None, *where)
 
     def drop(self, group: GroupId) -> None:
-        """Closes the views of `group`, whose replica has closed."""
+        """Closes the scans' engine snapshots (views) of `group`, whose replica has closed."""
         for key in [key for key in self._views if key[0] == group]:
             self._views.pop(key)[0].close()
 
     def tick(self) -> None:
-        """Closes the views that have been idle for too long."""
+        """Closes the scans' engine snapshots (views) that have been idle for too long."""
         self._ticks += 1
         while self._views:
             key, (view, last, _user) = next(iter(self._views.items()))
@@ -172,7 +176,7 @@ class ScanViews(Part):
             view.close()
 
     def close(self) -> None:
-        """Closes all views."""
+        """Closes all engine snapshots (views) that are open for scans."""
         while self._views:
             self._views.popitem()[1][0].close()
 
@@ -276,7 +280,8 @@ def _scan(
 ) -> SectionResult | None:
     """Returns the response to a scan, or None if it has found only a long run of expired keys.
 
-    The scan then continues in the host's next round, on a snapshot of the current state.
+    The scan then continues in the host's next pass over its groups, on a snapshot of the current
+    state.
     """
     source = request.view or state
     try:

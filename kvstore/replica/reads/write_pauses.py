@@ -1,8 +1,8 @@
 """Briefly pauses a partition's writes, so that a scan can read a state that really existed.
 
-If a scan meets intents, the partition must not change while the scan checks the status of their
-transactions (intent_reads.py). During a pause the leader proposes no client writes and no expiries.
-These stay queued, and reads continue.
+If a scan meets prepared writes (intents), the partition must not change while the scan checks the
+status of their transactions (intent_reads.py). During a pause the leader proposes no client writes
+and no expiries. These stay queued, and reads continue.
 """
 
 from __future__ import annotations

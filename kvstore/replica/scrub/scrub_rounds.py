@@ -1,12 +1,12 @@
-"""The leader's part of a scrub: logs a mark entry, collects the members' hashes, compares them.
+"""The leader's part of a scrub: logs a marker entry, and compares the members' hashes at it.
 
 ```
  due, or requested ──▶ mark proposed ──▶ hashes of all reachable members, ──▶ verdict
                                          or a timeout
 ```
 
-A round ends without a verdict if its leader loses leadership. The next leader schedules its rounds
-from the last verdict that it has heard of.
+One such comparison (a round) ends without a verdict if its leader loses leadership. The next leader
+schedules its rounds from the last verdict that it has heard of.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _SPREAD: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class ScrubResult:
-    """The result of a finished scrub round."""
+    """The result of a finished comparison of a group's replicas (scrub)."""
 
     term: Term
     index: Index
@@ -61,7 +61,7 @@ class _Round:
 
 
 class ScrubRounds:
-    """Runs the scrub rounds of the groups that this node leads. Time is measured in ticks."""
+    """Runs the replica comparisons (scrubs) of the groups led here. Time is measured in ticks."""
 
     def __init__(
         self,
@@ -69,7 +69,7 @@ class ScrubRounds:
         interval_ticks: int | None,
         decided: Callable[[Replica, ScrubResult], None],
     ) -> None:
-        """`interval_ticks` is the time between a group's rounds; None scrubs only on request.
+        """`interval_ticks` is the time between a group's scrubs; None scrubs only on request.
 
         `decided` is called with each verdict, after the verdict is queued for the members.
         """
@@ -115,7 +115,7 @@ class ScrubRounds:
             known.pop(group, None)
 
     def tick(self) -> None:
-        """Ends the rounds that have timed out, and starts requested or due ones."""
+        """Ends replica comparisons (scrubs) that timed out, and starts requested or due ones."""
         self._ticks += 1
         for group, round_ in list(self._rounds.items()):
             if not self._still_leads(group, round_.term):

@@ -6,9 +6,9 @@
  each replica  mark applied ──▶ engine view ──▶ hash, throttled    └──▶ if diverged: quarantine
 ```
 
-A *mark* is a log entry. The host stops applying at a mark, and opens a view of the state at exactly
-that index. Only a new mark from the current term is hashed: marks that are replayed after a
-restart, or that a lagging follower finds from earlier terms, are ignored.
+A *mark* is a log entry. The host stops applying at a mark, and opens an engine snapshot (view) of
+the state at exactly that index. Only a new mark from the current term is hashed: marks that are
+replayed after a restart, or that a lagging follower finds from earlier terms, are ignored.
 
 If the verdict names a replica as diverged, its node durably quarantines the state and stops at
 once. The state is then never read again, and the replica neither sends messages nor votes.
@@ -72,7 +72,10 @@ class ScrubRecord:
 
 
 class Scrubber(Part):
-    """Hashes this node's replicas at scrub marks, reports the hashes, and acts on verdicts."""
+    """Hashes this node's replicas at the log entries that start scrubs (replica comparisons).
+
+    Reports the hashes to the leader, and acts on its verdicts.
+    """
 
     def __init__(self, shared: Shared, policy: ScrubPolicy) -> None:
         self._policy = policy
@@ -143,7 +146,7 @@ class Scrubber(Part):
             self._on_reply(group, message)
 
     def tick(self) -> None:
-        """Continues hashing, resends unanswered hashes, and advances the leader's rounds."""
+        """Continues hashing, resends unanswered hashes, and advances the scrubs led here."""
         self._ticks += 1
         if self._readings:
             self._read()

@@ -28,8 +28,8 @@ class StateHasher:
     """Hashes one replica's state as of the moment this object is created.
 
     The hash is XXH3 over the state's records in key order (codec/peer/snapshot.py). It excludes the
-    generation, which differs between replicas, and the configuration, which a replica stores only
-    after a snapshot or a membership change.
+    number of the local copy (generation), which differs between replicas, and the configuration,
+    which a replica stores only after a snapshot or a membership change.
     """
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
@@ -56,7 +56,7 @@ class StateHasher:
         return len(data)
 
     def close(self) -> None:
-        """Closes the view."""
+        """Closes the engine snapshot that is being hashed."""
         self._pages.close()
 
 
@@ -87,8 +87,8 @@ class Reading:
 class Pace:
     """Limits the bytes that scrubs read per tick.
 
-    The size of a state is unknown in advance, and its view pins old engine files. So a long-running
-    scrub speeds up, until it reaches the full rate.
+    The size of a state is unknown in advance, and the engine snapshot that a scrub reads pins old
+    engine files. So a long-running scrub speeds up, until it reaches the full rate.
     """
 
     def __init__(self, bytes_per_tick: int, full_bytes_per_tick: int, hurry_ticks: int) -> None:

@@ -5,11 +5,11 @@
  persisted         in one engine batch                      of the bundle, persisted
 ```
 
-Any later `Ready` of the group waits meanwhile. The state and the log are stored separately, so they
-cannot change atomically. The generation therefore records the snapshot that it came from. If a
-restart finds the generation switched but the log's new compaction point (bounds) not yet written,
-it completes the installation (replica/recovery.py). If the generation is not switched, nothing has
-changed.
+Any later `Ready` of the group waits meanwhile. A *generation* is one copy of a group's state in the
+engine. The state and the log are stored separately, so they cannot change atomically. The
+generation therefore records the snapshot that it came from. If a restart finds the generation
+switched but the log's new compaction point (bounds) not yet written, it completes the installation
+(replica/recovery.py). If the generation is not switched, nothing has changed.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class SnapshotInstaller(Part):
         keep all segments, because it does not yet record where those groups' logs now start."""
 
     def tick(self) -> None:
-        """Retries the steps that the engine refused."""
+        """Retries the installation steps that the engine refused."""
         self.steps.tick()
 
     def begin(
@@ -103,7 +103,10 @@ class SnapshotInstaller(Part):
 
 
 def drop_other_generations(engine: Engine, group: GroupId, current: int) -> None:
-    """Deletes all generations but `current` and the next, which may be a partial snapshot."""
+    """Deletes all copies (generations) of a group's state but `current` and the next.
+
+    The next one may be a partly received snapshot.
+    """
     batch = engine.new_batch()
     for start, end in (
         (replica_prefix(group, 0), replica_prefix(group, current)),

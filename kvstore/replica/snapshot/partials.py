@@ -1,7 +1,8 @@
 """Keeps what interrupted snapshots have written, for as long as another snapshot may reuse it.
 
-A *partial snapshot* is the content of the generation after a group's current one. It has no record
-of its own: the next stream verifies each key (writer.py). A node has at most one for each group.
+A *partial snapshot* is the content of the copy (generation) of a group's state that follows the
+current one. It has no record of its own: the next stream verifies each key (writer.py). A node has
+at most one for each group.
 """
 
 from __future__ import annotations
@@ -61,9 +62,10 @@ class PartialSnapshots:
             self._delete(group)
 
     def claim(self, group: GroupId, *, can_resume: bool) -> bool:
-        """Hands the next generation to a new stream, and returns whether it has records to reuse.
+        """Hands the next copy (generation) of a group's state to a new snapshot stream.
 
-        Otherwise the generation is emptied first, which may raise ResourceExhausted.
+        Returns whether the copy has records to reuse. Otherwise it is emptied first, which may
+        raise ResourceExhausted.
         """
         partial = self._kept.get(group)
         if can_resume and partial is not None and partial.ticks_left > 0:

@@ -1,4 +1,4 @@
-"""Reads a snapshot from a view of the engine, and leaves out the records that the receiver has.
+"""Reads a Raft snapshot from the engine, and leaves out the records that the receiver has.
 
 codec/peer/snapshot.py describes the stream, and writer.py is its other end.
 """
@@ -77,7 +77,7 @@ class StateReader:
             self._unmatched = dict.fromkeys(hashes)
 
     def close(self) -> None:
-        """Closes the view."""
+        """Closes the engine snapshot that is being read."""
         self._pages.close()
 
     def _read_all(self) -> bytes:

@@ -106,9 +106,10 @@ class SnapshotReceiver(Part):
         self._answer(group, chunk, stream.expected, stream.writer.inventory)
 
     def take(self, group: GroupId, snapshot: SnapshotMeta) -> int:
-        """Hands the complete `snapshot` over to the caller, and returns its generation.
+        """Hands the complete `snapshot` over to the caller.
 
-        Raises InvariantViolation if that snapshot has not been received.
+        Returns the number (generation) of the copy of the group's state that holds it. Raises
+        InvariantViolation if that snapshot has not been received.
         """
         stream = self.streams.get(group)
         if stream is None or not stream.is_whole or stream.request.snapshot != snapshot:

@@ -1,9 +1,9 @@
 """Sends snapshots to followers that need compacted entries (Raft dissertation, 5.3).
 
-A snapshot is read from a view of the engine, chunk by chunk, as the receiver acknowledges them. A
-few chunks are in flight at a time (`Window`). They are kept until acknowledged, and resent after a
-short silence. After a long silence the sender reports a failure to the core, which starts a new
-snapshot.
+A snapshot is read from a point-in-time view of the engine, chunk by chunk, as the receiver
+acknowledges them. A few chunks are in flight at a time (`Window`). They are kept until
+acknowledged, and resent after a short silence. After a long silence the sender reports a failure to
+the core, which starts a new snapshot.
 
 The sender keeps nothing of a failed stream: neither its view nor the log after its index. A new
 stream, from any leader and at any index, resumes the transfer by leaving out the records that the
@@ -177,7 +177,7 @@ class SnapshotSender(Part):
             self._drop(key)
 
     def close(self) -> None:
-        """Ends all streams, and closes their views."""
+        """Ends all streams, and closes the engine snapshots that they read."""
         for key in list(self._streams):
             self._drop(key)
 

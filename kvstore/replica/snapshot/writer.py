@@ -27,7 +27,7 @@ from kvstore.storage.engine.keys import replica_end, replica_prefix
 
 
 class StateWriter:
-    """Turns the chunks of one stream into one generation of a group's state."""
+    """Writes the chunks of one snapshot stream into a new copy (generation) of a group's state."""
 
     def __init__(
         self, engine: Engine, group: GroupId, generation: int, stream: int, page_bytes: int
@@ -53,7 +53,7 @@ class StateWriter:
 
     def list_first_range(self) -> None:
         """Lists the first records that are present, in response to a resumable stream's first
-        chunk. Without this call, the generation must be empty."""
+        chunk. Without this call, the copy that is being written must be empty."""
         self._list(self._read_from(self._prefix))
 
     def write(self, data: bytes) -> None:

@@ -1,8 +1,8 @@
 """Streams a backup of one partition: its data at one moment, in chunks.
 
-The node confirms its leadership (ReadIndex), as for any read. It then opens a view of the engine
-and sends its contents at the reader's pace. Losing leadership meanwhile does no harm: the view does
-not change, and contains every write acknowledged before the call.
+The node confirms its leadership (ReadIndex), as for any read. It then opens a point-in-time view of
+the engine and sends its contents at the reader's pace. Losing leadership meanwhile does no harm:
+the view does not change, and contains every write acknowledged before the call.
 
 If the request names a snapshot of the cluster, the chunks come from that snapshot's view instead.
 
@@ -60,7 +60,7 @@ class BackupService:
 
     @property
     def views(self) -> int:
-        """The number of open views."""
+        """The number of engine snapshots (views) that are open for backups."""
         return len(self._views)
 
     def handler(self) -> Methods:
@@ -68,7 +68,7 @@ class BackupService:
         return service(ADMIN, self)
 
     def close(self) -> None:
-        """Closes all views. Running backups end as if the node had crashed."""
+        """Closes the backups' engine snapshots. Running backups end as if the node had crashed."""
         self._closed = True
         while self._views:
             self._views.popitem()[0].close()

@@ -45,7 +45,10 @@ class Place:
 
 
 class Asking:
-    """One Join or Rejoin request. The response has a replica id and a map that contains it."""
+    """One Join or Rejoin request.
+
+    The response has a replica id and a cluster map that contains it.
+    """
 
     def __init__(
         self, method: Method[Any, Any], request: Message, open_channel: OpenChannel, no: str

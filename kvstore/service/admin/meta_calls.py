@@ -66,7 +66,7 @@ class MetaCalls:
     async def answer(
         self, method: Method[Q, R], request: Q, decide: Callable[[ClusterMap, Q], Awaitable[R]]
     ) -> R:
-        """Runs `decide` with the latest map and `request` on the leader of the meta group.
+        """Runs `decide` with the latest cluster map and `request` on the leader of the meta group.
 
         `request` must have a field `is_passed_on`. Raises Unavailable if no node can decide now,
         and OutcomeUnknown if the decision may still take effect.
@@ -126,7 +126,10 @@ class MetaCalls:
         return self._open_for(caller_context.caller.user or "")
 
     async def propose(self, command: MetaCommand, result: Callable[[ClusterMap], T | None]) -> T:
-        """Proposes `command`, waits until `result(map)` is not None, and returns that value."""
+        """Proposes `command`, and waits until `result` finds its effect in the cluster map.
+
+        Returns the first value of `result(map)` that is not None.
+        """
         host = self._view.host
         try:
             host.propose_meta(command)

@@ -1,6 +1,6 @@
 """Reports to the meta group that a partition's move has ended (Admin.EndMove).
 
-The partition's leader repeats the report until the map has changed.
+The partition's leader repeats the report until the cluster map has changed.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class MoveEnds:
             _log.debug("the end of a move is not in the map yet", reason=str(problem))
 
     async def end_move(self, request: pb.EndMoveRequest, _context: Context) -> pb.EndMoveResponse:
-        """Proposes to record the end of a move in the map."""
+        """Proposes to record the end of a move in the cluster map."""
         return await self._calls.answer(END_MOVE, request, self._decide)
 
     async def _decide(

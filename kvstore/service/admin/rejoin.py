@@ -155,8 +155,8 @@ class RejoinService:
         """Undoes an unfinished promotion of `replica` to meta group voter, and tells the node to
         retry.
 
-        This applies if the map lists `replica` as a voter but the Raft configuration does not.
-        Without its data, the replica could never complete the promotion.
+        This applies if the cluster map lists `replica` as a voter but the Raft configuration does
+        not. Without its data, the replica could never complete the promotion.
         """
         if not cluster_map.level or replica not in cluster_map.voters:
             return

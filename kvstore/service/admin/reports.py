@@ -34,7 +34,7 @@ class StatusReports:
         """The number of completed polls, whether or not all nodes responded."""
 
     def ask(self) -> bool:
-        """Starts a poll of all nodes. Returns False if the previous poll is still running."""
+        """Starts polling all nodes for their status. Returns False if a poll is still running."""
         if self._asking is not None and not self._asking.done():
             return False
         self._asking = asyncio.get_running_loop().create_task(self._ask_all())

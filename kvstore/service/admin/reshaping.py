@@ -1,6 +1,7 @@
 """Drains and removes nodes, and pauses rebalancing, at an operator's request (Admin.Reshape).
 
-This module changes only the map. The planner then moves partitions (`control/rebalancer.py`).
+This module changes only the cluster map. The planner then moves partitions
+(`control/rebalancer.py`).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Authenticates the caller of each RPC and checks it against `permissions.py`.
 
-A caller's rights are looked up once per connection, token and access epoch. Long-running calls are
-checked again when the epoch changes.
+A caller's rights are looked up once per connection, token and version of the users and roles.
+Long-running calls are checked again when that version changes.
 
 A node that is cut off from the others may not know the latest users. Instead of refusing a caller,
 it answers Unavailable, because another node may allow the call. A node that has just started serves

@@ -129,9 +129,9 @@ def _check_change(key: bytes, argument: bytes, rights: Rights) -> Forbidden | No
 
 
 def _check_end(key: bytes, _argument: bytes, rights: Rights) -> Forbidden | None:
-    """Checks the permission for a step that ends a multi-partition transaction.
+    """Checks the permission for a request that ends a multi-partition transaction.
 
-    Read or write permission for the key is enough, because the step also needs the transaction's
+    Read or write permission for the key is enough, because the request also needs the transaction's
     id, which only the nodes and the transaction's own client know.
     """
     if rights.may_end or rights.writes.has(key) or rights.reads.has(key):
@@ -140,7 +140,7 @@ def _check_end(key: bytes, _argument: bytes, rights: Rights) -> Forbidden | None
 
 
 def _check_cleanup(key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
-    """Checks the permission for a step that cleans up after a multi-partition transaction.
+    """Checks the permission for a request that cleans up after a multi-partition transaction.
 
     The user needs read or write permission for the key, unless it is an anchor key: a made-up key
     that names a partition in which the transaction only read ranges.

@@ -174,8 +174,10 @@ class GatewayCalls:
         return page
 
     async def _scan(self, request: pb.ScanRequest, timeout_s: float) -> pb.ScanResponse:
-        """Reads one page, and returns it with the next page's cursor. The cursor of a consistent
-        scan pins that scan's views."""
+        """Reads one page, and returns it with the next page's cursor.
+
+        The cursor of a consistent scan names the engine snapshots that the scan reads.
+        """
         limit = min(request.limit or _PAGE_KEYS_MAX, _PAGE_KEYS_MAX)
         receipts: list[Receipt] = []
         client = self._caller_client()

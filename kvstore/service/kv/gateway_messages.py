@@ -216,5 +216,5 @@ def record_message(key: bytes, record: Record) -> pb.Record:
 
 
 def receipt_message(receipt: Receipt) -> pb.Receipt:
-    """Converts a receipt to a message."""
+    """Converts a receipt (which node served a request, from which state) to protobuf."""
     return set_receipt(pb.Receipt(), receipt)

@@ -25,7 +25,7 @@ from kvstore.service.rpc.handlers import Context, require_cluster, time_left_s
 
 
 class SnapshotCalls:
-    """Handles the steps of snapshots for the partitions that this node leads."""
+    """Handles the requests that take a cluster snapshot, for the partitions led here."""
 
     def __init__(self, view: NodeView, resolver: IntentResolver, random: Random) -> None:
         self._view = view
@@ -34,7 +34,7 @@ class SnapshotCalls:
         self._random = random
 
     async def snapshot(self, request: pb.SnapshotRequest, context: Context) -> pb.SnapshotResponse:
-        """Performs one step of a snapshot."""
+        """Performs one step of a cluster snapshot, such as pausing or resuming writes."""
         require_cluster(self._view.cluster_id, request.cluster_id)
         check_versioned_rules(self._view.cluster_level, "a snapshot")
         user, left_s = current_user(), time_left_s(context)

@@ -146,7 +146,7 @@ def _check_operations(
 def _check_step(
     kind: int, argument: bytes, partition: PartitionId, partitions: int, limits: Limits
 ) -> None:
-    """Checks a step of a transaction over several partitions."""
+    """Validates a two-phase commit request, such as a prepare or a commit."""
     if kind == OperationKind.PREPARE:
         prepare = decode_prepare(argument)
         transaction = prepare.transaction

@@ -1,5 +1,6 @@
-"""Decides which peers this node accepts: members of its cluster whose replica id and incarnation
-are the ones that the cluster knows.
+"""Decides which peers this node accepts: cluster members with the expected replica id and data.
+
+A node's data are identified by a random id, its *incarnation*. "The map" is the cluster map.
 
 | the sender's handshake shows | its stream is |
 | --- | --- |
@@ -58,9 +59,11 @@ class Introductions:
         is_heard: Callable[[ReplicaId], bool],
         on_unknown: Callable[[str], None],
     ) -> None:
-        """`process` is a random id of this process. `is_heard` returns whether a peer was heard
-        from recently. `on_unknown` is called if peers have recorded a different incarnation of this
-        node's data."""
+        """`process` is a random id of this process.
+
+        `is_heard` returns whether a peer was heard from recently. `on_unknown` is called if peers
+        have recorded another random id (incarnation) for this node's data.
+        """
         self._me = me
         self._incarnation = incarnation
         self._level = level
@@ -143,7 +146,7 @@ class Introductions:
         )
 
     def objection_to_this_node(self) -> str | None:
-        """Returns why the map rejects this node's incarnation, or None if it does not."""
+        """Returns why the cluster map rejects the random id of this node's data, or None."""
         own = self.own(self._me)
         wrong = self._objection_to_incarnation(self._me, own)
         return None if wrong is None else wrong.sentence

@@ -185,8 +185,8 @@ def require_cluster(own: str, asked: str) -> None:
 
 
 def require_recovered(own_epoch: int, asked_epoch: int) -> None:
-    """Raises Unavailable if the client's map is from after a disaster recovery that this node
-    missed."""
+    """Raises Unavailable if the client's cluster map is from after a disaster recovery that this
+    node missed."""
     if has_missed_recovery(own_epoch, asked_epoch):
         raise Unavailable("this node's data are from before the cluster was recovered")
 

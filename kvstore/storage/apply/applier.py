@@ -1,4 +1,4 @@
-"""Applies committed entries: a whole round, over all groups, as one engine write.
+"""Applies the committed entries of all groups as one engine write. One such batch is a *round*.
 
 Apply depends only on the log and the state, so every replica reaches the same bytes. Data,
 sessions, the applied index and the group's configuration are written in one batch. After a crash
@@ -42,7 +42,7 @@ small command can reach the limit: it may rewrite large values, check ranges, or
 
 
 class _Way(Protocol):
-    """An apply path, fast or general, for the commands of one partition in one round."""
+    """An apply path, fast or general, for the commands of one partition in one engine write."""
 
     revision: int
     clock_ms: int
@@ -60,7 +60,7 @@ class _Way(Protocol):
 
 
 class _Part:
-    """The decoded entries of one partition in this round."""
+    """The decoded entries of one partition in the batch that is being applied."""
 
     __slots__ = ("commands", "engine_keys", "entries", "is_simple", "state")
 
@@ -94,9 +94,9 @@ def apply_round(
 
     Once ROUND_WORK_BYTES is reached, the remaining entries are not applied and have no results.
 
-    Results are encoded as in codec/results.py. An empty command, a membership change or a scrub
-    mark changes no data and has an empty result. `heads` caches record headers to save reads.
-    Either pass the same cache on every call for an engine, or never pass one.
+    Results are encoded as in codec/results.py. An empty command, a membership change or the entry
+    that starts a scrub changes no data and has an empty result. `heads` caches record headers to
+    save reads. Either pass the same cache on every call for an engine, or never pass one.
 
     Engine errors propagate. Raises InvariantViolation if an entry does not follow the applied
     index, or if a command does not decode, which no leader proposes. After an error nothing was

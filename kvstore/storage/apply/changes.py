@@ -1,8 +1,9 @@
 """The general apply path, for commands that read records: conditions, transactions, expiry.
 
-One `PartitionChanges` applies all commands of one partition in one round, in order. It reads each
-record on first use, and buffers its changes until all commands are done, so only the last record of
-each key enters the batch. Nothing here reads a clock: the time comes from the entries.
+One `PartitionChanges` applies all commands of one partition that share an engine write, in order.
+It reads each record on first use, and buffers its changes until all commands are done, so only the
+last record of each key enters the batch. Nothing here reads a clock: the time comes from the
+entries.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ _WRITES_ONE: Final = bytes([kind for kind in CLIENT_KINDS if OPERATIONS[kind].ke
 
 
 class PartitionChanges:
-    """Applies any kind of command to one partition, for one round.
+    """Applies any kind of command to one partition, for one engine write.
 
     `revision` and `clock_ms` are the partition's values after the commands applied so far.
     """

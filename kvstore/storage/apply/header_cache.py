@@ -56,7 +56,8 @@ class HeadCache:
     """The headers of recently written keys, by full engine key.
 
     The cache stays correct because only the applier writes data: it updates the headers together
-    with the records, and clears the cache if a round fails. A new generation uses different keys.
+    with the records, and clears the cache if applying a batch fails. A new copy of a partition
+    (generation) uses different keys.
 
     Two halves are cheaper than an exact LRU order. When the young half is full, it replaces the old
     half. A key that is written in between moves back to the young half.
@@ -94,7 +95,10 @@ class HeadCache:
         return unknown
 
     def trim(self) -> None:
-        """Ends a round: evicts the old half if the young half is full."""
+        """Evicts the old half of the cache if the young half is full.
+
+        Call after each applied batch.
+        """
         if self._young_bytes > self._half_bytes_max:
             self._old, self.young, self._young_bytes = self.young, {}, 0
 

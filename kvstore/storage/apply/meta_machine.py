@@ -1,7 +1,7 @@
 """The meta group's state machine: the cluster map, users and roles, stored in the engine.
 
-The map and the users have separate epochs. Clients follow the map's epoch, which a change of users
-leaves alone.
+The map and the users have separate versions (epochs). Clients follow the map's epoch, which a
+change of users leaves alone.
 """
 
 from __future__ import annotations
@@ -55,9 +55,10 @@ class MetaMachine:
         self.access = decode_access(access) if access else Access()
 
     def apply(self, entries: Sequence[Entry]) -> bool:
-        """Applies `entries`, which must follow the applied index; returns whether the map changed.
+        """Applies `entries`, and returns whether the cluster map changed.
 
-        Engine errors propagate, and then nothing was applied.
+        The entries must follow the applied index. Engine errors propagate, and then nothing was
+        applied.
         """
         cluster_map, access = self.after(entries)
         applied_index = entries[-1].index

@@ -12,7 +12,7 @@ _FETCH_MAX: Final = 64
 
 
 class Overlay(Generic[T]):
-    """Pending changes over a read-only map. `begin` sets a savepoint to roll back to."""
+    """Pending changes over a read-only mapping. `begin` sets a savepoint to roll back to."""
 
     def __init__(self, read: Callable[[Sequence[bytes]], Sequence[T | None]]) -> None:
         """`read` returns the underlying value of each key."""

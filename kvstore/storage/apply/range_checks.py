@@ -1,8 +1,8 @@
 """Verifies the range checks of transactions (codec/range_check.py) during apply.
 
-A check sees the records as the earlier commands of the round left them. Its cost counts only keys
-that exist at that point of the log, so all replicas agree on it regardless of how they group
-entries into rounds.
+A check sees the records as the earlier commands of the same batch of entries left them. Its cost
+counts only keys that exist at that point of the log, so all replicas agree on it regardless of how
+they group entries into batches.
 """
 
 from __future__ import annotations
@@ -31,7 +31,10 @@ Expire = Callable[[bytes, int], None]
 
 
 class RangeChecker:
-    """Checks ranges of one partition for one round. Reads each stored record at most once."""
+    """Checks ranges of one partition for one batch of entries.
+
+    Reads each stored record at most once.
+    """
 
     def __init__(self, state: PartitionState, records: Overlay[bytes]) -> None:
         self._state = state

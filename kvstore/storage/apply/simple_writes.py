@@ -32,7 +32,7 @@ class SimpleWrites:
         engine_keys: list[list[bytes]],
         known: dict[bytes, Head],
     ) -> None:
-        """`engine_keys` holds the keys of each entry in this round.
+        """`engine_keys` holds the keys of each entry in the batch that is being applied.
 
         `known` holds their headers, and is updated in place.
         """

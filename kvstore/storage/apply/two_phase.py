@@ -61,7 +61,7 @@ CheckRanges = Callable[[Transaction], StepAnswer | None]
 
 
 class Steps:
-    """Applies prepare, commit, resolve, abort and forget steps to one partition."""
+    """Applies two-phase commit steps to one partition: prepare, commit, resolve, abort, forget."""
 
     def __init__(
         self,
@@ -98,7 +98,10 @@ class Steps:
         return StepAnswer(StepStatus.DONE)
 
     def _prepare(self, argument: bytes, index: Index, clock_ms: int, rules: int) -> StepAnswer:
-        """Creates an intent, unless another intent conflicts. A retry gets the same result."""
+        """Locks a transaction's keys and stores its writes, unless another's locks conflict.
+
+        A retry gets the same result.
+        """
         step = decode_prepare(argument)
         intent, reason = self._intents.get(step.id), Pass.PREPARE
         if intent is None:

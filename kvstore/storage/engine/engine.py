@@ -47,13 +47,13 @@ class EngineView(Protocol):
         keys_only: bool = False,
         reverse: bool = False,
     ) -> EnginePage:
-        """Returns a page of the view, with the limits and order of `Engine.scan`.
+        """Returns a page of this engine snapshot, with the limits and order of `Engine.scan`.
 
-        Both bounds must lie in the view's range. An `end` of None means the end of the view.
+        Both bounds must lie in the snapshot's range. An `end` of None means the end of that range.
         """
 
     def close(self) -> None:
-        """Closes the view. Idempotent; must be called before the engine is closed."""
+        """Closes the engine snapshot. Idempotent; must be called before the engine is closed."""
 
 
 class WriteBatch(Protocol):
@@ -170,5 +170,5 @@ class ViewPages:
         return page
 
     def close(self) -> None:
-        """Closes the view. Idempotent; must be called before the engine is closed."""
+        """Closes the engine snapshot. Idempotent; must be called before the engine is closed."""
         self._view.close()

@@ -37,7 +37,7 @@ class NodeRecord(IntEnum):
 
 @unique
 class Keyspace(IntEnum):
-    """The parts of one generation of a group, each under its own prefix."""
+    """The parts of one copy (generation) of a group's state, each under its own prefix."""
 
     STATE = 1
     """One record: applied index, its term, and revision."""
@@ -60,7 +60,7 @@ class Keyspace(IntEnum):
 
 
 def generation_key(group: GroupId) -> bytes:
-    """Returns the key of the record that names the current generation of `group`."""
+    """Returns the key of the record that names the current copy (generation) of `group`'s state."""
     return _NODE_KEY.pack(_NODE, NodeRecord.GENERATION, group)
 
 
@@ -70,7 +70,10 @@ def quarantine_key(group: GroupId) -> bytes:
 
 
 def section_prefix(group: GroupId, generation: int, section: Keyspace) -> bytes:
-    """Returns the key prefix of `section`, which is the whole key of a single-record section."""
+    """Returns the engine key prefix of one kind of a group's records (`section`).
+
+    For a kind that has a single record, the prefix is the whole key.
+    """
     return _PARTITION_KEY.pack(_PARTITION, group, generation, section)
 
 
@@ -80,7 +83,7 @@ def section_end(group: GroupId, generation: int, section: Keyspace) -> bytes:
 
 
 def section_of(key: bytes) -> bytes:
-    """Returns the section prefix of a partition's `key`."""
+    """Returns the prefix of an engine `key` that names its group, copy and kind of record."""
     return key[: _PARTITION_KEY.size]
 
 
@@ -91,10 +94,10 @@ def is_data_key(key: bytes) -> bool:
 
 
 def replica_prefix(group: GroupId, generation: int) -> bytes:
-    """Returns the prefix of all keys of one generation of `group`."""
+    """Returns the prefix of all engine keys of one copy (generation) of `group`'s state."""
     return _PARTITION_KEY.pack(_PARTITION, group, generation, 0)[:-1]
 
 
 def replica_end(group: GroupId, generation: int) -> bytes:
-    """Returns the first key after one generation of `group`."""
+    """Returns the first engine key after one copy (generation) of `group`'s state."""
     return replica_prefix(group, generation + 1)

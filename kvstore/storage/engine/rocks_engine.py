@@ -171,7 +171,7 @@ class RocksView:
         keys_only: bool = False,
         reverse: bool = False,
     ) -> EnginePage:
-        """Implements `EngineView.scan`: reads one page across the parts of the view."""
+        """Implements `EngineView.scan`: reads one page across the parts of the engine snapshot."""
         if self._engine.is_closed or self._iterators is None:
             raise InvariantViolation("a view was used after it or its engine was closed")
         reader = PageReader(limit=limit, bytes_max=bytes_max, keys_only=keys_only, reverse=reverse)
@@ -200,8 +200,8 @@ class RocksEngine:
     With `reserve_bytes`, the free space that the node keeps on the disk, a thread reclaims the
     space of deleted keys until the engine is closed.
 
-    The engine's memory is limited to `block_cache_bytes` and `memtables_bytes`, plus its open
-    files and the memtables that open views pin.
+    The engine's memory is limited to `block_cache_bytes` and `memtables_bytes`, plus its open files
+    and the memtables that open snapshots (views) pin.
 
     Opening raises ConfigurationError if the directory is in use or this release cannot read it, and
     CorruptionError if its files are damaged.
@@ -394,7 +394,7 @@ class RocksEngine:
         return self.number("live-sst-files-size") + self.number("cur-size-all-mem-tables")
 
     def close(self) -> None:
-        """Stops the reclaimer, and closes all views and the database. Idempotent."""
+        """Stops the reclaimer, and closes all engine snapshots and the database. Idempotent."""
         if not self._closed:
             self._closed = True
             if self._reclaimer is not None:

@@ -9,7 +9,7 @@ it from the last logged time by the node's monotonic clock, and puts the time in
 a TTL or expire a key. So the clock never goes back, and no wall clock is used. While a partition
 has no leader its clock stands still, so keys may live longer than their TTL, but never shorter.
 
-A key that a multi-partition transaction holds does not expire until the intent is resolved.
+A key that a multi-partition transaction holds does not expire until the transaction releases it.
 
 Readers never see a key that has expired by this clock. Since the clock is in the log, no replica
 later shows a key that another has hidden. A log entry eventually removes the key. Until then,
@@ -35,7 +35,10 @@ _PAGE_BYTES: Final = 1 << 20
 
 
 def expiry_key(prefix: bytes, expiry_ms: int, key: bytes) -> bytes:
-    """Returns the engine key of the index entry for `key`. `prefix` is the section prefix."""
+    """Returns the engine key of the expiry index entry for `key`.
+
+    `prefix` is the prefix that all keys of the partition's expiry index share.
+    """
     return prefix + _EXPIRY.pack(expiry_ms) + key
 
 

@@ -5,9 +5,10 @@ section prefix                                                  the head (codec/
 section prefix | u64 revision | u64 bytes, big-endian           the events of one log entry
 ```
 
-`revision` is the entry's last revision, and `bytes` is the size of all events before it. Apply
-writes both kinds of record, so the history is the same on all replicas and is part of snapshots.
-Leaders decide through log entries how far back it goes (replica/watch/history.py).
+The section prefix starts all engine keys of this history. `revision` is the entry's last revision,
+and `bytes` is the size of all events before it. Apply writes both kinds of record, so the history
+is the same on all replicas and is part of snapshots. Leaders decide through log entries how far
+back it goes (replica/watch/history.py).
 """
 
 from __future__ import annotations
@@ -125,7 +126,7 @@ class History:
 
 
 class HistoryChanges:
-    """One round's changes to a history, which are written atomically with the round's batch."""
+    """The changes that a batch of applied entries makes to a history, in the same engine write."""
 
     __slots__ = ("_batch", "_end", "_prefix", "added", "added_after", "bytes", "head")
 

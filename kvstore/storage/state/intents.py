@@ -155,14 +155,14 @@ def _claims(compared: Sequence[bytes], branches: Sequence[Operations]) -> Claims
 
 
 class _IntentForm:
-    """The storage format of intents."""
+    """The storage format of intents: the locks and pending writes of prepared transactions."""
 
     def encode(self, value: Intent) -> bytes:
-        """Encodes an intent's number, clock and prepare step."""
+        """Encodes a prepared transaction (intent): its number, clock and prepare request."""
         return _INTENT.pack(value.number, value.clock_ms) + encode_prepare(value.step)
 
     def decode(self, data: bytes) -> Intent:
-        """Decodes an intent; raises CodecError if `data` is invalid."""
+        """Decodes a prepared transaction (intent); raises CodecError if `data` is invalid."""
         if len(data) < _INTENT.size:
             raise CodecError(f"an intent of {len(data)} bytes is cut short")
         number, clock_ms = _INTENT.unpack_from(data)
@@ -207,7 +207,7 @@ class Intents(RoundTable[Intent]):
         return HeldKeys(frozenset([*self._writers, *self._readers]), self.ranges.copy())
 
     def holder(self, key: bytes) -> Intent | None:
-        """Returns an intent that holds `key`, for reading or writing; None if the key is free."""
+        """Returns a prepared transaction that has a read or write lock on `key`, or None."""
         writer = self._writers.get(key)
         if writer is not None:
             return writer
@@ -221,12 +221,15 @@ class Intents(RoundTable[Intent]):
         return None
 
     def writer(self, key: bytes) -> Intent | None:
-        """Returns the write intent on `key`, if any. Its transaction may already have committed."""
+        """Returns the prepared transaction that will write `key`, if any.
+
+        It may already have committed in its primary partition.
+        """
         return self._writers.get(key)
 
     @property
     def first_writer(self) -> int:
-        """The log index of the oldest write intent; 0 if there is none."""
+        """The log index of the oldest prepared transaction that writes; 0 if there is none."""
         return min([intent.number for intent in self._writers.values()], default=0)
 
     def is_fenced(self, lock: bytes, token: int) -> bool:
@@ -267,11 +270,14 @@ class Intents(RoundTable[Intent]):
         return self.written_in(claims.ranges)
 
     def written_in(self, ranges: Sequence[RangeCheck]) -> bytes | None:
-        """Returns the first key in `ranges` that has a write intent, if any."""
+        """Returns the first key in `ranges` that a prepared transaction will write, if any."""
         return first_in(self._written, ranges)
 
     def written_between(self, start: bytes, end: bytes | None) -> list[Intent]:
-        """Returns the write intents on keys in start ≤ key < end. None is unbounded."""
+        """Returns the prepared transactions that write keys in start ≤ key < end.
+
+        None is unbounded.
+        """
         written = self._written
         first, last = (
             bisect_left(written, start),

@@ -108,21 +108,21 @@ class PartitionState:
         return self._forgotten_through if sessions is None else sessions.forgotten_through
 
     def write_tables(self, batch: WriteBatch) -> None:
-        """Adds the round's changes of sessions, intents and transaction statuses to `batch`."""
+        """Adds the pending changes of sessions, transaction locks and statuses to `batch`."""
         if self._sessions is not None:
             self._sessions.write(batch)
         self.intents.write(batch)
         self.txn_statuses.write(batch)
 
     def commit_tables(self) -> None:
-        """Keeps the round's changes to the tables after the engine write has succeeded."""
+        """Keeps the pending changes of sessions and transactions once the engine wrote them."""
         if self._sessions is not None:
             self._sessions.commit()
         self.intents.commit()
         self.txn_statuses.commit()
 
     def roll_back(self) -> None:
-        """Undoes the round's changes to the tables after a failure."""
+        """Undoes the pending changes of sessions and transactions after a failure."""
         if self._sessions is not None:
             self._sessions.rollback()
         self.intents.rollback()
@@ -207,7 +207,10 @@ class PartitionState:
         )
 
     def view(self, start: bytes = b"", end: bytes | None = None) -> PartitionView:
-        """Opens a view of start ≤ key < end (None is unbounded), which the caller must close."""
+        """Opens a point-in-time view of start ≤ key < end, which the caller must close.
+
+        None is unbounded.
+        """
         prefix = self.data_prefix
         last = self._data_end if end is None else max(prefix + start, prefix + end)
         return PartitionView(

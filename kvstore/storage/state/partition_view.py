@@ -114,7 +114,7 @@ class PartitionView:
         """The partition clock, as of the last entry that carried a time."""
 
     def scan(self, scan: Scan, passed_max: int | None = None) -> Page:
-        """Returns a page of unexpired records for `scan`, with the view's revision."""
+        """Returns a page of unexpired records for `scan`, with this snapshot's revision."""
         prefix = self._prefix
         return read_page(
             self._view,
@@ -128,5 +128,5 @@ class PartitionView:
         )
 
     def close(self) -> None:
-        """Closes the view. Idempotent; must be called before the engine is closed."""
+        """Closes the engine snapshot. Idempotent; must be called before the engine is closed."""
         self._view.close()

@@ -1,4 +1,4 @@
-"""A group's applied position, its current generation, and its quarantine mark.
+"""Where a group's state stands: its applied position, its current copy, and any quarantine.
 
 ```
 position       u8 format = 3 | u64 applied index | u64 revision | u64 term
@@ -10,7 +10,8 @@ generation     u32 generation | u64 index | u64 term                            
 quarantine     why the state must not be used any more, as text in UTF-8
 ```
 
-A quarantined state may still be readable, but a scrub has found that it is damaged.
+A *generation* is one copy of the state in the engine. A quarantined state may still be readable,
+but a scrub has found that it is damaged.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class Position:
 def encode_position(
     applied_index: int, revision: int, term: int, clock_ms: int = 0, forgotten_through: int = 0
 ) -> bytes:
-    """Encodes a position as the value of the STATE section."""
+    """Encodes how far a group has applied its log, as the value of its STATE record."""
     return _POSITION.pack(
         _POSITION_FORMAT, applied_index, revision, term, clock_ms, forgotten_through
     )
@@ -70,12 +71,15 @@ class Generation:
 
 
 def encode_generation(generation: Generation) -> bytes:
-    """Encodes the record that names the current generation."""
+    """Encodes the record that names the current copy (generation) of a group's state."""
     return _GENERATION.pack(generation.number, generation.index, generation.term)
 
 
 def load_generation(engine: Engine, group: GroupId) -> Generation:
-    """Reads the current generation of `group`; raises CorruptionError if it is invalid."""
+    """Reads which copy (generation) of the state of `group` is current.
+
+    Raises CorruptionError if the record is invalid.
+    """
     (stored,) = engine.get_many([generation_key(group)])
     if stored is None:
         return Generation()

@@ -28,7 +28,7 @@ class Form(Protocol[T]):
 
 
 class RoundTable(Generic[T]):
-    """An in-memory table whose changes are provisional until the round's engine write.
+    """An in-memory table whose changes are provisional until the next engine write.
 
     Call `commit` if the write succeeds, and `rollback` if it fails.
     """
@@ -76,7 +76,7 @@ class RoundTable(Generic[T]):
             self._rows[name] = value
 
     def write(self, batch: WriteBatch) -> None:
-        """Adds the round's changes to `batch`."""
+        """Adds the provisional changes to `batch`."""
         for name, before in self._before.items():
             now = self._rows.get(name)
             if now is not None and now is not before:
@@ -85,12 +85,12 @@ class RoundTable(Generic[T]):
                 batch.delete(self._prefix + name)
 
     def commit(self) -> None:
-        """Keeps the round's changes after the engine write has succeeded."""
+        """Keeps the provisional changes after the engine write has succeeded."""
         if self._before:
             self._before = {}
 
     def rollback(self) -> None:
-        """Restores the table to its state at the start of the round."""
+        """Discards the provisional changes, which were made since the last engine write."""
         for name in self._before:
             self._put(name, None)  # remove all first: a new row may conflict with an old one
         for name, before in self._before.items():

@@ -63,7 +63,7 @@ class _Session:
 class SessionTable:
     """The client sessions of one partition, as of the last applied entry.
 
-    New results are provisional until the round's engine write: call `commit` if it succeeds, and
+    New results are provisional until the next engine write: call `commit` if it succeeds, and
     `rollback` if it fails. Results are read from the engine, and only when a client retries.
     """
 
@@ -100,7 +100,7 @@ class SessionTable:
     # --- a round
 
     def commit(self) -> None:
-        """Keeps the round's changes after the engine write has succeeded."""
+        """Keeps the provisional results after the engine write has succeeded."""
         self._undo = {}
         self._undo_forgotten = self.forgotten_through
         self._fresh = {}

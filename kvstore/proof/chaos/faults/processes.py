@@ -132,7 +132,7 @@ class RollingRestart(RestartAll):
 
 
 class Wipe(Kill):
-    """A node is killed, loses its data, and rejoins as a new incarnation."""
+    """A node is killed, loses its data, and rejoins with an empty disk and a new identity."""
 
     name = "wipe"
     breaks = Part.DATA

@@ -1,1 +1,1 @@
-"""The judge of the mixed workload, in which all features share the same keys. Start at judge.py."""
+"""The checker of the mixed workload, where all features share the same keys. Start at judge.py."""

@@ -60,7 +60,10 @@ def judge_mixed(
     earliest_expiry: EarliestExpiry = at_any_time,
     should_stop: Callable[[], bool] = lambda: False,
 ) -> MixedJudgement:
-    """Judges the calls among `operations`. Raises OutOfTime once `should_stop` returns True."""
+    """Checks the mixed workload's calls among `operations` against the guarantees.
+
+    Raises OutOfTime once `should_stop` returns True.
+    """
     ordered = sorted(operations, key=lambda each: each.invoked_ns)
     calls = [(each, each.call) for each in ordered if each.call is not None]
     reference = Reference(calls)

@@ -20,13 +20,13 @@ _ASK_EVERY = 256
 
 
 def is_refuted_by_zones(steps: Steps) -> bool:
-    """Returns whether two groups of steps (clusters) prove that there is no valid order.
+    """Returns whether two groups of operations (clusters) prove that there is no valid order.
 
-    If a value has a single writer, that write and the steps that require the value form a
-    *cluster*, which is contiguous in any valid order. Any other write is a cluster of its own. Let
-    `first_end` be the earliest deadline in a cluster, and `last_start` the latest invocation. A
-    step that ends before another begins must precede it. So some step of cluster A must precede
-    some step of B exactly if `A.first_end < B.last_start`.
+    A *step* is an operation on the register. If a value has a single writer, that write and the
+    steps that require the value form a *cluster*, which is contiguous in any valid order. Any other
+    write is a cluster of its own. Let `first_end` be the earliest deadline in a cluster, and
+    `last_start` the latest invocation. A step that ends before another begins must precede it. So
+    some step of cluster A must precede some step of B exactly if `A.first_end < B.last_start`.
 
     If that holds both ways, there is no order: A can be neither before nor after B. (A `cas`
     belongs to two clusters, as the last step of one and the first of the next. Then one of the two
@@ -109,7 +109,7 @@ def _clusters(steps: Steps) -> list[tuple[int, int]] | None:
 
 
 class OutOfTime(Exception):
-    """The judge was asked to stop before it had checked the whole history."""
+    """The checker was asked to stop before it had checked the whole history."""
 
 
 def never() -> bool:

@@ -81,7 +81,11 @@ def effect_of(operation: Operation) -> Effect | None:
 
 @dataclass(slots=True)
 class Steps:
-    """Steps as parallel lists: the certain steps by invocation, then the optional ones."""
+    """The operations (steps) on one register, as parallel lists.
+
+    Those that certainly took effect come first, in order of invocation. Those with an unknown
+    outcome follow.
+    """
 
     operations: list[Operation]
     invoked: list[int]
@@ -114,7 +118,7 @@ class _Step:
 
 
 class _Maker:
-    """Builds and simplifies the steps of one key."""
+    """Builds and simplifies the search's model (steps) of the operations on one key."""
 
     def __init__(self) -> None:
         self._values: dict[Value, int] = {}
@@ -203,7 +207,7 @@ class _Maker:
                     unneeded.extend(waiting.get(step.requires, ()))
 
     def _merge_values(self) -> None:
-        """Merges the values that no step tells apart (rule 3) into the value number 0."""
+        """Merges the values that no operation requires or avoids into the value number 0."""
         kept = [step for step in self._steps if not step.dropped]
         seen = sorted({value for s in kept for value in (s.requires, s.avoids) if value >= 0})
         number = {value: place for place, value in enumerate(seen, 1)}
@@ -231,5 +235,5 @@ class _Maker:
 
 
 def make_steps(operations: Sequence[Operation]) -> Steps:
-    """Returns the steps for the `operations` on one register, which is initially absent."""
+    """Models the `operations` on one register, initially absent, as steps for the search."""
     return _Maker().make(operations)

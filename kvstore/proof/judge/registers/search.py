@@ -1,4 +1,4 @@
-"""The search for a valid order of a register's steps.
+"""The search for a valid order of the operations (*steps*) on a register.
 
 This is the algorithm of Wing and Gong (1993) with Lowe's memoization ("Testing for
 linearizability", 2017), as in Porcupine. It places one step at a time, choosing among those that
@@ -54,7 +54,7 @@ class Found:
 
 
 class _Seen:
-    """Positions that lead to no valid order, with the optional steps used to reach them."""
+    """Search states that lead to no valid order, with the unknown-outcome operations they used."""
 
     __slots__ = ("_used",)
 
@@ -73,7 +73,7 @@ class _Seen:
 
 @dataclass(slots=True)
 class _Frame:
-    """A position to backtrack to, and the steps that remain to be tried from it."""
+    """A search state to backtrack to, and the operations that remain to be tried from it."""
 
     base: int
     bits: int
@@ -85,10 +85,10 @@ class _Frame:
 
 
 class Search:
-    """One search over the steps of a register.
+    """One search for a valid order of the operations (steps) on a register.
 
-    Certain steps are numbered by invocation. All below `base` are placed, and so are those whose
-    bit, counted from `base`, is set in `bits`.
+    Steps that certainly took effect are numbered by invocation. All below `base` are placed, and so
+    are those whose bit, counted from `base`, is set in `bits`.
     """
 
     __slots__ = (
@@ -209,10 +209,10 @@ class Search:
         return step < self._base or bool(self._bits >> (step - self._base) & 1)
 
     def _place_what_changes_nothing(self) -> list[int] | None:
-        """Appends to the order all steps that write nothing and fit the current value.
+        """Appends to the order all operations that write nothing and fit the current value.
 
-        Returns the steps that certainly took effect and may come next, or None if all such steps
-        are already in the order.
+        Returns the operations that certainly took effect and may come next, or None if all such
+        operations are already in the order.
         """
         steps = self._steps
         while True:
@@ -232,7 +232,10 @@ class Search:
                 self._place(step)
 
     def _unplaced(self, until: int) -> Iterator[int]:
-        """Yields the unplaced certain steps invoked by `until`, in order of invocation."""
+        """Yields the operations that took effect, are not ordered yet, and began by `until`.
+
+        They come in order of invocation.
+        """
         base = self._base
         end = bisect_right(self._steps.invoked, until, base, self._certain)
         left = ~self._bits & ((1 << (end - base)) - 1)
@@ -276,7 +279,7 @@ class Search:
     def _may_overwrite(self, step: int) -> bool:
         """Returns whether the write `step` may come next without destroying a value still needed.
 
-        That is so if no other remaining step needs the current value, or if it can be written
+        That is so if no other remaining operation needs the current value, or if it can be written
         again.
         """
         value, writes = self._value, self._steps.writes[step]
@@ -290,12 +293,12 @@ class Search:
     def _is_in_nobodys_way(self, step: int, pending: list[int]) -> bool:
         """Returns whether `step`, an unconditional write of v, can be placed without alternatives.
 
-        Take a valid order from this position. Its first step is a write, since nothing else fits,
-        and the caller has checked that this write is unconditional. Suppose that nothing needs v,
-        or that `step` is its last writer and all steps that need it are reads that can come now.
-        Then `step` and these reads can move to the front. The formerly first write overwrites v.
-        Whatever followed `step` in its old place now sees the earlier value, and neither needs v
-        nor (as checked here) avoids that value.
+        Take a valid order from this position. Its first operation is a write, since nothing else
+        fits, and the caller has checked that this write is unconditional. Suppose that nothing
+        needs v, or that `step` is its last writer and all operations that need it are reads that
+        can come now. Then `step` and these reads can move to the front. The formerly first write
+        overwrites v. Whatever followed `step` in its old place now sees the earlier value, and
+        neither needs v nor (as checked here) avoids that value.
         """
         steps = self._steps
         value = steps.writes[step]
@@ -314,9 +317,9 @@ class Search:
         return True
 
     def _optional(self, until: int) -> Iterator[int]:
-        """Yields the steps of unknown outcome that are worth trying next, if invoked by `until`.
+        """Yields the unknown-outcome operations that are worth trying next, if begun by `until`.
 
-        Of several such steps with the same effect, only the first unused one is considered.
+        Of several such operations with the same effect, only the first unused one is considered.
         """
         steps = self._steps
         for (requires, avoids, writes), members in self._classes.items():

@@ -1,7 +1,7 @@
 """Handles keys that are used both by transactions and by single operations.
 
-A get, put or append counts as a one-step transaction, and is judged with the transactions that use
-its key. A key with other kinds of operation is removed from all transactions.
+A get, put or append counts as a transaction of one operation, and is checked with the transactions
+that use its key. A key with other kinds of operation is removed from all transactions.
 """
 
 from __future__ import annotations

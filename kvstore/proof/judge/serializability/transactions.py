@@ -119,7 +119,7 @@ class _Known:
         return elements_of(found.removeprefix(seen))
 
     def contradictions(self) -> list[Finding]:
-        """Returns findings for transactions whose reads contradict their own steps."""
+        """Returns findings for transactions whose reads contradict their own earlier operations."""
         findings = []
         for number, key in self._contradictory:
             if number in self._effective:

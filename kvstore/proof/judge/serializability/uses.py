@@ -62,7 +62,7 @@ def _has_foreseen(use: Use, is_list: bool) -> bool:
 
 
 def _read(use: Use, value: bytes | None, is_list: bool) -> bool:
-    """Adds a read to `use`, and returns whether it fits the transaction's earlier steps."""
+    """Adds a read to `use`, and returns whether it fits the transaction's earlier operations."""
     found = content_of(value) if is_list else value
     if use.written:
         if not is_list:

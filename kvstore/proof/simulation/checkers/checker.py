@@ -34,7 +34,7 @@ class Node(Protocol):
 
     @property
     def replica_id(self) -> ReplicaId:
-        """The replica id of this incarnation."""
+        """The replica id that the node has had since its data were created."""
         ...
 
     @property
@@ -152,7 +152,7 @@ class ReplicaChecker(Checker):
 
 
 class _Known:
-    """The last view of one replica."""
+    """The last observed state of one replica."""
 
     __slots__ = ("first", "me", "terms", "view")
 

@@ -33,7 +33,7 @@ class LetGoBeforeDeleted(ReplicaChecker):
         self._held.pop(node.replica_id, None)
 
     def on_round(self, node: Node) -> None:
-        """Checks each replica that the node has dropped since its last round."""
+        """Checks each replica that the node has dropped since the previous check."""
         replicas = node.host.replicas
         held = self._held.get(node.replica_id)
         if held is not None and held.keys() == replicas.keys():

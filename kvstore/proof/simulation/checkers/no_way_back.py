@@ -37,7 +37,7 @@ class NoWayBack(ReplicaChecker):
             self._durable[replica.me, group] = hard_state_on_disk(node.commit_log, group)
 
     def on_change(self, change: Change) -> None:
-        """Compares the replica with its previous view or, after a crash, with its disk."""
+        """Compares the replica with its last observed state or, after a crash, with its disk."""
         before, now = change.before, change.now
         if before is None:
             self._check_new_incarnation(change)

@@ -62,7 +62,7 @@ class Visits:
 
 
 class Guest(Machine):
-    """A client machine that runs workload steps in a series of short-lived processes."""
+    """A client machine that runs workload operations in a series of short-lived processes."""
 
     def __init__(self, cluster: Cluster, number: int, journal: RunJournal, visits: Visits) -> None:
         super().__init__(cluster.kernel, f"g{number}")

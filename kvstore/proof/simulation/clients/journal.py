@@ -1,8 +1,8 @@
-"""Records all operations of a run for the judge, and checks the receipts of reads.
+"""Records all operations of a run for the history checker, and checks that reads are fresh.
 
-All replicas of a partition apply the same log, so the index in a receipt says exactly what a
-response can have seen. A session read must include everything that its session has seen. A stale
-read must include everything that was acknowledged before the age that it reports.
+All replicas of a partition apply the same log, so the log index that a response reports (in its
+receipt) says exactly what it can have seen. A session read must include everything that its session
+has seen. A stale read must include everything that was acknowledged before the age that it reports.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Jumps = Sequence[tuple[int, float]]
 
 
 class Levels:
-    """Checks the receipts of reads against their consistency level.
+    """Checks that the state that served a read is fresh enough for the read's consistency level.
 
     `slowest` is the rate of the slowest clock, which understates the age of a read the most.
     """
@@ -50,7 +50,7 @@ class Levels:
         self._see(client, receipt)
 
     def on_read(self, client: int, receipt: Receipt, invoked_ns: int) -> None:
-        """Checks the receipt of a read. Raises Violation if the read is too old."""
+        """Raises Violation if a read was served from a state that is too old for its level."""
         least, why = self._seen.get((client, receipt.partition), 0), "its session had seen"
         if receipt.level is Consistency.STALE:
             times, indexes = self._acknowledged.get(receipt.partition, ([], []))
@@ -100,7 +100,7 @@ class RunJournal(Journal):
         self._note("invoke", operation, operation.input)
 
     def end(self, operation: Operation, answer: Answer, error: str | None) -> None:
-        """Records the end of an operation, reports puts to checkers, and checks the receipt."""
+        """Records the end of an operation, reports puts to checkers, and checks read freshness."""
         del self._under_way[id(operation)]
         self._note("return", operation, answer.output, operation.outcome.value)
         if not operation.is_ok:
@@ -119,7 +119,7 @@ class RunJournal(Journal):
             self.end(operation, Answer(), None)
 
     def history(self, fastest: float, jumps: Jumps) -> History:
-        """Returns the history for the judge. `fastest` is the rate of the fastest clock."""
+        """Returns the history to be checked. `fastest` is the rate of the fastest clock."""
         return History([*self.operations, *ends_of(self._expirer, fastest, jumps)])
 
     def _note(self, kind: str, operation: Operation, value: bytes | None, *more: str) -> None:
@@ -131,8 +131,8 @@ class RunJournal(Journal):
 def ends_of(ttls: Sequence[Ttl], fastest: float, jumps: Jumps) -> list[Operation]:
     """Models the expiry of each value with a TTL as a delete of unknown outcome.
 
-    The delete may take effect once, from the earliest expiry on, or never. The register judge then
-    detects keys that expired too early or came back.
+    The delete may take effect once, from the earliest expiry on, or never. The linearizability
+    checker then detects keys that expired too early or came back.
     """
     writes: dict[tuple[bytes, bytes | None], list[Ttl]] = {}
     for operation, ttl_s in ttls:

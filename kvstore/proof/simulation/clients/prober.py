@@ -1,4 +1,4 @@
-"""The client that runs after the faults have ended, and retries until every step succeeds."""
+"""The client that runs after the faults have ended, and retries until every call succeeds."""
 
 from __future__ import annotations
 

@@ -59,7 +59,7 @@ def stop(scene: Scene) -> Undo | None:
 def wipe(scene: Scene) -> Undo | None:
     """Erases a node's data.
 
-    The node restarts as if it were new and must be refused, or it rejoins as a new incarnation.
+    The node restarts as if it were new and must be refused, or it rejoins under a new identity.
     Some nodes never come back.
     """
     node = scene.a_node(State.RUNNING, State.PAUSED, State.DOWN)

@@ -1,4 +1,4 @@
-"""Writes keys that are never overwritten, and judges which of them a recovery has kept."""
+"""Writes keys that are never overwritten, and checks which of them a recovery has kept."""
 
 from __future__ import annotations
 

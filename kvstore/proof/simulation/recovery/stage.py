@@ -29,7 +29,7 @@ _POLL_S: Final = 0.1
 
 
 class Stage:
-    """Runs the nodes of `shape`. Each method lets virtual time pass until its step is done."""
+    """Runs the nodes of `shape`. Each method lets virtual time pass until its action is done."""
 
     def __init__(self, kernel: Kernel, shape: Shape) -> None:
         self.kernel: Final = kernel

@@ -66,7 +66,7 @@ class MemoryView:
         keys_only: bool = False,
         reverse: bool = False,
     ) -> EnginePage:
-        """Returns a page of the keys as they were when the view was created."""
+        """Returns a page of the keys as they were when this engine snapshot was created."""
         self._engine.check_open()
         if self._twin is None:
             raise InvariantViolation("a view was used after it was closed")

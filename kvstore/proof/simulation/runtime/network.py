@@ -1,9 +1,9 @@
 """The network between simulated machines: what arrives, when, and how often.
 
-There are two kinds of traffic. *Rounds* between peers may be lost, duplicated, delayed and
-reordered, because the transport interface promises nothing. *Streams* carry the calls of clients.
-Their data arrives at most once, is delayed by packet loss, and waits for a cut to heal. A stream
-breaks if its data stays undelivered for too long.
+There are two kinds of traffic. Message batches (*rounds*) between peers may be lost, duplicated,
+delayed and reordered, because the transport interface promises nothing. *Streams* carry the calls
+of clients. Their data arrives at most once, is delayed by packet loss, and waits for a cut to heal.
+A stream breaks if its data stays undelivered for too long.
 """
 
 from __future__ import annotations

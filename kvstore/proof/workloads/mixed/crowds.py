@@ -33,7 +33,10 @@ Use = Callable[[Actor], Awaitable[None]]
 
 
 class Crowds(Mixed):
-    """The starvation workload. Each step runs one crowd of clients. Steps must not overlap."""
+    """The starvation workload: a crowd of clients keeps one key busy.
+
+    Each call of `step` runs one crowd, and the calls must not overlap.
+    """
 
     async def step(self, session: Session, random: Random) -> None:
         """Checks that puts, scans and an expiry make progress while a crowd keeps one key busy."""

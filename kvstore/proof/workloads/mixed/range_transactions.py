@@ -1,7 +1,7 @@
 """Transactions that scan, count and delete ranges.
 
 A scan counts as a get of every key in the range that it covers, and a range delete as a delete of
-every key. So the judge finds phantoms by its rules for single keys.
+every key. So the history checker finds phantoms by its rules for single keys.
 """
 
 from __future__ import annotations

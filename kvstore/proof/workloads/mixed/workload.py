@@ -2,7 +2,7 @@
 
 The workload runs in phases. Each phase enables a random subset of the features and has a few hot
 keys, because rare pairs of features collide more often in small subsets. All clients begin their
-steps at the same instants, and each step runs several actors at once.
+bursts of calls (steps) at the same instants, and each burst runs several actors at once.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ _GIVE_UP_S_MEAN: Final = 0.01
 
 
 class Mixed(Workload):
-    """The mixed workload. It has one object: the prefix of all its keys."""
+    """The mixed workload, which uses all features on the same keys under one prefix."""
 
     name = "mixed"
     is_spread = True
@@ -111,13 +111,13 @@ class Mixed(Workload):
         self._hot: list[bytes] = []
 
     def all_objects(self) -> list[bytes]:
-        """Returns the only object, the prefix of all keys."""
+        """Returns what must be read back after the run: only the prefix that all keys share."""
         return [self._space.prefix]
 
     async def step(self, session: Session, random: Random) -> None:
         """Runs several concurrent calls, starting at the same instant as other clients.
 
-        Some steps record the next part of the change stream instead.
+        Sometimes it records the next part of the change stream instead.
         """
         if not await self._is_ready(session):
             return
