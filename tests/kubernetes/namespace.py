@@ -22,8 +22,17 @@ _USAGE = (
     " (see docs/deploying.md)"
 )
 _REDIS_CLIENT = """
-import socket, sys
-with socket.create_connection(("kvstore-redis", 6379), 60).makefile("rw") as gateway:
+import socket, sys, time
+for tries_left in reversed(range(30)):  # a Service routes to a pod some time after it is ready
+    try:
+        connection = socket.create_connection(("kvstore-redis", 6379), 10)
+        break
+    except OSError:
+        if not tries_left:
+            raise
+        time.sleep(1)
+connection.settimeout(60)
+with connection.makefile("rw") as gateway:
     for command in sys.argv[1:]:
         print(command, end="\\r\\n", file=gateway, flush=True)
         print(gateway.readline(), end="")
