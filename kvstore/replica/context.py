@@ -291,7 +291,10 @@ class PeerOutbox:
         self._scheduler.schedule()
 
     def reply(self, group: GroupId, message: PeerMessage) -> None:
-        """Sends a response at once, or with the host's next batch if one is already scheduled."""
+        """Sends a response to a peer at once, unless other messages are about to be sent.
+
+        In that case the response goes out together with them.
+        """
         self.add(group, message)
         if not self._scheduler.is_due:
             self.send()

@@ -1,4 +1,4 @@
-"""Reads JSON of any size value by value, and writes it again without losing digits of numbers."""
+"""Streams JSON one value at a time, so input can have any size. Numbers keep all digits."""
 
 from __future__ import annotations
 

@@ -157,7 +157,10 @@ def _status(options: Options, typed: Namespace) -> None:
 
 
 def _action(name: str, done: str) -> Callable[[Parser], None]:
-    """Defines a command that calls the method `name` for one node, and then prints `done`."""
+    """Builds a `kvstore local` subcommand that acts on one node.
+
+    The subcommand calls the `LocalCluster` method `name`, and prints the message given as `done`.
+    """
 
     def run(_options: Options, typed: Namespace) -> None:
         getattr(attach(typed), name)(typed.node)

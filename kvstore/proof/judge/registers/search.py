@@ -291,15 +291,15 @@ class Search:
         return not needed
 
     def _is_in_nobodys_way(self, step: int, pending: list[int]) -> bool:
-        """Returns whether `step`, an unconditional write of v, can be placed without alternatives.
-
-        Take a valid order from this position. Its first operation is a write, since nothing else
-        fits, and the caller has checked that this write is unconditional. Suppose that nothing
-        needs v, or that `step` is its last writer and all operations that need it are reads that
-        can come now. Then `step` and these reads can move to the front. The formerly first write
-        overwrites v. Whatever followed `step` in its old place now sees the earlier value, and
-        neither needs v nor (as checked here) avoids that value.
-        """
+        """Returns whether the search can linearize the unconditional write `step` next, and never
+        has to backtrack over that choice."""
+        # Let `step` write v, and take any valid order of the remaining operations. Its first
+        # operation is a write, since nothing else fits, and the caller has checked that this write
+        # is unconditional. Suppose that no operation must see v, or that `step` is the last write
+        # of v and only reads that can come now must see it. Then `step` and these reads can move to
+        # the front, where the formerly first write overwrites v. The operations that followed
+        # `step` now see the earlier value. None of them must see v, and none (as checked here) has
+        # a condition that excludes the earlier value.
         steps = self._steps
         value = steps.writes[step]
         if self._needed_optionally[value]:
