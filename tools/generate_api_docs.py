@@ -36,16 +36,16 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     ),
     (
         "Results",
-        "What calls give.",
+        "The values that the clients' methods return.",
         ("Record", "PutResult", "DeleteResult", "Location", "Codec", "Undecodable"),
     ),
     (
         "Consistency",
-        "How much a read has to see, and what it says of where it is from"
+        "Consistency levels of reads, and receipts that show who served a read"
         " ([more](consistency.md)). A `Level` is a Consistency, its name, a Stale or a Seen.",
         ("Consistency", "Stale", "Seen", "Answer", "Receipt"),
     ),
-    ("Scans", "What `scan` and its like give.", ("AsyncScan", "SyncScan")),
+    ("Scans", "The iterators that the scan methods return.", ("AsyncScan", "SyncScan")),
     (
         "Snapshots",
         "`snapshot` returns one of these ([more](snapshots.md)).",
@@ -53,12 +53,12 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     ),
     (
         "Changes",
-        "What `watch` and `snapshot_and_watch` give.",
+        "The results of `watch` and `snapshot_and_watch`.",
         ("AsyncWatch", "SyncWatch", "Change", "ChangeKind"),
     ),
     (
         "Transactions",
-        "What `run` and `begin` give, what `transaction` is made of, and what it gives"
+        "The transactions of `run` and `begin`, and the parts and the result of `transaction`"
         " ([more](transactions.md)).",
         (
             *("AsyncTransaction", "Transaction"),
@@ -66,10 +66,10 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
             "TransactionResult",
         ),
     ),
-    ("Locks", "What `lock` gives.", ("Lock", "SyncLock", "Fence")),
+    ("Locks", "The locks that `lock` returns, and their fences.", ("Lock", "SyncLock", "Fence")),
     (
         "Errors",
-        "All are KVStoreError, and each says by its `outcome` whether a write may have been "
+        "All derive from KVStoreError, whose `outcome` shows whether a write may have been "
         "applied.",
         (
             *("KVStoreError", "Outcome", "InvalidArgument", "Unavailable", "DeadlineExceeded"),
@@ -81,7 +81,7 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     ),
     (
         "The cluster",
-        "What a cluster says of itself, and clusters for development.",
+        "The status and metrics of a cluster, and local clusters for development.",
         (
             *(
                 "ClusterStatus",
