@@ -13,7 +13,7 @@ from kvstore import AsyncClient, AsyncWatch, Change, ChangeKind, LocalCluster, O
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
 NODES = ("n1", "n2", "n3")
-KEYS = [f"watched/{number}" for number in range(40)]
+KEYS = [f"surviving/{number}" for number in range(40)]
 PAUSE_S = 0.05
 """Of each writer between two writes: with one, nodes have time to start beside the load."""
 
@@ -61,23 +61,13 @@ async def write(
         await asyncio.sleep(PAUSE_S)
 
 
-async def caught_up(readers: list[asyncio.Task], logs: dict[str, Log], final: dict) -> None:
-    """Waits for as long as changes arrive, since the backlog grows with the machine's load."""
-    before = None
-    while not (await asyncio.wait(readers, timeout=15))[0]:
-        behind = {name: dict(log.values) for name, log in logs.items() if log.values != final}
-        assert behind != before, f"these watches are stuck before {final}"
-        before = behind
-    await asyncio.gather(*readers)
-
-
 async def test_watches_miss_nothing_while_nodes_die(cluster: LocalCluster) -> None:
     async with AsyncClient(cluster.endpoints, timeout_s=30) as kv:
         acknowledged: dict[str, set[int]] = {key: set() for key in KEYS}
         whole, parts, mirror = Log(), Log(), Log()
         async with (
-            kv.watch(prefix="watched/") as changes,
-            kv.snapshot_and_watch(prefix="watched/") as all_there_is,
+            kv.watch(prefix="surviving/") as changes,
+            kv.snapshot_and_watch(prefix="surviving/") as all_there_is,
         ):
             is_enough = asyncio.Event()
             writers = [asyncio.create_task(write(kv, key, acknowledged, is_enough)) for key in KEYS]
@@ -101,12 +91,13 @@ async def test_watches_miss_nothing_while_nodes_die(cluster: LocalCluster) -> No
             is_enough.set()
             await asyncio.gather(*writers)
             final.update(await kv.get_many(KEYS))
-            await caught_up(readers, {"whole": whole, "mirror": mirror, "parts": parts}, final)
+            async with asyncio.timeout(120):  # the backlog grows with the machine's load
+                await asyncio.gather(*readers)
         assert whole.revisions == parts.revisions
         for key in KEYS:
             partition = (await kv.locate(key)).partition
             assert acknowledged[key] <= set(whole.revisions[partition])
-        assert await kv.delete_range(prefix="watched/") == len(KEYS)
+        assert await kv.delete_range(prefix="surviving/") == len(KEYS)
 
 
 async def test_a_watch_goes_on_when_the_whole_cluster_was_restarted(cluster: LocalCluster) -> None:
