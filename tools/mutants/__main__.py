@@ -152,7 +152,8 @@ async def first_failure(tree: Path, tests: Sequence[str]) -> str | None:
     if process.returncode == 0:
         return None
     begun = _TEST.findall(output)
-    if process.returncode != 1 or not begun:
+    # The kernel kills a test in which the mistake takes all memory.
+    if process.returncode not in (1, -signal.SIGKILL) or not begun:
         raise PlantingError(f"pytest ended with {process.returncode}:\n{output[-3000:]}")
     return str(begun[-1])
 
