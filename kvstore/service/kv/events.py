@@ -20,7 +20,7 @@ from kvstore.replica.watch.events_call import EventsCall, FoundEvents
 from kvstore.replica.watch.feeds import WAIT_MS_MAX
 from kvstore.replica.watch.key_ranges import KeyRanges
 from kvstore.service.auth.caller_context import require_ranges
-from kvstore.service.kv.quotas import AnswerRoom
+from kvstore.service.kv.quotas import SMALL_BYTES, AnswerRoom
 from kvstore.service.kv.rollbacks import refusals
 from kvstore.service.kv.turnstile import Turnstile
 from kvstore.service.kv.watch_shares import CALL_BYTES, WatchShares
@@ -41,8 +41,6 @@ _BOUND_BYTES_MAX: Final = KEY_BYTES_MAX + 1
 """The size limit of a range's start and end. The extra byte is for the range of a single key, whose
 end is that key plus a zero byte."""
 _CLUSTER_ID_CHARACTERS_MAX: Final = 256
-_SMALL_BYTES: Final = 16 << 10
-"""Responses up to this size are exempt from quotas. The limit on calls bounds their total."""
 
 
 class EventCalls:
@@ -73,7 +71,7 @@ class EventCalls:
             await self._turnstile.enter()
             found = await self._found(request, groups, check(ranges), context)
         size = sum(len(events) for each in found for events in each.events)
-        if size > _SMALL_BYTES and not self._room.take(context, size):
+        if size > SMALL_BYTES and not self._room.take(context, size):
             raise ResourceExhausted("too many answers wait for their callers to read them")
         return pb.EventsResponse(
             partitions=map(_message, found),
