@@ -28,7 +28,7 @@ Work = Callable[[Client, range], None]
 
 
 def job_key(number: int) -> str:
-    """The key of a job. Later jobs have higher keys."""
+    """Returns the key of a job. Later jobs have higher keys."""
     return f"{{jobs}}/{number:09}"
 
 
@@ -62,7 +62,7 @@ def sample_expiries(client: Client, numbers: range) -> None:
 
 
 def costs_ms(age: Work, sample: Work, passed: Sequence[int], samples: int) -> list[float]:
-    """The cost of one key in a new node, after each number of keys in `passed`."""
+    """Returns a fresh node's CPU time per key, sampled at each total of keys in `passed`."""
     costs = []
     with LocalCluster(nodes=1) as cluster, Client(cluster.endpoints, timeout_s=60) as client:
         nodes, done = pids(cluster), 0

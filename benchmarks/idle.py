@@ -1,4 +1,4 @@
-"""What an idle node costs as the cluster grows, in simulation.
+"""Measures what an idle node costs as the cluster grows, in simulation.
 
 All nodes have default timers and the same number of replicas. The benchmark counts the peers that
 each node sends to, its messages, and the lines of Python that it runs. The counts do not depend on

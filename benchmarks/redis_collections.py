@@ -1,4 +1,4 @@
-"""What a change to a Redis collection costs with a hundred members and with a million.
+"""Measures the cost of changing a Redis collection with a hundred members and with a million.
 
 Three nodes and a gateway on this machine, and one connection that sends one command at a time. The
 CPU time is that of the gateway and all nodes together. Commands on the small and on the large

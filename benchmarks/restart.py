@@ -1,4 +1,4 @@
-"""How long nodes take to serve again after a crash, with many small entries in their logs.
+"""Measures how long nodes take to serve again after a crash, with many small log entries.
 
 Three nodes on this machine. Each log entry holds one put of 256 bytes, which is the costliest case
 per byte. The benchmark kills all nodes, starts them, and reads from every partition. It compares an

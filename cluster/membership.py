@@ -57,7 +57,7 @@ class PeerContacts:
         tracked. The rest of the `known` peers are distant."""
         kept = set(peers) - {self._me}
         self._distant = set(known) - kept - {self._me}
-        # A peer that is no longer tracked may still track this node, and must notice no gap.
+        # A peer that is no longer tracked may still track this node, so keep sending to that peer.
         self._observers = {
             peer: None
             for peer in (*self._observers, *self._silent_since)

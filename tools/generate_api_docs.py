@@ -124,7 +124,7 @@ OTHER_TYPES: Final = (
     ProcessState,
     ConfigurationError,
 )
-"""Calls return or raise these, but `kvstore` does not export them."""
+"""The types that calls return or raise, but that `kvstore` does not export."""
 ALIASES: Final = {
     "NodeId": "a node's name, a `str`",
     "PartitionId, GroupId, ReplicaId": "the number of a partition, a Raft group or a node",

@@ -1,6 +1,6 @@
 """A process of `python -m benchmarks watchers`, which stands in for many client processes.
 
-Each line of its input names a method of `Watchers` and the arguments. It prints the result.
+Each input line names a method of `Watchers` and its arguments. The process prints the result.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ class Watchers:
         self._latencies_s: list[float] = []
 
     async def start(self, first: int, end: int, step: int) -> None:
-        """Starts the watchers with these numbers. Raises the error of any that cannot begin."""
+        """Starts the watchers with these numbers. Raises if any of them fails to start."""
         numbers = iter(range(first, end, step))
 
         async def start_some() -> None:
@@ -144,5 +144,5 @@ async def serve(kind: str, endpoints: str) -> None:
 
 if __name__ == "__main__":
     raise_limit()
-    gc.disable()  # a collection would pause thousands of clients, which real ones do not share
+    gc.disable()  # a collection would pause thousands of clients at once, unlike in production
     uvloop.run(serve(*sys.argv[1:]))

@@ -1,4 +1,4 @@
-"""Many clients that each watch a prefix of their own: how soon events arrive, and what that costs.
+"""Measures event latency and its cost with many clients that each watch their own prefix.
 
 Three nodes with their defaults on this machine. A writer puts keys under random prefixes at a fixed
 rate. An event's latency runs from the time when its put was due until the watcher has the event.
@@ -81,7 +81,7 @@ class WatcherProcess:
 @asynccontextmanager
 async def watcher_process(kind: str, endpoints: str) -> AsyncIterator[WatcherProcess]:
     """Runs a process that has no watchers yet."""
-    # By path and with -P, so that it imports the installed kvstore, as the nodes do.
+    # Run it by path and with -P, so that it imports the installed kvstore, as the nodes do.
     program = Path(__file__).with_name("watcher_process.py")
     line = (sys.executable, "-P", str(program), kind, endpoints)
     pipe = asyncio.subprocess.PIPE
@@ -170,7 +170,7 @@ class Run:
         return sum(await asyncio.gather(*puts))
 
     async def _newcomers(self) -> Counter[bool]:
-        """Lets new clients begin a watch and leave. Counts them by whether they were accepted."""
+        """Has new clients start a watch and leave. Counts the accepted and the refused ones."""
         outcomes: Counter[bool] = Counter()
         until_s = time.monotonic() + self.seconds - 1 / NEWCOMERS_PER_S
         while not outcomes or time.monotonic() < until_s:

@@ -1,1 +1,1 @@
-"""The Redis gateway beside a Valkey whose writes are as durable."""
+"""Compares the Redis gateway with a Valkey whose writes are equally durable."""

@@ -1,4 +1,4 @@
-"""The Redis gateway beside a Valkey whose writes are as durable.
+"""Compares the Redis gateway with a Valkey whose writes are equally durable.
 
 kvstore has three nodes and a gateway. Valkey has a primary and two replicas, syncs every write, and
 each write waits for one replica's sync (WAITAOF); its reads are not linearizable. Everything runs

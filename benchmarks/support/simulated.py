@@ -39,11 +39,11 @@ class Cost:
     """What one node does in a second."""
 
     peers: int
-    """The nodes that it sends to."""
+    """The number of nodes that it sends messages to."""
     messages: float
-    """The message batches that it sends."""
+    """The number of message batches that it sends."""
     lines: float
-    """The lines of Python that it runs, without those of the simulator and of compiled modules."""
+    """The lines of Python that it runs, excluding the simulator and compiled modules."""
 
 
 class IdleCluster:

@@ -44,9 +44,8 @@ class NodeInfo:
     address: str
     """The node's listening address, as "host:port"."""
     incarnation: int = 0
-    """The node's incarnation: the random token of its data directory, or 0 if not
-    recorded yet. Data from another incarnation never belongs to this replica, whatever id it
-    claims."""
+    """The node's incarnation: the random id in its data directory, or 0 if not recorded yet. Data
+    from another incarnation never belongs to this replica, whatever id it claims."""
     zone: str = ""
     """The node's failure domain, such as a rack. If empty, the node is a zone of its own."""
     weight: int = 1

@@ -330,7 +330,8 @@ class Raft(ReplicaView):
         self._log.on_persisted(number)
         leader = self._roles.leader
         if leader is not None and self._log.persisted > self._log.commit:
-            leader.advance_commit()  # cannot commit its own removal, where it is not counted
+            # This cannot commit the leader's own removal, since its log is not in that quorum.
+            leader.advance_commit()
 
     def on_applied(self, index: Index) -> None:
         """Records that all entries up to `index` were applied. Ignored if a snapshot that covers

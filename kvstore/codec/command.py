@@ -98,7 +98,7 @@ class Origin(Enum):
     STEP = auto()
     """A step of a cross-partition transaction, from its client or from a node."""
     BRANCH = auto()
-    """A branch of a transaction. The operation never stands in a command directly."""
+    """Allowed only in a branch of a transaction, never directly in a command."""
     LEADER = auto()
 
 
@@ -106,10 +106,10 @@ class Keys(Enum):
     """Which keys an operation uses."""
 
     NONE = auto()
-    """Its key is empty, or only names the partition."""
+    """No keys: the operation's key is empty, or only identifies the partition."""
     OWN = auto()
     TRANSACTION = auto()
-    """Those of the transaction in its argument (`steps.transaction_in`)."""
+    """The keys of the transaction in the operation's argument (`steps.transaction_in`)."""
 
 
 class Right(Enum):
@@ -123,9 +123,10 @@ class Right(Enum):
     PARTS = auto()
     """Whatever each comparison, range and operation of its transaction needs."""
     END = auto()
-    """Read or write."""
+    """For aborting a transaction: read or write permission."""
     CLEANUP = auto()
-    """Read or write, or nothing for an anchor key."""
+    """For resolving or forgetting a transaction: read or write permission, or none for an anchor
+    key."""
 
 
 class Clock(Enum):
@@ -133,7 +134,7 @@ class Clock(Enum):
 
     NEVER = auto()
     BY_ARGUMENT = auto()
-    """If it sets a TTL or checks a range."""
+    """Only if the operation sets a TTL or checks a range."""
     ALWAYS = auto()
 
 

@@ -48,7 +48,8 @@ from kvstore.replica.space import Space
 from kvstore.system.environment import Worker
 
 _LOG_PER_SNAPSHOT_BYTE: Final = 2
-"""A snapshot can finish while the log grows up to this many times as fast as it is read."""
+"""The bytes of log that are kept per byte of snapshot read. A snapshot can thus finish while the
+log grows up to this many times as fast as the snapshot is read."""
 
 
 @dataclass(frozen=True, slots=True)

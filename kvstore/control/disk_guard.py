@@ -40,7 +40,8 @@ _HASTEN_TICKS: Final = 100
 lets the engine ask to be reopened.
 """
 _DECLARE_TICKS: Final = 5
-"""Ticks between announcements that this node is unfit to lead. Each outlasts this interval."""
+"""Ticks between announcements that this node is unfit to lead. An announcement stays in effect for
+longer than this."""
 _ENGINE_REFUSED_TICKS: Final = 20
 """An engine that refuses entries for this long counts as out of space, rather than just slow."""
 

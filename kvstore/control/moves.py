@@ -41,7 +41,7 @@ class Moves:
         if cluster_map is None:
             return False
         if not cluster_map.level:
-            return True  # nothing moves yet, and release 0.1.0 would not respond
+            return True  # no moves at level 0, and release 0.1.0 would not respond
         if replica.log.term(core.applied) != core.term:
             return False
         term, since_s = self._led_since.get(replica.group, (None, 0.0))

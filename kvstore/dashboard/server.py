@@ -52,7 +52,7 @@ class Dashboard:
 
     async def answer(self, request: HttpRequest) -> Response:
         """Returns the response to one request."""
-        if request.repeats_header:  # the guards must not have to choose between two values
+        if request.repeats_header:  # the security checks must see one value per header
             return refusal(HTTPStatus.BAD_REQUEST, "malformed HTTP request")
         refused = stranger(request, self._name)
         if refused is not None:

@@ -33,7 +33,7 @@ def newcomer(state: ClusterState, node_id: str | None, settings: Mapping[str, ob
         raise ConfigurationError(f"there is a node {node_id} already: name another, or none")
     ports = sorted(_port(node) for node in state.nodes.values())
     port = 1 + ports[-1]
-    # A single randomly chosen port does not start a sequence.
+    # Continue a run of consecutive ports. A single randomly chosen port is not such a run.
     is_next = port - ports[0] == len(ports) and (len(ports) > 1 or port < FREE_PORT_MIN)
     if not is_next or port > PORT_MAX or not is_free(HOST, port):
         (port,) = free_ports(HOST, 1)

@@ -167,7 +167,8 @@ class Mirror:
                     if cursor is None
                     else self._source.watch(cursor=cursor)
                 )
-            await self._require_same_history()  # a new copy has no cursor that could fail
+            # An initial copy has no cursor whose rejection would reveal a recovery of the source.
+            await self._require_same_history()
             sweep_from, saved_s = b"", self._now_s()
             while True:
                 await self._apply_batch(watch)
@@ -224,7 +225,8 @@ class Mirror:
     async def _ttls(self, keys: Sequence[bytes]) -> dict[bytes, float | None]:
         with naming("source"):
             ttls = await gather_all(map(self._source.ttl, keys))
-        if _ABSENT in ttls:  # the key may be lost rather than deleted, before the watch notices
+        # An absent key may have been lost in a recovery that the watch has not noticed yet.
+        if _ABSENT in ttls:
             await self._require_same_history()
         return dict(zip(keys, ttls, strict=True))
 
@@ -238,7 +240,7 @@ class Mirror:
     async def _sample_source(self) -> NoReturn:
         while True:
             at_s, revisions = self._now_s(), dict[int, int]()
-            with suppress(KVStoreError):  # then the lag grows
+            with suppress(KVStoreError):  # a failure shows up as growing lag
                 revisions = await current_revisions(self._source, self._prefix)
                 self._lag.note_source(at_s, revisions)
             await asyncio.sleep(SAMPLE_S * max(1, len(revisions) / _SAMPLED_PARTITIONS))

@@ -112,7 +112,8 @@ class Node:
         """
         node = cls(settings, seams)
         inheritance = Inheritance(settings, seams)
-        # Ask before binding the port, or nodes that start together would wait for each other.
+        # Query the peers before binding the port, or nodes that start together would wait for each
+        # other.
         await inheritance.ask_known_nodes()
         await finish_recovery(settings, seams, inheritance.requirements)
         try:

@@ -197,7 +197,7 @@ class GroupWatch:
         """Updates the neighbors if due. Call this after the host's tick."""
         host = self._host
         is_due = self._rounds < 0 or host.ticks % host.config.election_ticks_min == 0
-        if is_due and host.rounds != self._rounds:  # no group changes without a round
+        if is_due and host.rounds != self._rounds:  # groups change only during rounds
             self._rounds = host.rounds
             self._peers.follow_groups(host)
 

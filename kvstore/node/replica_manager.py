@@ -113,7 +113,8 @@ class ReplicaManager:
                 if member is not None:
                     yield group, member
             elif not last.has_left:
-                # The member on disk is current or removed, unless the map predates it.
+                # If the map predates the member on disk, it cannot tell whether that member is
+                # current or removed.
                 if member_epoch_of(last.member) <= cluster_map.epoch:
                     yield group, last.member
             elif self._is_clean(group) and member is not None and member > last.member:

@@ -48,7 +48,7 @@ def passed_over(settings: NodeSettings, cluster_map: ClusterMap) -> Iterator[str
     for name, address in settings.initial_nodes.items():
         node = cluster_map.node(NodeId(name))
         if node is None:
-            if not cluster_map.level:  # at higher levels it may have been removed
+            if not cluster_map.level:  # at higher levels, the node may have been removed
                 yield f"initial-nodes names {name}, and the cluster has no such node"
         elif node.address != address and not cluster_map.level and count > 1:
             yield (
@@ -88,7 +88,8 @@ async def has_moved(
         _check_process(settings, known, found, earliest_s, uptime_s())
         return False
     if cluster_map is not None:
-        level = max(level, cluster_map.level)  # a full disk may have kept it out of IDENTITY
+        # On a full disk, the map's level may not have been recorded in IDENTITY.
+        level = max(level, cluster_map.level)
     if level >= ELASTIC or await _has_risen(settings, cluster_map, open_channel):
         return True
     there = "nobody answers" if found is None else f"node {found.node_id} answers"

@@ -34,8 +34,9 @@ def inherited(
     Raises ConfigurationError if the settings cannot provide what the node inherits.
     """
     sources = {"at its last start this node required": recorded}
-    # A refusal of plain connections names no cluster, so it may come from a stale address in
-    # another cluster. A peer without TLS proves that it does: the two could not talk to each other.
+    # A refusal of unencrypted connections names no cluster, so it may come from a stale address
+    # that now belongs to another cluster. If any peer has TLS off, that must be the case, since the
+    # two nodes could not talk to each other.
     is_plain_cluster = any(each.tls == "off" for each in peers.values())
     if not is_plain_cluster:
         sources |= {f"the node at {address} requires": each for address, each in peers.items()}

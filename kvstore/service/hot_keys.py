@@ -18,7 +18,8 @@ NAMED_MAX: Final = 64
 """How many of the heaviest keys are stored. More than callers ask for, since the tail
 is unstable."""
 _CELLS: Final = 1 << 13
-"""Counters per row. A hot key has a hundred times the weight that other keys add to its counter."""
+"""Counters per row of the sketch: enough that a hot key weighs a hundred times as much as the other
+keys that share its counter."""
 _MASK: Final = _CELLS - 1
 _HALF: Final = 32
 

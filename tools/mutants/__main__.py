@@ -152,7 +152,7 @@ async def first_failure(tree: Path, tests: Sequence[str]) -> str | None:
     if process.returncode == 0:
         return None
     begun = _TEST.findall(output)
-    # The kernel kills a test in which the mistake takes all memory.
+    # The kernel kills a test if the mutant makes it run out of memory.
     if process.returncode not in (1, -signal.SIGKILL) or not begun:
         raise PlantingError(f"pytest ended with {process.returncode}:\n{output[-3000:]}")
     return str(begun[-1])

@@ -104,7 +104,7 @@ class Leader:
         try:
             configuration = self._membership.next(change, self.progress, self.is_active)
         except (LearnerNotReady, VotersNotHeard):
-            # Stay awake for the retry. If the group were quiet again, every retry would fail.
+            # Stay awake for the retry. If the group became quiescent again, every retry would fail.
             self._awake_until = self._now + self._state.config.election_ticks_min
             raise
         return self._append_configuration(configuration)
@@ -167,7 +167,7 @@ class Leader:
         self._heartbeat_elapsed = 0
         self.replication.expire_snapshots(self._now)
         is_steady = self.replication.speaks_steadily()
-        # Do not become quiet between the requests of a steady stream: the next would wake it.
+        # Do not become quiescent under steady traffic: the next request would wake the group.
         state.quiet = not is_steady and self._may_fall_quiet()
         if state.quiet:
             self.reads.drop_lease()

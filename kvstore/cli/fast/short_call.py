@@ -186,7 +186,7 @@ class _Calls:
             result = self._ask(partition, _WRITE, head + operation)
             if result[:2] != b"\x02\x01":
                 return result
-            # The partition has evicted sessions, so retry as one that opened after them.
+            # The partition has evicted sessions, so retry as a session opened after the eviction.
             opened_after = wire.REFUSAL.unpack(result)[2]
         raise NotDone("the partition does not take it")
 

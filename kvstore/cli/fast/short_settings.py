@@ -45,7 +45,7 @@ def read_shared(typed: Mapping[str, str]) -> dict[str, str]:
         if "token" in given:
             found.pop("token-file", None)
         found.update(given)
-    # Any timeout of a second or more is longer than a short command takes.
+    # The fast path can ignore a timeout of a second or more, since it takes less time than that.
     is_patient = re.fullmatch(r"[1-9][0-9]{0,2}s?|([1-9]|[1-5][0-9])m", found["timeout"])
     if not is_patient or found["output"] not in ("simple", "json"):
         raise NotDone("there are other settings")

@@ -42,7 +42,7 @@ class Importer:
         """`rows` may raise KVStoreError. `advance` is called with the number of finished rows.
         `file` is the name for error messages."""
         self.done = 0
-        """How many rows were put or replaced by a later one with the same key."""
+        """How many rows were written, or superseded by a later row with the same key."""
         self._rows = rows
         self._advance = advance
         self._file = file

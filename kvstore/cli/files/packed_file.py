@@ -37,7 +37,7 @@ class PackedFile:
     def __init__(self, path: Path) -> None:
         self.name = "standard input" if path == STANDARD else str(path)
         self._closing = ExitStack()
-        # Not the buffer of sys.stdin: while a thread waits there, the interpreter cannot end.
+        # Avoid sys.stdin's buffer: a thread blocked on it keeps the interpreter from exiting.
         source = sys.stdin.fileno() if path == STANDARD else path
         file = open(source, "rb", closefd=path != STANDARD)  # noqa: SIM115 - see `close`
         self._raw = self._closing.enter_context(file).raw
@@ -54,7 +54,8 @@ class PackedFile:
 
     def __exit__(self, kind: object, problem: object, traceback: object) -> None:
         if problem is None or self.size_bytes is not None:
-            self.close()  # else another thread may still wait for the stream
+            # After an error, a stream is left open: another thread may still be blocked on it.
+            self.close()
 
     @property
     def position_bytes(self) -> int:

@@ -110,7 +110,7 @@ def _restore(options: Options, file: Path, typed: Namespace) -> int:
         settings = options.run(lambda client: _prepare(client, reader.header, typed))
     reader, contents = check(file, settings)
     put, found = options.run(lambda client: _load(client, file, reader, typed))
-    # Users come last, so that their programs cannot see a part of the keys.
+    # Restore users last, so that their applications never see a partial restore.
     added = options.run(lambda client: try_restore_users(client, reader.users))
     records, contents_hash = contents.records, hex_hash(contents.hash)
     if found is not None and not found.is_left_of(contents):

@@ -39,7 +39,7 @@ def cell_rows(
     if layout.header:
         names = _names(first, line, shape)
     else:
-        # A third column may be anything: taken for TTLs, it would delete keys.
+        # Do not assume that a third column holds TTLs: a wrong guess would make keys expire.
         names = ["key", "value"] if shape.is_own else [str(n) for n, _ in enumerate(first, 1)]
         rows = chain([(line, first)], rows)
     for line, row in rows:
@@ -77,7 +77,7 @@ def _cells(lines: Iterator[str], kind: Format, layout: Layout) -> Iterator[tuple
         before, first, delimiter = before + 1, next(lines, ""), told[1]
     delimiter = delimiter or _delimiter(first, before + 1)
     reader = _RowReader(chain([first], lines), before, delimiter, quotes=layout.quotes is not False)
-    # Many programs write TSV without any quoting. An export, which names a column TTL, does quote.
+    # Many programs write TSV without quoting. An export, recognized by its TTL column, does quote.
     is_export = first.rstrip().endswith(f"\t{TTL}")
     may_be_plain = layout.quotes is None and delimiter == "\t" and not is_export
     while (row := reader.next_row()) is not None:
@@ -103,7 +103,7 @@ class _RowReader:
         self._characters = self._delimiters = self._cells = self._lines = 0
         self._delimiter_counts: set[int] = set()
         """How many delimiters the lines of the current row have, except for empty lines."""
-        skips = quotes and delimiter not in "\t "  # the blank in "a", "b"
+        skips = quotes and delimiter not in "\t "  # skip the space in "a", "b"
         end, opening = re.escape(delimiter), ' *+"' if skips else '"'
         cell = f'{opening}(?:[^"]++|"")*+"|(?!{opening})[^{end}]*+' if quotes else f"[^{end}]*+"
         self._cell = re.compile(f"(?:{cell}){end}")

@@ -161,7 +161,7 @@ class RowShape:
             fields[self._value] = to_json(value)
         else:
             row = _object(value)
-            # The value of a key that was not imported may lack the fields of the key.
+            # If the key did not come from an import, its value may lack the key's fields.
             fields = {name: part for name, part in fields.items() if not _has(row, name)} | row
         try:
             is_same = self._key_of(fields) == key

@@ -72,7 +72,7 @@ def _records(
         kind = Format.JSONL if is_json else Format.CSV
     layout.check(kind)
     text = file.text(encoding, "surrogateescape")
-    # An object may be a part of a line, or many lines.
+    # A JSON object may share its line with others, or span many lines.
     piece_max = _PIECE_CHARACTERS if kind.is_json else row_cells.ROW_CHARACTERS_MAX + 1
     pieces = _sound(iter(lambda: text.readline(piece_max), ""), encoding)
     if layout.dump:
@@ -92,7 +92,7 @@ def _sound(pieces: Iterator[str], encoding: str) -> Iterator[str]:
                 if line == 1 and piece.startswith(MAGIC.decode()):
                     raise LineError(line, "this is a backup; load it with kvstore restore")
                 whole = piece[: piece.rfind("\n", 0, wrong.start()) + 1]
-                if whole:  # an empty line stands for the end of the file
+                if whole:  # an empty string would signal the end of the file
                     yield whole
                 line += whole.count("\n")
                 raise LineError(line, _undecoded(encoding))

@@ -211,7 +211,8 @@ class TtlReader:
             try:
                 left_s = await self._client.ttl(key)
             except Unavailable as problem:
-                await self._client.get_record(key)  # raises unless only TTLs are unavailable
+                # If the whole partition is unavailable, and not only its TTLs, this raises.
+                await self._client.get_record(key)
                 say(f"the file has no TTLs of partition {partition}: {problem}")
                 self._zero_s[partition] = None
                 break

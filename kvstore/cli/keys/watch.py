@@ -110,7 +110,7 @@ async def _print_changes(changes: AsyncWatch, output: Output | None, typed: Name
                 _check_reader()
     finally:
         if sys.stderr.isatty():
-            sys.stderr.write("\r")  # over ^C
+            sys.stderr.write("\r")  # overwrite the echoed ^C
         say(f"to go on: {shlex.join(_next_command(typed, printed))}")
 
 

@@ -108,7 +108,7 @@ class Recovery:
         """
         core, loop = self._core, asyncio.get_running_loop()
         deadline_s = loop.time() + core.timeout_s
-        with suppress(Unavailable):  # the nodes will say more clearly what is wrong
+        with suppress(Unavailable):  # the calls to each node will give a clearer error
             await core.begin(min(core.timeout_s, _MAP_S_MAX))
         if core.dispatcher is None:
             raise Unavailable("the client has no connections")

@@ -47,7 +47,8 @@ class _RaiseRun(ChangeRun):
         Adds the finished partitions to `raised`. Returns True if all are finished, or None to
         retry.
         """
-        timeout_s = self._left_s() / 2  # a silent node must leave time to ask its successors
+        # Use half the time, so that if a leader hangs, the rest is left to ask the new leader.
+        timeout_s = self._left_s() / 2
         calls = [
             asyncio.ensure_future(self._answer_of(node, RAISE_REVISIONS, request, timeout_s))
             for node in cluster_map.nodes

@@ -222,7 +222,8 @@ class NearStream:
         for change in news.events:
             self._drop(change.key)
             self._changed[hash(change.key)] = change.revision
-        # `find_from_thread` needs this after the drops, and before the progress advances.
+        # `find_from_thread` relies on this order: drop the keys, count the update, and only then
+        # advance the position.
         self.turns += 1
         partition.revision = news.through_revision
         partition.reach(news.through_index, news.through_revision)

@@ -304,5 +304,5 @@ class Waiter:
         try:
             return (await renew(fence=Fence(self._queue.key, token))).succeeded
         except Fenced:
-            # A program wrote with a larger token of its own, which fences former holders too.
+            # An application has written with a higher token, which also fences out former holders.
             return (await renew()).succeeded

@@ -97,7 +97,7 @@ class Background:
                 yield from step
         finally:
             if self.process is process and self.handover is not None:
-                # Not waited for: a generator may be collected on any thread.
+                # Do not wait for the scan to close: a generator may be collected on any thread.
                 with contextlib.suppress(ClientClosed):
                     self.handover.begin(lambda: asyncio.ensure_future(_close(source)))
 
@@ -149,7 +149,7 @@ class Background:
 
 
 async def _close(scan: AsyncScan[Any]) -> None:
-    # An interrupted caller leaves a fetch under way. That is cancelled, which closes the scan.
+    # An interrupted caller leaves a fetch in flight. Cancelling that fetch closes the scan.
     with contextlib.suppress(RuntimeError):
         await scan.aclose()
 
@@ -179,7 +179,8 @@ class _Selector(selectors.DefaultSelector):
 def _new_loop() -> tuple[asyncio.AbstractEventLoop, selectors.BaseSelector]:
     selector = _Selector()
     try:
-        # A loop that finds no descriptors left would complain once more when it is collected.
+        # Check for free descriptors first: a half-built loop reports a second error when it is
+        # garbage collected.
         for end in socket.socketpair():
             end.close()
         return asyncio.SelectorEventLoop(selector), selector

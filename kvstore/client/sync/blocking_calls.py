@@ -171,7 +171,7 @@ class BlockingCalls:
         background = self._background
         return (background.handover or background.start()).ask(begin)
 
-    # --- a thread that calls alone
+    # --- direct calls, while only one thread is calling
 
     def _read(self, key: bytes, deadline_s: float) -> bytes | None:
         section = ReadSection()

@@ -111,7 +111,7 @@ class OwnSockets:
         if self.turn.acquire(blocking=False):
             self.end_turn()
 
-    # --- for the thread that has the turn
+    # --- for the thread that holds the `turn` lock
 
     def ask(
         self, dispatcher: Dispatcher, partition: PartitionId, section: Section, deadline_s: float

@@ -71,7 +71,8 @@ class Handover:
         self._is_waking = False
         """A thread was woken, and will wake the next one."""
         self._awaited_since_s: float | None = None
-        """When threads were woken whose next calls are still awaited; None if there are none."""
+        """When the event loop began to wait for the next calls of the threads that it woke; None if
+        it is not waiting."""
         self._woken_s = 0.0
         """When the last thread was woken."""
         self._are_prompt = False
@@ -131,7 +132,7 @@ class Handover:
             if not self._wake_next():
                 self._is_waking = False
                 if self._begun and not self._are_prompt:
-                    self._call_loop()  # else with its next call
+                    self._call_loop()  # otherwise this thread's next call wakes the loop
 
     def close(self) -> None:
         """Refuses further calls. The event loop starts the accepted calls before any later work."""
@@ -141,7 +142,7 @@ class Handover:
 
     def end(self) -> None:
         """Wakes all waiting threads, because the event loop has stopped."""
-        self.loop_thread = None  # another thread may get its number
+        self.loop_thread = None  # another thread may reuse the id
         self._done += self._begun
         self._begun.clear()
         while self._wake_next():

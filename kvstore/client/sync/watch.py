@@ -69,13 +69,13 @@ class SyncWatch(Generic[V]):
             )
         until_s = math.inf if wait_s is None else time.monotonic() + wait_s
         while True:
-            # No call may follow once there are changes: an interrupt there would lose them.
+            # Return the changes without any further call: an interrupt in it would lose them.
             if changes := self._there(limit):
                 return changes
             left_s = until_s - time.monotonic()
             if left_s <= 0 or self._source.is_closed:
                 return changes
-            # In steps: some systems do not interrupt a thread that waits without end.
+            # Wait in short steps: on some systems, an unbounded wait cannot be interrupted.
             self._background.run(self._source.wait(min(left_s, WAIT_STEP_S)))
 
     def _there(self, limit: int) -> list[Change[V]]:

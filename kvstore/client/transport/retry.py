@@ -108,8 +108,8 @@ _DEFINITE: Final = {
     Code.RESOURCE_EXHAUSTED: Verdict.OVERLOADED,
     Code.UNKNOWN: Verdict.REFUSED,
 }
-"""The verdict for a status when nothing was applied; AGAIN if not listed. UNKNOWN stands for a
-proxy's refusal that has no gRPC code, such as a request that is too large for the proxy."""
+"""The verdict for each status code when nothing was applied; AGAIN if not listed. UNKNOWN stands
+for a proxy's refusal that has no gRPC code, such as a request that is too large for the proxy."""
 _NO_RIGHTS: Final = {STRANGER: Verdict.STRANGER, DENIED: Verdict.DENIED}
 """The verdict for each reason that a node gives for denying access."""
 
@@ -129,7 +129,8 @@ def judge(error: BaseException, where: str = "") -> Failure:
         detail = f"{at}{code.name}: {error.details} (is this a kvstore node?)"
         return Failure(detail, Verdict.REFUSED)
     if said.get(OUTCOME_KEY) == Outcome.DEFINITE.value:
-        # Proxies refuse callers, too, and know nothing of the cluster's users.
+        # Trust the node's reason over the status code: a proxy may also deny access, and knows
+        # nothing of the cluster's users.
         verdict = _NO_RIGHTS.get(said.get(REASON_KEY, "")) or _DEFINITE.get(code, Verdict.AGAIN)
         # An invalid argument is the caller's fault, so the message does not name the node.
         detail = error.details if verdict is Verdict.INVALID else at + error.details

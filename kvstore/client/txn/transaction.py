@@ -214,7 +214,8 @@ class AsyncTransaction(TransactionWrites[V]):
                     pages = [page.within(*bounds_of(up_to(wanted, key))) for page in pages]
                     break
         finally:
-            self._ranges.add(pages)  # an error of a buffered write depends on the read, too
+            # Record the read even if a buffered write raises, since that error depends on it.
+            self._ranges.add(pages)
         return rows
 
     async def _read_pages(self, wanted: Range) -> list[RangePage]:

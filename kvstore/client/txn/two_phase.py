@@ -130,7 +130,7 @@ class TwoPhase:
                 answers = await self._prepare(self._others)
         except BaseException:
             if self._dispatcher.closed:
-                self.is_free.set_result(None)  # the nodes abort it
+                self.is_free.set_result(None)  # the nodes abort the transaction
             else:
                 self._begin(self._do_parts({}, 0, 0))
             raise

@@ -173,7 +173,7 @@ class Feed:
         following.note_start()
         del self._followings[following.who]
         self.subscribers.leave(following.who)
-        # The callbacks form reference cycles, and a busy node rarely looks for those.
+        # Break the callbacks' reference cycles: a busy node rarely runs the garbage collector.
         following.who.deliver, following.fail = lambda _news: True, lambda _problem: None
         reader = self._readers.pop(following.who, None)
         if reader is not None:
@@ -267,7 +267,8 @@ class Feed:
                 del self._long_polls[replica]
                 return
             ranges = long_poll.ask(positions, began_s)
-            # Positions advance only with responses, so polls must not be dropped for too long.
+            # Positions advance only with responses. If polls have gone unanswered for the whole
+            # suggested wait, because they keep being restarted, use the short wait.
             is_early = long_poll.unanswered_s(began_s) < self._pace.suggested_s
             long_poll.is_paced = is_early and not self.subscribers.want_progress
             try:

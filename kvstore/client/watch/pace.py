@@ -15,12 +15,13 @@ SUGGESTED_MS_MAX: Final = 60_000
 LATE_S: Final = 1.0
 """A poll times out at least this long after its requested wait has passed."""
 _LATE_SHARE: Final = 1 / 8
-"""The part of the suggested wait that is added to LATE_S. Otherwise a node that falls behind would
-get all its polls a second time."""
+"""The fraction of the suggested wait that is added to LATE_S. Otherwise all polls to a node that
+falls behind would time out and be resent."""
 _SHORTEST_SHARE: Final = 3 / 4
-"""Waits vary between this part of the suggestion and all of it, so that clients drift apart."""
+"""Waits vary between this fraction of the suggested wait and all of it, so that clients do not poll
+in lockstep."""
 _PAUSE_SHARE: Final = 1 / 4
-"""The longest pause after a failure, as a part of the suggested wait."""
+"""The longest pause after a failure, as a fraction of the suggested wait."""
 
 
 class Pace:

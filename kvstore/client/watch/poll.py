@@ -108,7 +108,8 @@ class PollRequests:
             problem = (
                 f"{address} is of an earlier release, which does not support watches: upgrade it"
             )
-        # Very many watchers must not all ask for the map at once, so they first try a replica.
+        # With very many watchers, try another replica first, so that they do not all refresh the
+        # map at once.
         if not self.pace.is_slow or any(map(self.sources.is_in_doubt, positions)):
             self._dispatcher.refresher.request(avoid=address)
         self.sources.failed(positions, replica, problem)

@@ -36,7 +36,7 @@ from kvstore.codec.byteslist import CodecError
 RECORD_BYTES_MAX: Final = 64 << 20
 INVENTORY_KEYS_MAX: Final = 1024
 RANGE_END_KEY: Final = b""
-"""No record of a state has this key, because each key starts with its section."""
+"""The key that marks a range end. No real record has it, as every key starts with its section."""
 _LENGTHS: Final = Struct("<II")
 _KEY_LENGTH: Final = Struct("<I")
 _HASH_BYTES: Final = 8

@@ -1,8 +1,8 @@
 """A node's data directory: its owner, the id of its data, and the lock that admits one process.
 
-An *incarnation* is one lifetime of the node's data. It begins with an empty directory, or when
-damaged data are discarded. Each incarnation has a random id, which is durable before the node talks
-to any peer. `directory_layout.py` lists the files.
+A node begins a new *incarnation* whenever it starts without data: in an empty directory, or after
+discarding damaged data. Each incarnation has a random id, which is durable before the node talks to
+any peer. `directory_layout.py` lists the files.
 """
 
 from __future__ import annotations
@@ -224,7 +224,7 @@ class DataDirectory:
         except OSError as problem:
             if trouble_of(problem) is not Trouble.SPACE:
                 raise
-            # The ballast is meant for the next start, but that start needs the mark even more.
+            # The ballast reserves space for the next start, which needs the damage mark even more.
             Ballast(self._files, self.path, 0).give_up()
             write_damage(self._files, self.path, damage)
 

@@ -10,7 +10,7 @@ engine/     the engine's files
 set-aside/  log/ and engine/ of the previous, damaged incarnation
 ```
 
-An *incarnation* is one lifetime of the node's data, identified by a random id.
+A node begins a new *incarnation*, with a new random id, whenever it starts without data.
 """
 
 from __future__ import annotations

@@ -58,7 +58,7 @@ class RecoveryService:
         It trusts this node's copy of the users, since there may be no leader to confirm it.
         """
         interceptor = AuthInterceptor(self.meta, now_s, lambda _since_s: True, is_on=is_on)
-        interceptor.tick()  # it has nothing to catch up with
+        interceptor.tick()  # there is no leader to catch up with
         return interceptor
 
     def handler(self) -> Methods:

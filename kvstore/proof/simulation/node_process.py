@@ -103,7 +103,7 @@ class NodeProcess:
             return True
         machine.has_failed_to_begin = machine.may_fail or is_out_of_space(problem)
         gives_up = machine.is_rotten or machine.rejoins or machine.damage is not None
-        # A partition may have lost replicas since then.
+        # A partition may have lost replicas since the node was marked expendable.
         is_expendable = machine.is_expendable and self._soundness.can_do_without(machine.name)
         if isinstance(problem, ConfigurationError) and self._cluster.is_removed(machine):
             machine.lose("removed")

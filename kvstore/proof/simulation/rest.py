@@ -17,7 +17,7 @@ from kvstore.proof.simulation.cluster import Cluster
 from kvstore.proof.simulation.runtime.machine import State
 
 _STABLE_S: Final = 8.0
-"""A wait that lasts this long has outlasted the planner's interval, and will not end."""
+"""Work that is blocked for this long, which exceeds the planner's interval, will stay blocked."""
 _META_VOTERS: Final = range(3, 6)
 
 

@@ -108,7 +108,7 @@ async def _move(
     start, stop = end_span(len(elements), 1, from_end=from_end)
     moved = await elements.tree.slice(start, stop)
     await elements.tree.splice(start, stop)
-    # A list that is rotated must not be saved in between: it would lose its TTL while empty.
+    # Do not save a list in the middle of a rotation: if it is empty, it would lose its TTL.
     if destination != source:
         await save(txn, elements)
         elements = await load(txn, destination, List)

@@ -23,7 +23,7 @@ PAUSE_S: Final = 5.0
 ROUNDS_PER_FULL_SWEEP: Final = 12
 """Every this many rounds, all databases are swept, not only those known to have pages."""
 MIRROR_STATE_NAME: Final = b".kvstore-mirror"
-"""Follows the prefix of a mirror in the key of its state, which it keeps in the target."""
+"""Appended to a mirror's prefix, this is the key of the mirror's state in the target cluster."""
 _PAUSE_FACTOR: Final = 4
 """The pause lasts at least this many times as long as the round before it."""
 _DELETES_PER_STEP: Final = 256
@@ -107,7 +107,8 @@ async def _sweep_collection(kv: AsyncClient, database: bytes, record: bytes) -> 
     collection_id = record.removeprefix(database + layout.OWNERS)
 
     async def is_abandoned(txn: AsyncTransaction) -> bool:
-        # RENAME changes the root and the register together, so both must be read together.
+        # RENAME changes the root and its registry entry atomically, so read both in one
+        # transaction.
         owner = await txn.get(record)
         return owner is not None and not _is_root(await txn.get(database + owner), collection_id)
 

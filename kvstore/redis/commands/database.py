@@ -141,7 +141,7 @@ async def _flush(txn: Transaction, databases: range, arguments: list[bytes]) -> 
     if b" ".join(arguments).upper() not in (b"", b"SYNC", b"ASYNC") or b"" in arguments:
         raise syntax_error()
     for database in databases:
-        if txn.may_block:  # the command is alone, so it need not fit into a transaction
+        if txn.may_block:  # outside MULTI and scripts, the flush need not be a transaction
             start, end = txn.store.layout.key_range(database)
             await txn.store.client.delete_range(start=start, end=end)
         else:

@@ -189,7 +189,7 @@ class Connection(asyncio.Protocol):
             return [request]
         is_blocking = Flag.BLOCKING in request.command.flags
         if is_blocking and session.has_left and session.queued is None:
-            session.is_ending = True  # nobody would get the element
+            session.is_ending = True  # the client is gone, so a popped element would be lost
             return []
         calls = self._with_followers(request) if self._parser else [request]
         for call in calls:

@@ -66,7 +66,7 @@ class Gateway:
         """Stops accepting, and gives running commands the time to finish and reply."""
         for server in self._servers:
             server.close()
-        await asyncio.sleep(0)  # connections that were just accepted begin
+        await asyncio.sleep(0)  # let connections that were just accepted start
         for connection in self._connections:
             connection.stop()
         if tasks := [connection.task for connection in self._connections]:

@@ -183,7 +183,8 @@ class Scheduler:
         jobs = batch.jobs
         timeout_s = self._timeout_of(jobs[0])
         deadline_s = self._loop.time() + timeout_s
-        # The end of an `async with` block would always commit. A transaction holds nothing before.
+        # Avoid `async with`, which would always commit on exit. No cleanup is needed, since a
+        # transaction holds nothing before its commit.
         native = await self._store.client.begin(timeout_s=timeout_s).__aenter__()
         buffer = Buffer(self._store, native)
         failure = None
@@ -277,7 +278,7 @@ async def _explained(problem: Exception, buffer: Buffer) -> Exception:
 
     That is TransactionConflict if inconsistent reads may have caused the problem.
     """
-    if is_unknown(problem):  # of a write outside the transaction, such as a cursor
+    if is_unknown(problem):  # from a write outside the transaction, such as saving a cursor
         return Unavailable(f"the command was interrupted: {problem}")
     if isinstance(problem, Unavailable | TooSlowToShare | NeedsMoreTime):
         return problem

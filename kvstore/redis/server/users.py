@@ -181,7 +181,7 @@ class Users:
             raise RedisError(f"ERR this gateway already serves {TOKENS_MAX} different tokens")
 
     async def _check_token(self, client: AsyncClient) -> None:
-        with suppress(PermissionDenied):  # the nodes say so only to a user whom they know
+        with suppress(PermissionDenied):  # a denial proves that the token is valid
             await client.get(self._layout.prefix, timeout_s=self._timeout_s + _REFUSAL_S)
 
     async def _new_user(self, client: AsyncClient) -> User:

@@ -29,9 +29,11 @@ from kvstore.storage.state.partition_view import PartitionView
 PAUSE_S_MAX: Final = 0.5
 """A pause ends automatically after this long, so that a dead client or node costs little."""
 USER_REST_FACTOR: Final = 7
-"""One user's snapshots pause writes for at most an eighth of the time."""
+"""The break after one user's write pause, as a multiple of the pause. That user's snapshots thus
+pause writes for at most an eighth of the time."""
 REST_FACTOR: Final = 5
-"""The snapshots of all users pause writes for at most a sixth of the time."""
+"""The break after any write pause, as a multiple of the pause. The snapshots of all users thus
+pause writes for at most a sixth of the time."""
 EARLY_S_MAX: Final = 1.0
 """A pause may begin this long before the required break between pauses has ended; the remainder is
 added to a later break. Without this tolerance, concurrent clients would each be admitted by some
@@ -250,7 +252,8 @@ class ClusterSnapshots(Part):
             snapshot.had_space |= has_space
             age_s_max = PAUSE_S_MAX if snapshot.is_pausing else AGE_S_MAX
             is_over = now_s - snapshot.began_s >= age_s_max or now_s - snapshot.used_s >= IDLE_S_MAX
-            # Older views may be what fills the disk. Newer ones let operators back up a full node.
+            # Views opened before the disk filled up may be the cause, so close them. Later views
+            # stay open, so that operators can back up a full node.
             if is_over or (snapshot.had_space and not has_space):
                 self.release(user, snapshot_id)
         budgets = self._user_budgets.items()

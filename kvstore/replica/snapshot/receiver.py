@@ -32,7 +32,7 @@ STREAMS_MAX: Final = 2
 SILENCE_TICKS_MAX: Final = 200
 """A stream is dropped after this many ticks without a chunk."""
 FLUSH_TICKS: Final = 10
-"""The shortest time between two flushes for the sake of streams."""
+"""The minimum interval between the engine flushes that incoming snapshots trigger."""
 _UNFLUSHED_SHARE: Final = 16
 """A flush is due when one in this many bytes of a snapshot would not survive a crash. Each flush
 leaves a file for the engine to merge, so flushes get rarer as the snapshot grows."""

@@ -150,7 +150,8 @@ class SnapshotSender(Part):
                 self._drop(key)
                 continue
             if replica.log.bounds.index > stream.request.snapshot.index and not stream.is_read:
-                # The receiver could not catch up from this snapshot. A newer one resumes it.
+                # The log was compacted past this snapshot, so the receiver could not catch up from
+                # it. A newer snapshot will resume the transfer.
                 self._give_up(key)
                 continue
             stream.window.tick()

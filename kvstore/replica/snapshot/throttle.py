@@ -26,7 +26,7 @@ class Window:
     """
 
     def __init__(self) -> None:
-        self._size = 1  # the receiver may not want the stream
+        self._size = 1  # start small: the receiver may refuse the stream
         self._fastest_s = float("inf")
         self._rests = False
         self._hurries = False

@@ -37,20 +37,23 @@ calls use READ_BYTES. Not Final, because the simulation changes it.
 ANSWERS_AT_ONCE: Final = 64
 """The number of parked calls that are answered in one turn of the event loop."""
 REDIRECTS_PER_TICK = 16
-"""After a leader change, this many parked calls per tick are answered, so that their callers turn
-to the new leader. The others go on getting events here. Not Final, because the simulation changes
+"""After a leader change, this many parked calls per tick are answered, so that their callers switch
+to the new leader. The others keep receiving events here. Not Final, because the simulation changes
 it."""
 WAIT_MS_MAX: Final = 50_000
-"""With its timeout, such a call stays below the minute after which many proxies give up."""
+"""The longest long-poll wait. Together with the call's timeout, it stays below the one-minute
+timeout of many proxies."""
 CROWD_MIN = 512
-"""With this many parked calls, a node suggests longer waits. Not Final, like the next one, because
-the simulation changes it."""
+"""With this many parked calls, a node suggests longer waits. Not Final, because the simulation
+changes it."""
 WAIT_MS_PER_CALL = 8
-"""The suggested wait for each parked call, up to WAIT_MS_MAX."""
+"""The suggested wait grows by this much per parked call, up to WAIT_MS_MAX. Not Final, because the
+simulation changes it."""
 _WAITS_PER_HISTORY: Final = 4
-"""The history outlasts this many suggested waits, so that a caller can resume at another node."""
+"""The history is retained for at least this many suggested waits, so that a caller can resume at
+another node."""
 _PEAK_DECAY: Final = 256
-"""The peak number of parked calls loses one part in this many per tick."""
+"""The peak number of parked calls decays by about 1/_PEAK_DECAY per tick."""
 
 
 class PartitionFeeds(Part):
@@ -83,7 +86,8 @@ class PartitionFeeds(Part):
         self._redirects_left = REDIRECTS_PER_TICK
         self.recent: Final = RecentChanges(shared.replicas)
         self._peak = 0
-        """The highest recent number of parked calls. It stays high while the calls are away."""
+        """The recent peak in the number of parked calls. It stays high while clients are between
+        polls."""
         self._is_answering = False
         self._ticks = 0
         self._is_closed = False
@@ -237,7 +241,7 @@ class PartitionFeeds(Part):
     def on_applied(self, replica: Replica) -> None:
         """Schedules delivery after a watched partition has applied entries or a snapshot."""
         if not self._news:
-            # A round's responses go out in the next turn, and these calls follow them.
+            # A round's responses go out in the next turn of the event loop. Deliver after them.
             self._call_soon(self._deliver_next)
         self._news[replica.group] = None
 

@@ -23,9 +23,9 @@ REVISIONS = 1 << 16
 """How many of the latest revisions are indexed, over all partitions of a node. An index may grow to
 twice its share before it is pruned. Not Final, because the simulation changes it."""
 KEY_BYTES_MAX: Final = 64
-"""Longer keys are indexed by their beginning."""
+"""Longer keys are truncated to this length in the index."""
 DEMAND_PER_REVISION: Final = 4
-"""An index advances by one revision for this many revisions that calls have asked for."""
+"""Calls must request this many revisions of history for each revision that is indexed."""
 TICK_BYTES: Final = 256 << 10
 """About this much history is indexed per tick."""
 UNUSED_TICKS: Final = 1200
@@ -45,7 +45,8 @@ class _Index:
         self.start = 0
         self.through = 0
         self.demand = 0
-        """The revisions that calls have asked for, less those that have paid for indexing."""
+        """The credit for indexing: the revisions that calls have requested, minus
+        DEMAND_PER_REVISION for each revision indexed."""
         self.used_ticks = 0
 
     def forget_through(self, revision: int) -> None:

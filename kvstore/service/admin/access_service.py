@@ -74,7 +74,7 @@ class AccessService:
         meta = self._view.host.meta
         seen = request.seen_epoch if request.HasField("seen_epoch") else None
         has_proposed = False
-        # A former leader's change may commit first, but only finitely often: this node leads now.
+        # Retry if a former leader's change commits first. The loop ends, since this node leads now.
         while (change := _change_of(meta.access, request)) is not None:
             if seen is not None and meta.access.epoch != seen:
                 return pb.ChangeAccessResponse(epoch=meta.access.epoch, is_outdated=True)

@@ -34,7 +34,7 @@ class Newcomer:
 
     node_id: NodeId
     incarnation: int
-    """The incarnation of the node: the token of its data directory."""
+    """The node's incarnation: the random id in its data directory."""
     address: str
     zone: str
     weight: int

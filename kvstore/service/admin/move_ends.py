@@ -66,7 +66,7 @@ class MoveEnds:
             MemberId(request.new_member_id),
             request.cancelled_at,
         )
-        # The leader of the partition sees in the map whether it took effect.
+        # The partition's leader learns from the map whether the command took effect.
         await self._calls.propose(command, lambda _newest: True)
         return pb.EndMoveResponse()
 

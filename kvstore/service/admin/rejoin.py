@@ -121,7 +121,7 @@ class RejoinService:
                     f" {node.node_id} by another incarnation"
                 )
             return
-        # The identity cannot be proved, so at least no running node may be using that name.
+        # The caller cannot prove its identity, so at least check that the node is not running.
         host = self._view.host
         if host.admission.silence_ticks(node.replica) < host.config.election_ticks_min:
             raise Unavailable(f"replica {node.replica} of node {node.node_id} is still running")

@@ -22,8 +22,8 @@ from kvstore.service.auth.caller_context import in_words
 _READS_NOTHING: Final = (ViewAction.KEEP, ViewAction.CLOSE)
 _KEY_BYTES_SHOWN: Final = 100
 _LINES_CHARACTERS_MAX: Final = 400
-"""The size limit of a denial's lines. Even with one more line, the denial fits in the 1 KiB that a
-response reserves for each section."""
+"""The size limit of the lines that explain a denial. Even with one more line, the denial fits in
+the 1 KiB that a response reserves for each section."""
 
 
 class Denied(Exception):

@@ -20,8 +20,8 @@ class Need(Enum):
     READ_ALL = "a user who may read all keys"
     RESTORE = "a user who may read all keys and write some, an admin, or a node"
     ADMIN = "an admin, or a node"
-    """An admin or a node. Nodes hold all data and make all decisions, so a node's private key needs
-    no further role."""
+    """An admin or a node. Nodes hold all data and make all decisions anyway, so a node's
+    certificate is enough."""
     NODE = "a node"
 
 

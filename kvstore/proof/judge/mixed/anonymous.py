@@ -42,7 +42,8 @@ def match_anonymous(
     authors: dict[State, list[int]] = {
         state: []
         for state in writes.anonymous
-        # The rest of a recent transaction, which names its call, may follow behind the reference.
+        # Skip recent transactions: the changes that identify their calls may lie past the end of
+        # the recorded stream.
         if not (state.change and state.change.transaction)
         or state.moment.latest_ns < reference.complete_ns
     }

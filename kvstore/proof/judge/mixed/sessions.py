@@ -58,7 +58,7 @@ def _written(
     if state is not None and state.change is not None:
         yield state.change.partition, state.revision
     for change in () if placed is None else placed.changes:
-        # Only reads of its own keys wait for a cross-partition transaction to be resolved.
+        # Only reads of the transaction's keys wait until a cross-partition transaction is resolved.
         yield change.key if call.is_spread else change.partition, change.revision
 
 

@@ -132,7 +132,7 @@ class Search:
         for step in range(len(steps)):
             self._count(step, 1)
         self._effects = list(zip(steps.requires, steps.avoids, steps.writes, strict=True))
-        # Optional steps by effect, each class by invocation.
+        # Optional steps grouped by effect, each group in order of invocation.
         self._classes: dict[tuple[int, int, int], list[int]] = {}
         for step in range(steps.certain, len(steps)):
             self._classes.setdefault(self._effects[step], []).append(step)

@@ -121,7 +121,7 @@ class DiskRecord(Checker):
         self._seen[me] = {}
         written = self._written[me] = []
         pipeline = node.host.pipeline
-        # Intercept here, because only the log itself can be trusted.
+        # Intercept the writes to the commit log, because only the log itself can be trusted.
         pipeline._log = _Witness(pipeline._log, written)
         self.on_round(node)
 

@@ -126,7 +126,7 @@ class RecoveryRun:
             write.must_stay = write.is_acknowledged
         roll_back = stage.copy_volumes()
         stage.pass_time(self._random.uniform(0.2, 1.0))
-        if self._random.random() < 0.5:  # the lost time may have had a recovery of its own
+        if self._random.random() < 0.5:  # the rollback may also undo a recovery
             self._faults["recovery rolled back"] += 1
             stage.recover(())
             stage.pass_time(1.0)

@@ -142,7 +142,7 @@ class Stage:
         def roll_back() -> None:
             for node, _files, _engine in copies:
                 node.crash()
-            self.pass_time(5.0)  # until no message of the lost time is under way
+            self.pass_time(5.0)  # until all messages from before the rollback are gone
             for node, files, engine in copies:
                 node.files, node.engine = files.copy(), engine.after_crash()
                 node.start()

@@ -129,7 +129,8 @@ async def run(actor: Actor, call: Call, body: Body) -> None:
     except InvalidArgument as problem:
         if Feature.EXPLICIT_COMMIT not in call.features:
             raise
-        # `run` refuses a commit by its function, and so promises that nothing was applied.
+        # `run` refuses an explicit commit in its function, which guarantees that nothing was
+        # applied.
         raise TransactionConflict(str(problem)) from problem
 
 

@@ -90,7 +90,8 @@ class ReferenceRecorder:
         except TimeoutError:
             return False
         except HistoryGone:
-            pass  # The judge reports the calls that the reference does not cover.
+            # The judge reports the calls that the recorded stream does not cover.
+            pass
         return True
 
     async def _record(self, session: Session) -> None:

@@ -112,7 +112,8 @@ class Interpreter:
 
         Returns a table of the results and their number, or nil and a message.
         """
-        self._lua.set_max_memory(0)  # Lua's error would jump across Python's frames
+        # Lift the memory limit: Lua's out-of-memory error would longjmp across Python's frames.
+        self._lua.set_max_memory(0)
         try:
             result = self._libraries[library][name](*[table[n + 1] for n in range(count)])
             results = list(result) if isinstance(result, tuple) else [result]
