@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import ceil
 from typing import Final
 
@@ -35,7 +35,8 @@ class TableFile:
     last: bytes
     size: int
     entries: int
-    """The number of values and tombstones."""
+    """The number of values and tombstones; 0 if unknown. RocksDB reads this count from only a few
+    files at a time, so after a restart most files of a large engine lack it."""
     tombstones: int
 
 
@@ -85,6 +86,7 @@ class Garbage:
 
     def set_files(self, files: Sequence[TableFile]) -> None:
         """Updates the list of files, and reassigns the deletes to them."""
+        files = _with_entries(files)
         self._all_bytes = sum([file.size for file in files])
         self._all_values = sum([file.entries - file.tombstones for file in files])
         level = max([file.level for file in files], default=0)
@@ -186,6 +188,17 @@ class Garbage:
         """Splits a range at the boundaries between files."""
         cuts = self._firsts[self._place(start) + 1 : bisect_left(self._firsts, end)]
         return list(zip([start, *cuts], [*cuts, end], strict=True))
+
+
+def _with_entries(files: Sequence[TableFile]) -> list[TableFile]:
+    """Returns `files`, with each unknown number of entries estimated from the other files."""
+    known = [file for file in files if file.entries]
+    entries = sum([file.entries for file in known])
+    entry_bytes = sum([file.size for file in known]) / entries if entries else TOMBSTONE_BYTES
+    return [
+        file if file.entries else replace(file, entries=ceil(file.size / entry_bytes))
+        for file in files
+    ]
 
 
 def _is_profitable(freed_bytes: int, rewritten_bytes: int) -> bool:

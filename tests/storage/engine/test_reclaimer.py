@@ -11,9 +11,9 @@ import pytest
 
 from kvstore.cluster.ids import GroupId
 from kvstore.errors import ResourceExhausted
-from kvstore.storage.engine.garbage import TOMBSTONES_MIN, TableFile
+from kvstore.storage.engine.garbage import TOMBSTONES_MIN, Garbage, TableFile
 from kvstore.storage.engine.keys import Keyspace, section_prefix
-from kvstore.storage.engine.reclaimer import PAUSE_S_MAX, Compactable, Reclaimer
+from kvstore.storage.engine.reclaimer import PAUSE_S_MAX, STEP_BYTES, Compactable, Reclaimer
 from kvstore.storage.engine.rocks_engine import RocksEngine
 
 MIB = 1 << 20
@@ -48,14 +48,23 @@ class FakeEngine:
 
     def __init__(self) -> None:
         self.compacted: list[tuple[bytes, bytes]] = []
+        self.counted = range(100)
+        """The files whose number of entries the engine knows."""
         self.is_full = False
         self.is_asked_to_reopen = False
         self.clock = Clockwork(self)
 
     def table_files(self) -> list[TableFile]:
         return [
-            TableFile(6, key(first), key(first + ENTRIES - 1), 32 * MIB, ENTRIES, 0)
-            for first in range(0, 100 * ENTRIES, ENTRIES)
+            TableFile(
+                6,
+                key(file * ENTRIES),
+                key((file + 1) * ENTRIES - 1),
+                32 * MIB,
+                ENTRIES if file in self.counted else 0,
+                0,
+            )
+            for file in range(100)
         ]
 
     def compact(self, start: bytes, end: bytes) -> None:
@@ -77,9 +86,12 @@ class FakeEngine:
         ]
 
 
-@pytest.fixture
-def fake() -> FakeEngine:
-    return FakeEngine()
+@pytest.fixture(params=[100, 3], ids=["running", "restarted"])
+def fake(request) -> FakeEngine:
+    """After a restart, RocksDB knows the number of entries of only a few files."""
+    engine = FakeEngine()
+    engine.counted = range(request.param)
+    return engine
 
 
 def test_only_files_with_many_deletes_are_compacted_at_once(fake: FakeEngine) -> None:
@@ -196,6 +208,23 @@ def test_nine_tenths_are_back_a_minute_after_all_keys_were_deleted(
     clock.run(60)
     assert engine.number("total-sst-files-size") < before // 10
     assert engine.get_many([key(0), key(0, Keyspace.FENCES)]) == [None, b"stays"]
+
+
+def test_a_few_deletes_after_a_restart_do_not_rewrite_many_files(tmp_path: Path) -> None:
+    files, keys = 40, 100
+    with closing(RocksEngine(str(tmp_path))) as engine:
+        for file in range(files):
+            batch = engine.new_batch()
+            for number in range(file * keys, (file + 1) * keys):
+                batch.put(key(number), os.urandom(1024))
+            engine.write(batch)
+            engine.compact(key(file * keys), key((file + 1) * keys))
+    with closing(RocksEngine(str(tmp_path))) as engine:
+        found = engine.table_files()
+    assert any(file.entries == 0 for file in found), "RocksDB has counted the entries of all files"
+    garbage = Garbage(found)
+    garbage.add_keys([key(file * keys + at) for file in range(files) for at in range(30)])
+    assert garbage.take_profitable(STEP_BYTES, needs_space=False) is None
 
 
 def test_a_compaction_removes_tombstones_that_hide_nothing(engine: RocksEngine) -> None:
