@@ -90,7 +90,10 @@ class AsyncWatch(Generic[V]):
         if changes := self.there(limit):
             return changes
         await self.wait(wait_s)
-        return self.there(limit)
+        if changes := self.there(limit):
+            return changes
+        await asyncio.sleep(0)  # a loop around `take` on a closed watch must not block other tasks
+        return []
 
     async def wait(self, wait_s: float | None) -> None:
         """Returns when a change is ready, the watch closes or fails, or `wait_s` has passed."""

@@ -195,3 +195,12 @@ async def test_nothing_is_left_of_a_watch_that_failed(cluster: FakeCluster) -> N
     known = await read(kv)
     gc.collect()
     assert known() is None
+
+
+async def test_taking_from_a_closed_watch_lets_other_tasks_run(kv: AsyncClient) -> None:
+    async with kv.watch() as changes:
+        pass
+    others = []
+    asyncio.get_running_loop().call_soon(others.append, "ran")
+    assert await changes.take() == []
+    assert others
