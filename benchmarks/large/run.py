@@ -1,8 +1,8 @@
 """Measures three nodes on this machine that hold many keys with incompressible values.
 
 steps:
-  rates    puts and gets of random keys, in turns with a cluster of 10,000 keys. The puts of one
-           run all write the same random value
+  rates    puts and gets of random keys, in turns with a cluster of 10,000 keys: with the data in
+           the page cache (warm), and evicted from it before each run (cold)
   restart  all nodes are killed and started again
   scans    each kind of scan reads all keys, in a process of its own
   rebuild  one node loses its data and copies it from the others
@@ -20,12 +20,14 @@ from argparse import Namespace
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 from benchmarks.large.data import SETTLE_S, Data, cluster_with
 from benchmarks.large.join import join
+from benchmarks.large.page_cache import cached, evicted
 from benchmarks.large.timed import COLUMNS, timed
 from benchmarks.support.clients import kvstore_clients, measure
 from benchmarks.support.local import pids, plan, settle
@@ -43,8 +45,10 @@ _WORKLOADS: Final = (
     Workload("puts", {Kind.UPDATE: 1.0}, KeyChoice.UNIFORM),
     Workload("gets", {Kind.READ: 1.0}, KeyChoice.UNIFORM),
 )
+_PAGE_CACHE: Final = {"warm": cached, "cold": evicted}
 _WARM_UP_S: Final = 2.0
 _PORTS_PER_CLUSTER: Final = 10
+_SEEDS: Final = count()
 
 
 def main(arguments: Sequence[str]) -> None:
@@ -71,6 +75,7 @@ def _parse(arguments: Sequence[str]) -> Namespace:
     add("--partitions", type=int, default=16, help="(16)")
     add("--memory-bytes", type=parse_size, default="1GiB", help="of each node (1GiB)")
     add("--steps", nargs="+", choices=STEPS, default=["rates", "join"], help="(rates join)")
+    add("--page-cache", nargs="+", choices=_PAGE_CACHE, default=[*_PAGE_CACHE], help="(both)")
     add("--callers", type=int, default=256, help="tasks of one client (256)")
     add("--seconds", type=float, default=10.0, help="of each run (10)")
     add("--pairs", type=int, default=3, help="of runs, for puts and for gets (3)")
@@ -95,26 +100,30 @@ def _run(cluster: LocalCluster, data: Data, folder: Path, given: Namespace) -> I
 def _rates(cluster: LocalCluster, data: Data, folder: Path, given: Namespace) -> str:
     port = given.base_port and given.base_port + _PORTS_PER_CLUSTER
     with cluster_with(replace(data, keys=FEW_KEYS), folder / "few", port) as small:
-        rows = [_compare(each, cluster, small, given) for each in _WORKLOADS]
+        rows = [
+            _compare(workload, page_cache, cluster, small, given)
+            for page_cache in given.page_cache
+            for workload in _WORKLOADS
+        ]
     columns = ("", f"{data.keys:,} keys", f"{FEW_KEYS:,} keys", "ratio", "range of the ratio")
     table = markdown_table((*columns, "nodes' CPU per operation (µs)"), rows)
     return f"{table}\nPeak memory of each node: {_peaks(cluster)} MiB.\n"
 
 
 def _compare(
-    workload: Workload, large: LocalCluster, small: LocalCluster, given: Namespace
+    workload: Workload, page_cache: str, large: LocalCluster, small: LocalCluster, given: Namespace
 ) -> tuple[object, ...]:
-    runs = [
-        (
-            _measure(workload, large, given.keys, given, seed),
-            _measure(workload, small, FEW_KEYS, given, seed),
-        )
-        for seed in range(given.pairs)
-    ]
+    runs = []
+    for _ in range(given.pairs):
+        # Each run has its own seed, or it would find the keys of an earlier run in the caches.
+        seed = next(_SEEDS)
+        with _PAGE_CACHE[page_cache](large.data_dir):
+            many = _measure(workload, large, given.keys, given, seed)
+        runs.append((many, _measure(workload, small, FEW_KEYS, given, seed)))
     summary = Pairs(*zip(*runs, strict=True)).summary(("rate", "cpu_us"))
     rate, cpu = summary["rate"], summary["cpu_us"]
     return (
-        workload.name,
+        f"{workload.name}, {page_cache}",
         f"{rate['first']:,.0f}/s",
         f"{rate['second']:,.0f}/s",
         f"{rate['ratio']:.2f}",
@@ -134,7 +143,7 @@ def _measure(
         keys=keys,
         value_bytes=given.value_bytes,
         warm_up_s=_WARM_UP_S,
-        seed=seed + _WORKLOADS.index(workload) * given.pairs,
+        seed=seed,
     )
     nodes = pids(cluster)
     found = measure(kvstore_clients(cluster.endpoints, load), _WARM_UP_S, given.seconds, nodes)

@@ -1,4 +1,4 @@
-"""Steps of which only the duration and the memory matter: a restart, scans, a rebuild, a scrub."""
+"""Measures the duration and the peak memory of a restart, scans, a rebuild and a scrub."""
 
 from __future__ import annotations
 
@@ -55,14 +55,14 @@ def scrub(endpoints: str) -> None:
 
 
 def restart(cluster: LocalCluster) -> None:
-    """Returns when all partitions serve again."""
+    """Kills and restarts all nodes, and returns when all partitions serve again."""
     for node in cluster.node_ids:
         cluster.kill(node)
     cluster.up()
 
 
 def rebuild(cluster: LocalCluster) -> None:
-    """One node loses its data; returns when it has caught up."""
+    """Deletes the data of one node, and returns when that node has caught up."""
     node = cluster.node_ids[-1]
     cluster.kill(node)
     shutil.rmtree(cluster.data_dir / node / "data")
@@ -71,7 +71,7 @@ def rebuild(cluster: LocalCluster) -> None:
 
 
 def scan(endpoints: str, name: str, keys: int) -> int:
-    """Reads all keys in a new process; its peak of memory."""
+    """Reads all keys in a new process, and returns the peak memory of that process."""
     with ProcessPoolExecutor(1, get_context("spawn")) as processes:
         found, peak = processes.submit(_scan_here, endpoints, name).result()
     if found != keys:

@@ -14,6 +14,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from itertools import cycle
 from random import Random
 from typing import TYPE_CHECKING, Final
 
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 
 LOADERS_MAX: Final = 512
 TIMER_S: Final = 0.001
+_VALUES_BYTES_MAX: Final = 1 << 20
 _VALUES: Final = 0x5EED
 ClockNs = Callable[[], int]
 Begin = Callable[[], Awaitable[object]]
@@ -86,17 +88,22 @@ class LoadPlan:
                 f"batch is {self.workload.batch}; there are {self.keys} keys to choose from"
             )
 
-    def value(self) -> bytes:
-        """Returns the value to put: random bytes that are determined by the seed."""
-        return Random(self.seed ^ _VALUES).randbytes(self.value_bytes)
+    def values(self) -> list[bytes]:
+        """Returns the values to put: random bytes that are determined by the seed.
+
+        Callers put different values, because a node would compress equal ones to almost nothing.
+        """
+        random = Random(self.seed ^ _VALUES)
+        count = max(1, min(self.callers, _VALUES_BYTES_MAX // max(1, self.value_bytes)))
+        return [random.randbytes(self.value_bytes) for _ in range(count)]
 
     def next_operations(self, client: AsyncClient) -> list[NextOperation]:
         """Returns each caller's source of operations."""
         counter = KeyCounter(self.keys, self.process, self.processes)
-        value = self.value()
+        values = cycle(self.values())
         base = (self.seed * self.processes + self.process) * self.callers
         return [
-            Operations(client, self.workload, counter, value, Random(base + caller)).next
+            Operations(client, self.workload, counter, next(values), Random(base + caller)).next
             for caller in range(self.callers)
         ]
 
@@ -183,7 +190,7 @@ class Load:
 
 async def put_all(client: AsyncClient, plan: LoadPlan) -> None:
     """Puts every key of the load. Errors of the puts propagate."""
-    value = plan.value()
+    value = plan.values()[0]
     numbers = iter(range(plan.keys))
 
     async def call() -> None:
