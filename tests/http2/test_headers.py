@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 from hpack import Decoder, Encoder
+from hypothesis import given
+from hypothesis import strategies as st
 
 from kvstore.net.http2 import headers as blocks
 from kvstore.net.http2.frames import ErrorCode, ProtocolViolation
@@ -31,6 +33,39 @@ def test_what_others_compress_is_read() -> None:
         ("grpc-message", "a" * 300),
     ]
     assert blocks.decode(encoder.encode(written, huffman=True)) == dict(written)
+
+
+def outcome(decode, block):
+    try:
+        return decode(block)
+    except ProtocolViolation as problem:
+        return problem.code
+
+
+_NAMES = st.sampled_from([":path", ":method", "content-type", "user-agent", "te", "grpc-timeout"])
+_FIELDS = st.tuples(
+    _NAMES, st.sampled_from(["POST", "x" * 200]) | st.text(max_size=9), st.booleans()
+)
+
+
+@given(st.lists(_FIELDS, max_size=5), st.booleans(), st.binary(max_size=4), st.integers(0, 40))
+def test_a_block_means_the_same_whether_it_is_decoded_whole_or_by_field(fields, huffman, junk, at):
+    encoder = Encoder()
+    encoder.header_table_size = 0
+    block = encoder.encode(fields, huffman=huffman)
+    for each in (block, block[:at], block[:at] + junk + block[at:], block + blocks.NO_TABLE):
+        assert outcome(blocks.decode, each) == outcome(blocks._decode_without_table, each)
+
+
+def test_a_block_with_a_new_timeout_has_only_that_field_decoded():
+    encoder = Encoder()
+    encoder.header_table_size = 0
+    usual = [(":method", "POST"), (":path", "/a.B/C"), ("content-type", "application/grpc")]
+    blocks.decode(encoder.encode([*usual, ("grpc-timeout", "4242421u")]))
+    before = blocks._decode_field.cache_info().misses
+    said = [*usual, ("grpc-timeout", "4242422u")]
+    assert blocks.decode(encoder.encode(said)) == dict(said)
+    assert blocks._decode_field.cache_info().misses == before + 1
 
 
 def test_the_last_of_two_headers_of_one_name_counts() -> None:

@@ -1,7 +1,8 @@
 """Header blocks (HPACK, RFC 7541), and the headers that gRPC uses.
 
 Only literals are written, none of which changes the dynamic table, and the peer is told to keep
-that table empty. So equal bytes always mean equal headers, and decoded blocks can be cached.
+that table empty. So equal bytes always mean equal headers, and decoded blocks can be cached. Single
+fields are cached too, because a timeout or a trace id makes many blocks differ in one field.
 
 A peer that announces a smaller table than the default expects a size update at the start of the
 next block (RFC 7541, 4.2). So every block that opens a request or response begins with that one
@@ -37,6 +38,11 @@ _GRPC_TYPES: Final = frozenset({"application/grpc", "application/grpc+proto"})
 _MESSAGE_SAFE: Final = " !#$&'()*+,/:;=?@[]"
 NO_TABLE: Final = b"\x20"
 """A size update that sets the dynamic table to 0 bytes."""
+_INDEXED: Final = 0x80
+_INCREMENTAL: Final = 0x40
+_SIZE_UPDATE_MASK: Final = 0xE0
+_CONTINUED: Final = 0x80
+_SHORT_LENGTH: Final = 0x7F
 _STATUS_200: Final = b"\x88"
 """The header ":status: 200", as an index into the static table."""
 
@@ -91,7 +97,49 @@ def _decode_without_table(block: bytes) -> Mapping[str, str]:
     return _decode_with(decoder, block)
 
 
-_decode_cached: Final = lru_cache(maxsize=4096)(_decode_without_table)
+_decode_field: Final = lru_cache(maxsize=4096)(_decode_without_table)
+
+
+@lru_cache(maxsize=4096)
+def _decode_cached(block: bytes) -> Mapping[str, str]:
+    fields = _split_fields(block)
+    if fields is None:
+        return _decode_without_table(block)
+    headers: dict[str, str] = {}
+    for field in fields:
+        headers.update(_decode_field(field))
+    return headers
+
+
+def _split_fields(block: bytes) -> list[bytes] | None:
+    """Splits a block into its encoded fields (RFC 7541, 6), without a leading NO_TABLE.
+
+    Returns None if the block is cut short, or has a long string or another size update.
+    """
+    fields: list[bytes] = []
+    start = int(block.startswith(NO_TABLE))
+    try:
+        while start < len(block):
+            first, end = block[start], start + 1
+            if first < _INDEXED:
+                if first & _SIZE_UPDATE_MASK == NO_TABLE[0]:
+                    return None
+                index_max = 0x3F if first & _INCREMENTAL else 0x0F
+                name_index = first & index_max
+                if name_index == index_max:  # the index continues in the next byte
+                    if block[end] & _CONTINUED:
+                        return None
+                    end += 1
+                for _ in range(1 if name_index else 2):  # the name, unless indexed, and the value
+                    length = block[end] & _SHORT_LENGTH
+                    if length == _SHORT_LENGTH:
+                        return None
+                    end += 1 + length
+            fields.append(block[start:end])
+            start = end
+    except IndexError:
+        return None
+    return fields
 
 
 def _decode_with(decoder: Decoder, block: bytes) -> Mapping[str, str]:
@@ -156,8 +204,11 @@ def _timeout(timeout_ms: int) -> str:
 def timeout_s(headers: Mapping[str, str]) -> float | None:
     """Returns the call's timeout in seconds, if it has one. Raises ValueError if malformed."""
     said = headers.get("grpc-timeout")
-    if said is None:
-        return None
+    return None if said is None else _parse_timeout_s(said)
+
+
+@lru_cache(maxsize=1024)
+def _parse_timeout_s(said: str) -> float:
     digits, unit = said[:-1], _TIMEOUT_UNITS.get(said[-1:])
     if unit is None or not (digits.isascii() and digits.isdigit()):
         raise ValueError(f"grpc-timeout is {said!r}")
@@ -197,4 +248,5 @@ def error_response(
 
 def details_of(headers: Mapping[str, str]) -> str:
     """Returns the error message in the trailers."""
-    return unquote(headers.get("grpc-message", ""), errors="replace")
+    said = headers.get("grpc-message")
+    return unquote(said, errors="replace") if said else ""
