@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, cast
+from typing import Any, Generic, cast
 
 from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.key_calls import KeyCalls
 from kvstore.client.values import Codec, V, value_of
 from kvstore.operations.arguments import as_bytes
@@ -54,3 +55,10 @@ class ClientView(Generic[V]):
     def _condition(self, value: V | str | None) -> bytes | None:
         """Encodes an `if_value` argument. Returns None for None."""
         return None if value is None else self._data("if_value", value)
+
+
+def started_dispatcher(client: ClientView[Any]) -> Dispatcher | None:
+    """Returns the dispatcher of `client` if it takes operations now, for a node that queues
+    forwarded calls there. None until the client has the cluster map, and once it is closed."""
+    dispatcher = client._core.dispatcher
+    return dispatcher if dispatcher is not None and dispatcher.is_started else None

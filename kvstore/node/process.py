@@ -34,7 +34,7 @@ from kvstore.security.login import NO_LOGIN, Login, passed_on_for
 from kvstore.security.tls import Credentials
 from kvstore.service.catch_up import STARTING, watch_catch_up
 from kvstore.service.peer.peer_transport import PeerTransport
-from kvstore.service.server import NodeServer
+from kvstore.service.server import REQUESTS_BYTES_MAX, NodeServer
 from kvstore.spelling.misspelt import unknown_variables
 from kvstore.storage.engine.engine import Engine, EngineStopped
 from kvstore.storage.engine.rocks_engine import RocksEngine
@@ -66,6 +66,7 @@ def real_seams(
     spans: ExportedSpans | None = None,
     certificate_expiries: Callable[[], Mapping[str, float]] = dict,
     open_engine: Callable[[str], Engine] = RocksEngine,
+    requests_bytes: int = REQUESTS_BYTES_MAX,
 ) -> Seams:
     """Returns the real clock, disk and network for a node on `loop`.
 
@@ -75,7 +76,7 @@ def real_seams(
     servers: list[NodeServer] = []
 
     def bind(listen: str) -> NodeServer:
-        servers.append(NodeServer(listen, tls))
+        servers.append(NodeServer(listen, tls, requests_bytes))
         return servers[-1]
 
     def open_channel(address: str, login: Login = NO_LOGIN) -> DirectChannel:
@@ -125,7 +126,13 @@ async def serve(
         memtables_bytes=memory.memtables_bytes,
     )
     seams = partial(
-        real_seams, loop, clock, settings.peer_routes, spans=spans, open_engine=open_engine
+        real_seams,
+        loop,
+        clock,
+        settings.peer_routes,
+        spans=spans,
+        open_engine=open_engine,
+        requests_bytes=memory.requests_bytes,
     )
     async with AsyncExitStack() as cleanup:
         cleanup.callback(waiting.cancel)

@@ -14,7 +14,7 @@ from typing import Protocol
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.levels import LEVEL
-from kvstore.net.http2.served_call import Handler
+from kvstore.net.http2.handler import Handler
 from kvstore.net.wire.peer import Introduction
 from kvstore.replica.traces import Spans
 from kvstore.storage.engine.engine import Engine

@@ -21,6 +21,7 @@ from kvstore.node.peers import Peers
 from kvstore.node.recovery.logged_meta import LoggedMeta
 from kvstore.node.recovery.service import Frozen, RecoveryService
 from kvstore.node.seams import Seams
+from kvstore.node.settings.memory import memory_plan
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.service.admin.access_service import AccessService
 from kvstore.service.admin.admin_service import AdminService
@@ -70,7 +71,9 @@ class Services:
         cleanup.push_async_callback(self.open_transactions.close)
         backups = BackupService(view)
         cleanup.callback(backups.close)
-        self.keys: Final = KVService(view, user_clients.for_caller, settings.tick_ms)
+        self.keys: Final = KVService(
+            view, user_clients.for_caller, settings.tick_ms, memory_plan(settings).responses_bytes
+        )
         self.auth_interceptor: Final = AuthInterceptor(
             host.meta, seams.clock.monotonic_s, host.follower_reads.has_map_of, is_on=is_on
         )

@@ -15,7 +15,7 @@ from grpc_reflection.v1alpha import reflection_pb2
 
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.net.http2.encrypted import TLS_BEGINS, EncryptedTransport
-from kvstore.net.http2.served_call import Handler
+from kvstore.net.http2.handler import Handler
 from kvstore.net.http2.serving import ServerLink
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.refusals import TLS_ONLY
@@ -44,7 +44,7 @@ from kvstore.service.rpc.listener import (
 )
 
 REQUESTS_BYTES_MAX: Final = 4 * MESSAGE_BYTES_MAX
-"""The most bytes of unanswered requests to a node."""
+"""The default limit on the bytes of unanswered requests to a node."""
 _HOSTS_SHOWN: Final = 5
 _IDLE_S: Final = 60.0
 _ANSWER_S: Final = 20.0
@@ -64,10 +64,13 @@ _SERVICES: Final = tuple(
 class NodeServer:
     """The node's gRPC server. It binds the port on creation, and serves after `start`."""
 
-    def __init__(self, listen: str, tls: Credentials | None = None) -> None:
+    def __init__(
+        self, listen: str, tls: Credentials | None = None, requests_bytes: int = REQUESTS_BYTES_MAX
+    ) -> None:
         """Binds `listen` ("host:port"). Raises ConfigurationError on failure.
 
         With `tls`, all connections are encrypted or, if TLS is optional, those that ask for it.
+        `requests_bytes` limits the large requests that are not answered yet.
         """
         raise_limit()
         self._listener = Listener(bind(listen))
@@ -76,7 +79,7 @@ class NodeServer:
         self._silent = SilentConnections()
         self._rejected = RejectedCallers()
         self._refusals = Refusals()
-        self._requests = Shares(REQUESTS_BYTES_MAX)
+        self._requests = Shares(requests_bytes)
         self._health = HealthService()
         self._arrivals: dict[asyncio.Task[None], None] = {}
         self.links: Final[dict[ServerLink, None]] = {}
@@ -192,7 +195,7 @@ def _of_nodes(handler: Handler) -> Handler:
             raise CallFailed(Code.PERMISSION_DENIED, "only nodes of the cluster may call this")
         return await handler.answer(request, context)
 
-    return replace(handler, answer=answer)
+    return replace(handler, answer=answer, begin=None)
 
 
 class HealthService:

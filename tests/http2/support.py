@@ -16,8 +16,8 @@ from kvstore.net.closing import close_server
 from kvstore.net.http2 import frames
 from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.frames import ErrorCode, FrameType, Setting
+from kvstore.net.http2.handler import Handler
 from kvstore.net.http2.headers import OK_TRAILERS, RESPONSE_BLOCK, encode
-from kvstore.net.http2.served_call import Handler
 from kvstore.net.http2.serving import ServerLink
 from kvstore.net.http2.stream import prefix_of
 from kvstore.net.status import CallFailed, Code

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import FrameType
 from tests.http2.support import SETTINGS, Pipe, Service, call_frames, served, until, with_prefix
 
@@ -45,3 +46,24 @@ async def test_corked_responses_are_sent_before_the_connection_closes() -> None:
     server.lose("the node has stopped")
     assert responses(pipe) == 3
     await asyncio.sleep(0)
+
+
+PING = frames.frame(FrameType.PING, 0, 0, bytes(8))
+
+
+async def test_the_reply_to_a_ping_shares_a_write_with_the_next_responses() -> None:
+    service, server, pipe = await waiting_calls(2)
+    server.data_received(PING)
+    assert not pipe.written
+    service.go.set()
+    await until(lambda: not server.streams)
+    assert pipe.kinds()[0] == FrameType.PING
+
+
+async def test_every_ping_gets_its_reply_although_no_response_follows() -> None:
+    _service, server, pipe = await waiting_calls(2)
+    pings = [frames.frame(FrameType.PING, 0, 0, bytes([number]) * 8) for number in range(3)]
+    server.data_received(b"".join(pings))
+    await until(lambda: len(pipe.written) == 3 * len(PING))
+    assert [payload[0] for *_head, payload in pipe.taken()] == [0, 1, 2]
+    await server.stop(None)

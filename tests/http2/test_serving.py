@@ -13,7 +13,8 @@ import pytest
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.net.http2 import server_end
 from kvstore.net.http2.connecting import connect
-from kvstore.net.http2.served_call import Handler, ServedCall
+from kvstore.net.http2.handler import Handler
+from kvstore.net.http2.served_call import ServedCall
 from kvstore.net.http2.serving import ServerLink
 from tests.http2.support import (
     OPTIONS,

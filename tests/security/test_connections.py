@@ -17,7 +17,7 @@ from structlog.testing import capture_logs
 
 from kvstore.errors import ConfigurationError
 from kvstore.net.http2 import serving
-from kvstore.net.http2.served_call import Handler
+from kvstore.net.http2.handler import Handler
 from kvstore.security import certificates
 from kvstore.security.caller import Caller
 from kvstore.security.tls import Credentials, Tls

@@ -12,7 +12,7 @@ from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.dialer import Dialer
 from kvstore.security.tls import Credentials
 from kvstore.service.rpc.handlers import Methods
-from kvstore.service.server import NodeServer
+from kvstore.service.server import REQUESTS_BYTES_MAX, NodeServer
 from tests.http2.support import OPTIONS, Service, unused_port
 
 
@@ -24,12 +24,13 @@ class Door:
         host: str = "127.0.0.1",
         more: Sequence[Methods] = (),
         tls: Credentials | None = None,
+        requests_bytes: int = REQUESTS_BYTES_MAX,
     ) -> None:
         self._more = more
         self.service = Service()
         self.port = unused_port()
         self.address = f"{host}:{self.port}"
-        self.server = NodeServer(self.address, tls)
+        self.server = NodeServer(self.address, tls, requests_bytes)
 
     async def __aenter__(self) -> Door:
         await self.server.start([self.service.handler(), *self._more])

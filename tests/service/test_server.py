@@ -216,11 +216,10 @@ async def test_visitors_that_leave_at_once_leave_nothing(door: Door) -> None:
 
 @pytest.mark.parametrize("kind", ["ours", "gRPC's own"])
 async def test_large_requests_of_a_greedy_client_are_refused_and_another_is_served(
-    monkeypatch: pytest.MonkeyPatch, kind: str
+    kind: str,
 ) -> None:
-    monkeypatch.setattr(server, "REQUESTS_BYTES_MAX", 8 << 20)
     large = bytes(1 << 20)
-    async with Door() as door, door.channel() as channel:
+    async with Door(requests_bytes=8 << 20) as door, door.channel() as channel:
         greedy, modest = door.dialer(), door.dialer()
         link = await link_of(greedy)
 

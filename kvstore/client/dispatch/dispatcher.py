@@ -113,6 +113,11 @@ class Dispatcher:
     def _queues(self) -> list[Queue]:
         return [queue for outbox in self._outboxes.values() for queue in outbox.queues]
 
+    def is_busy(self) -> bool:
+        """Returns whether any operation is queued, paused or in flight."""
+        is_sending = any(lane.under_way for lane in self.lanes)
+        return is_sending or bool(self._paused) or any(queue.waits for queue in self._queues)
+
     # --- queueing operations
 
     def write(

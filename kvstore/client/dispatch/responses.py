@@ -150,6 +150,7 @@ class AnsweredLane(Lane):
             operations = sum([len(section) for _, section in parts])
             self._learn_answer_size(operations, sum(map(len, results)))
         indexes = response.indexes[:]
+        receipts: list[Receipt] | None = None
         for number, (queue, section) in enumerate(parts):
             if statuses[number] != _OK:
                 self._refused(queue, section, response, number)
@@ -157,7 +158,8 @@ class AnsweredLane(Lane):
             if number < len(indexes):
                 self._note_index(queue.partition, indexes[number])
                 if section.wants_receipt:
-                    section.receipt = self._receipt(queue.partition, response, number)
+                    receipts = receipts or self._receipts(parts, response)
+                    section.receipt = receipts[number] if receipts else None
             try:
                 rest = section.answer(results[number])
             except CodecError as error:
@@ -184,18 +186,16 @@ class AnsweredLane(Lane):
         elif self.kind.is_anywhere:
             self._routing.answered(self.node.replica)
 
-    def _receipt(
-        self, partition: PartitionId, response: kv_pb2.BatchResponse, number: int
-    ) -> Receipt | None:
-        """Returns which node and state served the response's batch `number`, as a `Receipt`.
-
-        Returns None if the response lacks that information.
-        """
-        if not len(response.indexes) == len(response.terms) == len(response.revisions):
-            return None
-        term, revision = response.terms[number], response.revisions[number]
-        index, level = response.indexes[number], self.kind.level
-        return Receipt(self.node.node_id, partition, term, revision, index, level)
+    def _receipts(self, parts: Parts, response: kv_pb2.BatchResponse) -> list[Receipt]:
+        """Returns which node and state served each of `parts`; empty if the response lacks that."""
+        indexes, terms, revisions = response.indexes[:], response.terms[:], response.revisions[:]
+        if not len(indexes) == len(terms) == len(revisions) == len(parts):
+            return []
+        node, level = self.node.node_id, self.kind.level
+        return [
+            Receipt(node, queue.partition, terms[at], revisions[at], indexes[at], level)
+            for at, (queue, _section) in enumerate(parts)
+        ]
 
     # --- failed sections
 

@@ -23,6 +23,7 @@ from kvstore.net.status import CallFailed, Code
 _HEADER: Final = frames.HEADER
 _HEADER_BYTES: Final = frames.HEADER_BYTES
 _DATA: Final = int(FrameType.DATA)
+_PADDED_OR_PRIORITY: Final = frames.PADDED | frames.PRIORITY
 _WINDOW_REFILL: Final = frames.WINDOW_MAX // 2
 _WRITE_BUFFER_BYTES: Final = 1 << 20
 _WAITING_BYTES_MAX: Final = 2 * MESSAGE_BYTES_MAX
@@ -218,7 +219,8 @@ class Link(asyncio.Protocol):
         return True
 
     def _on_headers(self, flags: int, number: int, payload: bytes) -> None:
-        payload = frames.without_padding(flags, payload)
+        if flags & _PADDED_OR_PRIORITY:
+            payload = frames.without_padding(flags, payload)
         self._header_flags = flags
         self._take_block(number, payload, flags)
 
@@ -292,9 +294,15 @@ class Link(asyncio.Protocol):
             raise ProtocolViolation(ErrorCode.FRAME_SIZE_ERROR, f"PING has {len(payload)} bytes")
         if number:
             raise ValueError(f"PING on stream {number}")
-        if not flags & frames.ACK:
-            self._count_control()
-            self.outflow.write(frames.frame(FrameType.PING, frames.ACK, 0, payload))
+        if flags & frames.ACK:
+            return
+        self._count_control()
+        reply = frames.frame(FrameType.PING, frames.ACK, 0, payload)
+        if len(self.streams) > 1:
+            # Go's gRPC pings after most responses, to size its windows. More responses will follow.
+            self.outflow.defer(reply, self.loop)
+        else:
+            self.outflow.write(reply)
 
     def _on_goaway(self, _flags: int, number: int, payload: bytes) -> None:
         self._count_control()

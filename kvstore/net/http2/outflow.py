@@ -20,6 +20,7 @@ from kvstore.net.http2.stream import PREFIX_BYTES, Stream, prefix_of
 _HEADER: Final = frames.HEADER
 _DATA: Final = int(FrameType.DATA)
 _CORKED_BYTES_MAX: Final = 64 << 10
+DEFERRED_S_MAX: Final = 0.01
 
 
 class Outflow:
@@ -39,6 +40,9 @@ class Outflow:
         self._corked: list[bytes | memoryview] | None = None
         """The frames that wait for `uncork`; None if the connection is not corked."""
         self._corked_bytes = 0
+        self._deferred = b""
+        """A frame that waits for the next write."""
+        self._deferral: asyncio.TimerHandle | None = None
 
     @property
     def is_blocked(self) -> bool:
@@ -52,6 +56,8 @@ class Outflow:
 
     def write(self, data: bytes | memoryview) -> None:
         """Writes frames that need no flow control, or have already passed it."""
+        if self._deferred:
+            data, self._deferred = self._deferred + data, b""
         if self._corked is None:
             self.transport.write(data)
             return
@@ -59,6 +65,20 @@ class Outflow:
         self._corked_bytes += len(data)
         if self._corked_bytes > _CORKED_BYTES_MAX:
             self.uncork()
+
+    def defer(self, frame: bytes, loop: asyncio.AbstractEventLoop) -> None:
+        """Sends a small frame with the next write, or else within DEFERRED_S_MAX."""
+        if self._deferred:
+            self.write(frame)
+            return
+        self._deferred = frame
+        if self._deferral is None:
+            self._deferral = loop.call_later(DEFERRED_S_MAX, self._end_deferral)
+
+    def _end_deferral(self) -> None:
+        self._deferral = None
+        if self._deferred and not self.transport.is_closing():
+            self.write(b"")
 
     def cork(self, loop: asyncio.AbstractEventLoop) -> None:
         """Collects all writes until the callbacks that are ready in `loop` have run."""
@@ -152,6 +172,8 @@ class Outflow:
     def close(self) -> None:
         """Discards all waiting data, because the connection has closed."""
         self._blocked = {}
+        if self._deferral is not None:
+            self._deferral.cancel()
 
     def _push(self, stream: Stream) -> None:
         """Sends as much of a stream's waiting data as the windows allow."""
@@ -164,7 +186,7 @@ class Outflow:
             if rest:
                 stream.unsent[0] = rest
             else:
-                stream.unsent.popleft()
+                del stream.unsent[0]
             is_last = stream.is_sending_done and not stream.unsent
             size = len(piece)
             self._window -= size

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from http import HTTPStatus
 
 from kvstore.net.http2.endings import NOT_READ
+from kvstore.net.http2.handler import Handler
 from kvstore.net.http2.headers import error_response, is_grpc
-from kvstore.net.http2.served_call import Handler
 from kvstore.net.status import NO_TRAILERS, NODE_KEY, OTHER_NODE, REASON_KEY, Code
 
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 import asyncio
 import zlib
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any, Final
 
 import structlog
@@ -17,6 +16,7 @@ from kvstore.errors import Outcome
 from kvstore.net.http2 import frames
 from kvstore.net.http2.endings import NOT_READ
 from kvstore.net.http2.frames import ErrorCode, ProtocolViolation
+from kvstore.net.http2.handler import Handler, PendingResponse
 from kvstore.net.http2.headers import OK_TRAILERS, RESPONSE_BLOCK, HeadersTooLarge, error_trailers
 from kvstore.net.http2.server_end import ServerEnd
 from kvstore.net.http2.stream import PREFIX_BYTES, Stream
@@ -30,32 +30,18 @@ _ENCODINGS: Final = ("gzip", "deflate")
 _ACCEPTED: Final = {"grpc-accept-encoding": ",".join(("identity", *_ENCODINGS))}
 _MAY_BE_DONE: Final = {OUTCOME_KEY: Outcome.UNKNOWN.value}
 _HEADERS: Final = int(frames.FrameType.HEADERS)
+_FIRST_HEADERS: Final = frames.END_HEADERS
 _LAST_HEADERS: Final = frames.END_HEADERS | frames.END_STREAM
+_pack: Final = frames.HEADER.pack
 _SMALL_BYTES: Final = 16 << 10
 """Requests up to this size reserve no capacity, because the limit on calls bounds their total."""
 _STREAM_UNPACKED_BYTES_MAX: Final = 1 << 20
 """The most bytes that all compressed messages of a client stream may expand to."""
 
+_NO_INBOX: Final[deque[bytes]] = deque(maxlen=0)
+"""The always empty inbox of calls with a single request. Allocating a deque is costly."""
+
 _log = structlog.get_logger(__name__)
-
-
-@dataclass(frozen=True, slots=True)
-class Handler:
-    """The handler of one method. It raises CallFailed to end the call with an error status."""
-
-    answer: Callable[[Any, Any], Awaitable[Any]]
-    """The handler function, which is called with the request and the ServedCall."""
-    decode: Callable[[bytes], Any]
-    encode: Callable[[Any], bytes]
-    reads_many: bool = False
-    """Client streaming: `answer` gets None as its request, and reads the messages from the call."""
-    writes_many: bool = False
-    """Server streaming: `answer` writes its responses to the call, and returns None."""
-    request_bytes_max: Callable[[], int] | None = None
-    """Returns the size limit of a request, which is checked before the request is buffered or
-    decompressed. None: MESSAGE_BYTES_MAX."""
-    node_id: str = ""
-    """The serving node, which refuses calls meant for another node. If empty, it refuses none."""
 
 
 class ServedCall(Stream):
@@ -71,7 +57,9 @@ class ServedCall(Stream):
         "_inbox_bytes",
         "_is_started",
         "_link",
+        "_message",
         "_on_done",
+        "_pending",
         "_reader",
         "_taker",
         "_unpacked_bytes",
@@ -93,7 +81,9 @@ class ServedCall(Stream):
         self._link = link
         self._handler = handler
         self._deadline_s = None if timeout_s is None else link.loop.time() + timeout_s
-        self._inbox: deque[bytes] = deque()
+        self._message: bytes | None = None
+        """The only request, until the handler starts. Unused if the client streams requests."""
+        self._inbox: deque[bytes] = deque() if handler.reads_many else _NO_INBOX
         self._inbox_bytes = 0
         self._admitted_bytes = 0
         """The size of a large request that was counted against the server's limit."""
@@ -108,7 +98,9 @@ class ServedCall(Stream):
         self._taker: Callable[[Any], None] | None = None
         """The callback of `take_all`, while that is running."""
         self._is_started = False
-        self.task: asyncio.Task[None] | None = None
+        self.task: asyncio.Future[Any] | None = None
+        """The handler's task, or the future of `_pending`."""
+        self._pending: PendingResponse | None = None
         self._on_done: list[DoneCallback] | None = None
 
     # --- for handlers
@@ -266,14 +258,15 @@ class ServedCall(Stream):
                 return
             self._inbox_bytes += PREFIX_BYTES + len(message)
             self._link.pace(self, self._inbox_bytes)
+            self._inbox.append(message)
             self._wake()
         else:
-            if self._inbox or self._has_ended:
+            if self._message is not None or self._has_ended:
                 raise CallFailed(Code.INTERNAL, "a second request came")
             self._count(len(message))
             self.held_bytes = len(message)
             self._link.waiting_bytes += len(message)
-        self._inbox.append(message)
+            self._message = message
 
     def _take(self, take: Callable[[Any], None], message: bytes) -> None:
         try:
@@ -337,21 +330,55 @@ class ServedCall(Stream):
 
     def _start(self) -> None:
         self._is_started = True
-        self.task = self._link.loop.create_task(self._run())
+        pending = self._pending = self._begin_fast()
+        if pending is None:
+            self._start_task()
+            return
+        self.task = pending.future
         self._link.tasks[self.task] = None
+        self.task.add_done_callback(self._end_fast)
+
+    def _begin_fast(self) -> PendingResponse | None:
+        """Starts the handler's fast path, or returns None if the call needs a task."""
+        begin, message = self._handler.begin, self._message
+        if begin is None or message is None or len(message) > _SMALL_BYTES:
+            return None
+        try:
+            return begin(self._decoded(message), self)
+        except Exception as problem:
+            self._fail(problem)
+            return None
+
+    def _end_fast(self, future: asyncio.Future[Any]) -> None:
+        pending, self._pending, self.task = self._pending, None, None
+        self._link.forget_task(future)
+        if pending is None or future.cancelled():
+            self._on_cancelled()
+            return
+        try:
+            response = pending.response()
+            if response is None:
+                self._start_task()
+            else:
+                self._succeed(response)
+        except Exception as problem:
+            self._fail(problem)
+
+    def _start_task(self) -> None:
+        """Runs the handler in a task, unless the call has already ended."""
+        if self._link.streams.get(self.number) is self:
+            self.task = self._link.loop.create_task(self._run())
+            self._link.tasks[self.task] = None
 
     async def _run(self) -> None:
         try:
             try:
                 self._succeed(await self._handler.answer(self._request(), self))
-            except CallFailed as end:
-                self._finish(end)
             except asyncio.CancelledError:
                 self._on_cancelled()
                 raise
             except Exception as problem:
-                _log.exception("a call failed")
-                self._finish(CallFailed(Code.UNKNOWN, f"Unexpected {type(problem)}: {problem}"))
+                self._fail(problem)
             if self._on_done is not None:
                 await self._link.has_room_for(self)
         finally:
@@ -360,6 +387,14 @@ class ServedCall(Stream):
             for callback in self._on_done or ():
                 callback(self)
             self._on_done = None
+
+    def _fail(self, problem: Exception) -> None:
+        """Ends the call with the status for an exception from its handler."""
+        if isinstance(problem, CallFailed):
+            self._finish(problem)
+        else:
+            _log.error("a call failed", exc_info=problem)
+            self._finish(CallFailed(Code.UNKNOWN, f"Unexpected {type(problem)}: {problem}"))
 
     def _on_cancelled(self) -> None:
         if not self._link.is_stopping:
@@ -373,9 +408,10 @@ class ServedCall(Stream):
         """Returns the only request, or None if the handler reads a stream of requests."""
         if self._handler.reads_many:
             return None
-        if len(self._inbox) != 1:
-            raise CallFailed(Code.INTERNAL, f"{len(self._inbox)} messages came, not one", NOT_READ)
-        return self._decoded(self._inbox.popleft())
+        message, self._message = self._message, None
+        if message is None:
+            raise CallFailed(Code.INTERNAL, "0 messages came, not one", NOT_READ)
+        return self._decoded(message)
 
     # --- ending the call
 
@@ -391,9 +427,8 @@ class ServedCall(Stream):
         self._has_begun = True
         if len(link.streams) > 1:  # other responses are likely to follow in this turn
             link.outflow.cork(link.loop)
-        pack = frames.HEADER.pack
-        before = pack(0, len(RESPONSE_BLOCK), _HEADERS, frames.END_HEADERS, number) + RESPONSE_BLOCK
-        after = pack(0, len(OK_TRAILERS), _HEADERS, _LAST_HEADERS, number) + OK_TRAILERS
+        before = _pack(0, len(RESPONSE_BLOCK), _HEADERS, _FIRST_HEADERS, number) + RESPONSE_BLOCK
+        after = _pack(0, len(OK_TRAILERS), _HEADERS, _LAST_HEADERS, number) + OK_TRAILERS
         if link.outflow.send(self, body, before=before, after=after):
             link.forget(number)
 

@@ -27,7 +27,8 @@ class ServerEnd(Link):
         super().__init__(streams_max=streams_max)
         self.admit = admit
         self.release = release
-        self.tasks: dict[asyncio.Task[None], None] = {}
+        self.tasks: dict[asyncio.Future[Any], None] = {}
+        """The tasks of running handlers, and the futures that calls without a task wait for."""
         self.blocks: Final = BlockReader()
         self.is_stopping = False
         """Whether the grace period is over, and the remaining calls are being ended."""

@@ -13,10 +13,11 @@ from typing import Final
 from kvstore.net.http2 import frames
 from kvstore.net.http2 import headers as header_blocks
 from kvstore.net.http2.frames import ErrorCode
+from kvstore.net.http2.handler import Handler
 from kvstore.net.http2.headers import HeadersTooLarge
 from kvstore.net.http2.link import PREFACE
 from kvstore.net.http2.requests import Refused, handler_for
-from kvstore.net.http2.served_call import Handler, ServedCall
+from kvstore.net.http2.served_call import ServedCall
 from kvstore.net.http2.server_end import ServerEnd
 from kvstore.net.http2.stream import Stream
 from kvstore.net.status import Code

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import deque
 from struct import Struct
 from typing import Final
 
@@ -29,7 +28,7 @@ class Stream:
     def __init__(self, number: int, send_window: int) -> None:
         self.number = number
         self.send_window = send_window
-        self.unsent: deque[memoryview] = deque()
+        self.unsent: list[memoryview] = []
         """Bytes that wait for space in a flow-control window."""
         self.is_sending_done = False
         """Whether the last frame has been written, or is queued at the end of `unsent`."""

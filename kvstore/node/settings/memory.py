@@ -1,7 +1,8 @@
 """Divides a node's memory (`--memory-bytes`) among its large buffers (docs/sizing.md).
 
-The buffers get less than two thirds of it. The rest is for the interpreter, connections, requests
-in progress, the memtables that open engine snapshots pin, and the allocator's fragmentation.
+The caches, memtables and pending writes get less than two thirds of it. The rest is for the
+interpreter, connections, requests and responses in transit, the memtables that open engine
+snapshots pin, and the allocator's fragmentation.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from typing import Final
 
 import structlog
 
+from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_fields import MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN
 
@@ -34,20 +36,26 @@ class MemoryPlan:
     """For each Raft group. A node may have a thousand groups."""
     pending_bytes: int
     """The writes that the node has admitted and not yet completed."""
+    requests_bytes: int
+    """The large requests that the node is reading or serving."""
+    responses_bytes: int
+    """The large responses that callers have not read yet."""
 
 
 def memory_plan(settings: NodeSettings) -> MemoryPlan:
     """Returns the buffer sizes for `settings`. An explicit `pending_bytes_max` takes precedence."""
     total = settings.memory_bytes or MEMORY_BYTES_DEFAULT
-    pending = settings.pending_bytes_max
+    pending, limits = settings.pending_bytes_max, settings.limits
     if "pending_bytes_max" not in settings.model_fields_set:
-        pending = max(min(pending, total // 16), 2 * settings.limits.batch_bytes_max)
+        pending = max(min(pending, total // 16), 2 * limits.batch_bytes_max)
     return MemoryPlan(
         block_cache_bytes=total * 3 // 8 - 80 * _MIB,
         memtables_bytes=min(total * 3 // 32, _MEMTABLES_BYTES_MAX),
         header_cache_bytes=total // 16,
         log_cache_bytes=min(total // 8192, _LOG_CACHE_BYTES_MAX),
         pending_bytes=pending,
+        requests_bytes=min(max(total // 4, 4 * limits.request_bytes_max), 4 * MESSAGE_BYTES_MAX),
+        responses_bytes=min(max(total // 8, 4 * limits.batch_bytes_max), MESSAGE_BYTES_MAX),
     )
 
 

@@ -25,7 +25,7 @@ from kvstore.errors import (
     Unauthenticated,
     Unavailable,
 )
-from kvstore.net.http2.served_call import Handler
+from kvstore.net.http2.handler import Handler
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.access import NO_RIGHTS, NODE_RIGHTS, Access, Rights
 from kvstore.security.caller import Caller
@@ -94,6 +94,9 @@ class AuthInterceptor:
 
     def _guarded(self, path: str, handler: Handler) -> Handler:
         need = NEEDS[path]
+        if handler.begin is not None:
+            begin = partial(self._begin, handler.begin) if need is Need.USER else None
+            handler = replace(handler, begin=begin)
         if not self._is_on:
             if path in (_BATCH, _EVENTS):  # these are never forwarded
                 return handler
@@ -109,6 +112,17 @@ class AuthInterceptor:
         if need is not Need.NODE:
             CALLER_CONTEXT.set(self._caller_context_of(context))
         return answer(request, context)
+
+    def _begin(self, begin: Any, request: Any, context: Context) -> Any:
+        """Runs a handler's fast path as the caller. Leaves possible refusals to `_answer`."""
+        caller_context = self._caller_context_of(context)
+        if self._is_on and (caller_context.problem or self._is_catching_up):
+            return None
+        token = CALLER_CONTEXT.set(caller_context)
+        try:
+            return begin(request, context)
+        finally:
+            CALLER_CONTEXT.reset(token)  # this is the connection's context, not that of a task
 
     async def _answer(
         self, path: str, need: Need, answer: Any, request: Any, context: Context

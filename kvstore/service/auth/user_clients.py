@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvstore.client import AsyncClient
+from kvstore.client.view import started_dispatcher
 from kvstore.service.auth.caller_context import CALLER_CONTEXT
 
 CLIENTS_MAX: Final = 64
@@ -23,6 +24,12 @@ class _Client:
     def __init__(self, client: AsyncClient) -> None:
         self.client = client
         self.calls: set[asyncio.Task[Any]] = set()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no call uses the client: neither a task, nor an operation without a task."""
+        dispatcher = started_dispatcher(self.client)
+        return not self.calls and (dispatcher is None or not dispatcher.is_busy())
 
     def used_by(self, call: asyncio.Task[Any] | None) -> AsyncClient:
         """Returns the client, and marks it as in use until the RPC task `call` ends."""
@@ -59,7 +66,7 @@ class UserClients:
         for user, known in list(self._clients.items()):
             if len(self._clients) < CLIENTS_MAX:
                 return
-            if not known.calls:
+            if known.is_idle:
                 del self._clients[user]
                 closing = asyncio.get_running_loop().create_task(known.client.aclose())
                 self._closing.add(closing)

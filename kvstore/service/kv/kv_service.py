@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import partial
 
 from kvstore.client import AsyncClient
+from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import PUSHBACK_KEY, Code
@@ -18,6 +19,7 @@ from kvstore.service.kv.batch import SECTIONS_MAX, BatchReply, enter, follow, re
 from kvstore.service.kv.batch_waves import Waves, is_small
 from kvstore.service.kv.events import EventCalls
 from kvstore.service.kv.gateway import GatewayCalls
+from kvstore.service.kv.gateway_fast import FastGatewayCalls
 from kvstore.service.kv.gateway_watch import WatchCalls
 from kvstore.service.kv.quotas import AnswerRoom
 from kvstore.service.node_view import NodeView
@@ -37,19 +39,27 @@ class KVService:
     """Serves `Batch`, and bundles it with the other RPCs of the KV service."""
 
     def __init__(
-        self, view: NodeView, caller_client: Callable[[], AsyncClient], tick_ms: int
+        self,
+        view: NodeView,
+        caller_client: Callable[[], AsyncClient],
+        tick_ms: int,
+        responses_bytes: int = MESSAGE_BYTES_MAX,
     ) -> None:
-        """`caller_client` returns the client that forwards the current gateway call."""
+        """`caller_client` returns the client that forwards the current gateway call.
+
+        `responses_bytes` limits the large responses that callers have not read yet.
+        """
         self._view = view
         self._tick_s = tick_ms / 1000
-        self._room = AnswerRoom()
+        self._room = AnswerRoom(responses_bytes)
         self._events = EventCalls(view, self._room, self._tick_s)
         self._plain = GatewayCalls(caller_client, self._room)
+        self._fast = FastGatewayCalls(caller_client, self._room)
         self._watches = WatchCalls(caller_client)
 
     def handler(self, *others: object) -> Methods:
         """Returns the service's methods for a server, including those that `others` handle."""
-        methods = service(KV, self, self._events, self._plain, self._watches, *others)
+        methods = service(KV, self, self._events, self._plain, self._fast, self._watches, *others)
         return {
             path: replace(handler, request_bytes_max=self._request_bytes_max)
             for path, handler in methods.items()

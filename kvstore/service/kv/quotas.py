@@ -116,6 +116,17 @@ class AnswerRoom:
         """The bytes that are currently reserved."""
         return self._shares.bytes
 
+    @property
+    def expects_small(self) -> bool:
+        """Whether recent responses with one key were too small to need quota."""
+        return self._usual <= SMALL_BYTES
+
+    def note_response(self, size: int, keys: int = 1) -> bool:
+        """Updates the expected size of responses, and returns whether this one needs no quota."""
+        per_key = size // keys
+        self._usual = per_key if per_key > self._usual else (15 * self._usual + per_key) // 16
+        return size <= SMALL_BYTES
+
     def take(self, context: Context, size: int) -> bool:
         """Reserves `size` bytes until the call ends, or returns False. Any size fits if nothing is
         reserved."""
@@ -154,9 +165,9 @@ class AnswerRoom:
             await self._enter(place, expected, context, is_guess=True)
         response = await answer(request, time_left_s(context))
         size = response.ByteSize()
-        self._usual = max(size // keys, (15 * self._usual + size // keys) // 16)
+        is_small = self.note_response(size, keys)
         if place is None:
-            if size <= SMALL_BYTES:
+            if is_small:
                 return response
             place = self._place(context, caller_of(context))
         more = size - place.size

@@ -33,7 +33,7 @@ from kvstore.errors import (
 )
 from kvstore.generated.cluster.v1 import peer_pb2
 from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2, recovery_pb2
-from kvstore.net.http2.served_call import Handler
+from kvstore.net.http2.handler import Handler
 from kvstore.net.methods import python_name
 from kvstore.net.status import (
     DENIED,
@@ -124,12 +124,13 @@ class Refusal(KVStoreError):
 
 def service(descriptor: ServiceDescriptor, *rooms: object) -> Methods:
     """Returns the methods of a service, by path. Each is handled by the first object in `rooms`
-    that has a function of its name in snake case. Other methods are unimplemented.
+    that has a function of its name in snake case. Other methods are unimplemented. A function
+    with the prefix `begin_` is the method's fast path (`Handler.begin`).
     """
     methods: dict[str, Handler] = {}
     for method in descriptor.methods:
         name = python_name(method.name)
-        answer = next((getattr(room, name) for room in rooms if hasattr(room, name)), None)
+        answer = _function_of(rooms, name)
         if answer is not None:
             methods[f"/{descriptor.full_name}/{method.name}"] = Handler(
                 with_status(answer),
@@ -137,8 +138,13 @@ def service(descriptor: ServiceDescriptor, *rooms: object) -> Methods:
                 GetMessageClass(method.output_type).SerializeToString,
                 reads_many=method.client_streaming,
                 writes_many=method.server_streaming,
+                begin=_function_of(rooms, f"begin_{name}"),
             )
     return methods
+
+
+def _function_of(rooms: tuple[object, ...], name: str) -> Any:
+    return next((getattr(room, name) for room in rooms if hasattr(room, name)), None)
 
 
 def with_status(answer: Callable[[Any, Context], Awaitable[Any]]) -> Any:

@@ -25,7 +25,7 @@ def settings_with(**flags: str) -> NodeSettings:
 
 def test_the_default_plan_is_the_documented_one() -> None:
     assert memory_plan(settings_with()) == MemoryPlan(
-        304 * MIB, 96 * MIB, 64 * MIB, 128 << 10, 64 * MIB
+        304 * MIB, 96 * MIB, 64 * MIB, 128 << 10, 64 * MIB, 256 * MIB, 64 * MIB
     )
 
 
@@ -42,6 +42,21 @@ def test_pending_writes_follow_the_memory_unless_they_are_set() -> None:
     assert memory_plan(settings_with(memory_bytes="512MiB")).pending_bytes == 32 * MIB
     explicit = settings_with(memory_bytes="512MiB", pending_bytes_max="64MiB")
     assert memory_plan(fit_memory(explicit, None)).pending_bytes == 64 * MIB
+
+
+@pytest.mark.parametrize(
+    ("flags", "requests_mib", "responses_mib"),
+    [
+        ({"memory_bytes": "256MiB"}, 64, 32),
+        ({"memory_bytes": "4GiB"}, 256, 64),
+        ({"memory_bytes": "256MiB", "value_bytes_max": "16MiB"}, 112, 64),
+    ],
+)
+def test_requests_and_responses_follow_the_memory_but_the_largest_fit(
+    flags, requests_mib, responses_mib
+):
+    plan = memory_plan(settings_with(**flags))
+    assert (plan.requests_bytes >> 20, plan.responses_bytes >> 20) == (requests_mib, responses_mib)
 
 
 def test_two_of_the_largest_batches_always_fit() -> None:

@@ -10,7 +10,7 @@ import pytest
 from google.protobuf.empty_pb2 import Empty
 
 from kvstore.errors import InvariantViolation, PermissionDenied
-from kvstore.net.http2.served_call import Handler
+from kvstore.net.http2.handler import Handler
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.access import Access, Role, TokenHash, User, hash_of
 from kvstore.security.caller import Caller
@@ -89,6 +89,12 @@ class Door:
         guarded = self.keeper.guarded({path: handler})[path]
         return await guarded.answer(Empty(), cast("Context", call))
 
+    def begin(self, path: str, call: Call) -> CallerContext | None:
+        """Returns the caller as a fast path sees it, or None if the fast path did not run."""
+        handler = Handler(None, bytes, bytes, begin=lambda _request, _call: CALLER_CONTEXT.get())
+        begin = self.keeper.guarded({path: handler})[path].begin
+        return None if begin is None else begin(Empty(), call)
+
     async def refused(self, path: str, call: Call) -> Code:
         with pytest.raises(CallFailed) as caught:
             await self(path, call)
@@ -121,6 +127,19 @@ async def test_whom_a_token_names_is_known_by_its_rights(door: Door) -> None:
     caller_context = await door(GET, with_her_token())
     assert caller_context is not None
     assert caller_context.limits is None  # no key has to be looked at
+
+
+def test_a_fast_path_runs_as_its_caller_and_leaves_no_identity_behind(door: Door) -> None:
+    assert door.begin(GET, with_her_token()).caller.user == "alice"
+    assert CALLER_CONTEXT.get() is None
+
+
+def test_a_fast_path_does_not_run_for_a_call_that_may_be_refused(door: Door) -> None:
+    assert door.begin(GET, Call(Caller("a"))) is None
+    assert door.begin(GET, Call(Caller("a"), with_token(new_token()).headers)) is None
+    assert door.begin(RESHAPE, with_her_token()) is None
+    just_started = Door(news_s=0.0)
+    assert just_started.begin(GET, with_her_token()) is None
 
 
 async def test_who_shows_nothing_or_a_wrong_token_is_a_stranger(door: Door) -> None:

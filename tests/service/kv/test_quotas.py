@@ -12,7 +12,7 @@ from kvstore.codec.key_ranges import KeyRangeSet
 from kvstore.errors import ResourceExhausted
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2 import frames
-from kvstore.net.http2.served_call import Handler
+from kvstore.net.http2.handler import Handler
 from kvstore.replica.requests import SectionResult, Status
 from kvstore.security.access import Access, Rights
 from kvstore.security.caller import Caller

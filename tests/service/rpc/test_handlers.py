@@ -13,7 +13,7 @@ from google.protobuf.descriptor import ServiceDescriptor
 
 from kvstore.errors import InvalidArgument
 from kvstore.metrics.calls import MetricsCalls
-from kvstore.net.http2.served_call import Handler
+from kvstore.net.http2.handler import Handler
 from kvstore.net.methods import python_name
 from kvstore.net.status import CallFailed
 from kvstore.service.admin.access_service import AccessService

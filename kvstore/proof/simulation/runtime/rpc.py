@@ -14,7 +14,7 @@ from types import coroutine
 from typing import Any, Final
 
 from kvstore.codec.byteslist import encode_list
-from kvstore.net.http2.served_call import Handler
+from kvstore.net.http2.handler import Handler
 from kvstore.net.status import CallFailed, Code
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.security.caller import Caller

@@ -1,0 +1,47 @@
+"""What a service gives the server for each of its methods."""
+
+from __future__ import annotations
+
+from asyncio import Future
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any
+
+
+class PendingResponse:
+    """The response to a call that only waits for one future, and therefore needs no task."""
+
+    __slots__ = ("future",)
+
+    def __init__(self, future: Future[Any]) -> None:
+        self.future = future
+        """The server cancels this future if the call is cancelled."""
+
+    def response(self) -> Any:
+        """Builds the response once `future` is done, or raises CallFailed.
+
+        Returns None to have the call served again from its start, by `Handler.answer`.
+        """
+        raise NotImplementedError
+
+
+@dataclass(frozen=True, slots=True)
+class Handler:
+    """The handler of one method. It raises CallFailed to end the call with an error status."""
+
+    answer: Callable[[Any, Any], Awaitable[Any]]
+    """The handler function, which is called with the request and the ServedCall."""
+    decode: Callable[[bytes], Any]
+    encode: Callable[[Any], bytes]
+    reads_many: bool = False
+    """Client streaming: `answer` gets None as its request, and reads the messages from the call."""
+    writes_many: bool = False
+    """Server streaming: `answer` writes its responses to the call, and returns None."""
+    request_bytes_max: Callable[[], int] | None = None
+    """Returns the size limit of a request, which is checked before the request is buffered or
+    decompressed. None: MESSAGE_BYTES_MAX."""
+    node_id: str = ""
+    """The serving node, which refuses calls meant for another node. If empty, it refuses none."""
+    begin: Callable[[Any, Any], PendingResponse | None] | None = None
+    """A fast path for small requests, with the arguments of `answer`. If it returns None, it has
+    done nothing, and `answer` serves the call. Code that guards `answer` must also guard this."""

@@ -1,0 +1,131 @@
+"""The fast path of the gateway calls `Get` and `Put`, which queues the operation without a task.
+
+A task and the client's coroutines would cost a third of a get's CPU time. The fast path takes only
+the usual calls, and never refuses one: all others go to `GatewayCalls`, which also reports errors
+in arguments. tests/service/kv/test_gateway_fast.py compares the two paths.
+"""
+
+from __future__ import annotations
+
+from asyncio import Future
+from collections.abc import Callable
+from typing import Any, Final
+
+from kvstore.client import AsyncClient
+from kvstore.client.consistency import Receipt
+from kvstore.client.dispatch.read_sections import ReceiptReads
+from kvstore.client.values import value_of
+from kvstore.client.view import started_dispatcher
+from kvstore.codec.command import OperationKind
+from kvstore.codec.record import HEADER
+from kvstore.errors import CorruptionError, KVStoreError
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.net.http2.handler import PendingResponse
+from kvstore.service.kv.gateway_messages import set_receipt
+from kvstore.service.kv.quotas import AnswerRoom
+from kvstore.service.rpc.handlers import Context, as_status, time_left_s
+
+_PUT: Final = int(OperationKind.PUT)
+_LINEARIZABLE: Final = (pb.CONSISTENCY_UNSPECIFIED, pb.CONSISTENCY_LINEARIZABLE)
+
+
+class FastGatewayCalls:
+    """Implements `Handler.begin` for linearizable gets of small values, and for plain puts."""
+
+    __slots__ = ("_caller_client", "_room")
+
+    def __init__(self, caller_client: Callable[[], AsyncClient], room: AnswerRoom) -> None:
+        """`room` is the response quota, which all calls of the node share."""
+        self._caller_client = caller_client
+        self._room = room
+
+    def begin_get(self, request: pb.GetRequest, context: Context) -> PendingResponse | None:
+        """Queues a linearizable read, unless recent responses were large enough to need quota."""
+        dispatcher = started_dispatcher(self._caller_client())
+        if dispatcher is None or request.consistency not in _LINEARIZABLE:
+            return None
+        if not self._room.expects_small:
+            return None
+        key, deadline_s = request.key, dispatcher.loop.time() + time_left_s(context)
+        try:
+            dispatcher.routing.limits.check_key(key)
+            read = dispatcher.ask(ReceiptReads, dispatcher.partition_of(key), key, deadline_s)
+        except KVStoreError:
+            return None
+        return _PendingGet(read, key, self._room)
+
+    def begin_put(self, request: pb.PutRequest, context: Context) -> PendingResponse | None:
+        """Queues a write, if the request has only a key and a value."""
+        dispatcher = started_dispatcher(self._caller_client())
+        key, value = request.key, request.value
+        if dispatcher is None or len(request.ListFields()) != bool(key) + bool(value):
+            return None
+        limits = dispatcher.routing.limits
+        deadline_s = dispatcher.loop.time() + time_left_s(context)
+        receipts: list[Receipt] = []
+        try:
+            limits.check_key(key)
+            limits.check_value(value)
+            write = dispatcher.write(_PUT, key, value, deadline_s, receipts)
+        except KVStoreError:
+            return None
+        return _PendingPut(write, receipts)
+
+
+class _PendingGet(PendingResponse):
+    """A get that waits for its record."""
+
+    __slots__ = ("_key", "_room")
+
+    def __init__(self, future: Future[Any], key: bytes, room: AnswerRoom) -> None:
+        super().__init__(future)
+        self._key = key
+        self._room = room
+
+    def response(self) -> pb.GetResponse | None:
+        """Returns the response; None if the record is so large that it must wait for quota."""
+        stored: bytes | None
+        stored, receipt = _result_of(self.future)
+        if not self._room.note_response(0 if stored is None else len(self._key) + len(stored)):
+            return None
+        response = pb.GetResponse()
+        set_receipt(response.receipt, receipt)
+        if stored is not None:
+            record = response.record
+            record.key, record.value = self._key, value_of(self._key, stored)
+            _format, version, create_revision, mod_revision, expiry_ms = HEADER.unpack_from(stored)
+            record.version = version
+            record.create_revision = create_revision
+            record.mod_revision = mod_revision
+            if expiry_ms:
+                record.expiry_ms = expiry_ms
+        return response
+
+
+class _PendingPut(PendingResponse):
+    """A put that waits for its revision."""
+
+    __slots__ = ("_receipts",)
+
+    def __init__(self, future: Future[Any], receipts: list[Receipt]) -> None:
+        super().__init__(future)
+        self._receipts = receipts
+
+    def response(self) -> pb.PutResponse:
+        """Returns the response."""
+        response = pb.PutResponse()
+        response.revision = _result_of(self.future)
+        for receipt in self._receipts:  # none if the leader's release predates receipts
+            set_receipt(response.receipt, receipt)
+            response.index = receipt.index
+        return response
+
+
+def _result_of(future: Future[Any]) -> Any:
+    """Returns the result of a finished operation, or raises its error as a gRPC status."""
+    try:
+        return future.result()
+    except CorruptionError:
+        raise
+    except KVStoreError as problem:
+        raise as_status(problem) from None
