@@ -1,7 +1,7 @@
 """Queues committed entries, and decides when they are applied to the engine.
 
-Entries that a request waits for are applied in the same *round* (the host's pass over all its
-groups) that commits them. Otherwise a follower delays them until enough have accumulated or some
+Entries that a request waits for are applied in the same *round* (one iteration of the host's main
+loop) that commits them. Otherwise a follower delays them until enough have accumulated or some
 ticks have passed. The entries of many rounds then share one engine write, which stores each
 partition's position and each session's last results only once. The oldest entries go first, a few
 partitions at a time. A follower avoids applying while it writes to its log, because the leader and
@@ -143,11 +143,12 @@ class ApplyQueue:
             self._run(self._overdue)
 
     def run(self, write_under_way: int | None = None) -> None:
-        """Applies the entries that requests wait for, and delayed entries if there are too many.
+        """Applies the committed entries that requests are waiting for.
 
-        Call this once in each of the host's passes over its groups (rounds). It does nothing while
-        entries that the engine has refused await their retry. `write_under_way` is the sequence
-        number of the log write in progress, if any.
+        A follower postpones its other committed entries. Once too many have accumulated, this call
+        also applies some of them. Call it once per round (iteration of the host's main loop). After
+        the engine has refused a write, it does nothing until a retry succeeds. `write_under_way` is
+        the sequence number of the log write in progress, if any.
         """
         self._budget.begin_round()
         if self.refused_ticks:
@@ -164,7 +165,7 @@ class ApplyQueue:
             self._run(self._surplus)
 
     def catch_up(self, group: GroupId) -> None:
-        """Applies the delayed entries of `group` now, because a read needs them.
+        """Applies the committed entries of `group` without further delay, for a read.
 
         Stops when the apply budget for this turn of the event loop is spent.
         """

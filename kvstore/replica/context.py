@@ -1,7 +1,7 @@
 """The context that all parts of a host share: replicas, stores and common helpers.
 
 - `Participation` tracks whether the host is running. An exception in its `with` block stops it.
-- `Scheduler` tracks which replicas have work, and schedules the passes (rounds) that do it.
+- `Scheduler` tracks which replicas have work, and schedules the host's main loop to do it.
 - `PeerOutbox` batches the node's messages to its peers.
 """
 
@@ -169,9 +169,10 @@ class EngineSteps:
 
 
 class Scheduler:
-    """Tracks which replicas have work for the host's next pass (round), and which need ticks.
+    """Tracks which replicas have work for the host's main loop, and which need ticks.
 
-    One round runs per turn of the event loop, however much arrives in that turn.
+    One round (iteration of that main loop) runs per turn of the event loop, however much arrives in
+    that turn.
 
     Quiescent groups get no ticks and cost nothing. Their members therefore cannot notice that the
     leader is down, or that a member does not know the leader. The host detects both per node, and
@@ -196,26 +197,26 @@ class Scheduler:
         """The replicas that get ticks, because their groups are not quiescent."""
 
     def touch(self, replica: Replica) -> None:
-        """Marks `replica` as having work, and schedules the host's next pass over its groups."""
+        """Marks `replica` as having work, and schedules an iteration of the host's main loop."""
         self._dirty[replica.group] = replica
         if not self._is_scheduled:
             self.schedule()
 
     def schedule(self) -> None:
-        """Schedules a pass of the host (round) for work that belongs to no particular group."""
+        """Schedules an iteration of the host's main loop, for work that belongs to no group."""
         if not self._is_scheduled and not self._participation.is_over:
             self._is_scheduled = True
             self._call_soon(self._run)
 
     @property
     def is_due(self) -> bool:
-        """Whether the host's next pass over its groups (round) is already scheduled."""
+        """Whether the next iteration of the host's main loop is already scheduled."""
         return self._is_scheduled
 
     def take(self) -> dict[GroupId, Replica]:
         """Returns and clears the set of replicas with work.
 
-        A later `touch` counts for the host's next pass over its groups.
+        A later `touch` counts for the next iteration of the host's main loop.
         """
         dirty, self._dirty = self._dirty, {}
         return dirty
@@ -274,9 +275,9 @@ class PeerOutbox:
         """Excludes keep-alive messages (`greet`)."""
 
     def add(self, group: GroupId, message: PeerMessage) -> None:
-        """Queues a message while the host processes its groups.
+        """Queues a message during a round (an iteration of the host's main loop).
 
-        It is sent before that pass ends.
+        It is sent before that round ends.
         """
         peer = ReplicaId(message.to & REPLICA_MAX)  # replica_of, without a call
         outgoing = self._outgoing.get(peer)
@@ -286,7 +287,7 @@ class PeerOutbox:
             outgoing.append((group, message))
 
     def say(self, group: GroupId, message: PeerMessage) -> None:
-        """Queues a message between the host's passes (rounds), and schedules one to send it."""
+        """Queues a message from outside the host's main loop, and wakes that loop to send it."""
         self.add(group, message)
         self._scheduler.schedule()
 

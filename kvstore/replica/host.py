@@ -147,11 +147,11 @@ class Host:
 
     @property
     def rounds(self) -> int:
-        """The number of passes (rounds) that the host has made over its groups so far."""
+        """The number of rounds (iterations of the host's main loop) so far."""
         return self._rounds.count
 
     def take_longest_round_s(self) -> float:
-        """Returns the seconds of the host's longest pass over its groups since the last call."""
+        """Returns the seconds that the longest main loop iteration took since the last call."""
         return self._rounds.take_longest_s()
 
     @property
@@ -175,8 +175,8 @@ class Host:
     def remove_replica(self, replica: Replica) -> None:
         """Closes `replica` after this node has left its group, and answers its waiting requests.
 
-        Call this only between the host's passes over its groups (rounds), and not while the replica
-        is installing a snapshot.
+        Call this only between rounds (iterations of the host's main loop), and not while the
+        replica is installing a snapshot.
         """
         group = replica.group
         del self.replicas[group]

@@ -1,4 +1,4 @@
-"""The host's main pass, a *round*: processes all that has arrived, for all groups at once.
+"""The host's main loop. Each iteration, a *round*, processes all that has arrived for all groups.
 
 ```
  core.ready() ─┬─▶ peers                                     (Outbox)
@@ -49,7 +49,7 @@ _SERVING_S_MAX: Final = 0.02
 
 
 class Rounds(Part):
-    """Runs the host's passes over all its Raft groups (rounds), and builds the parts they drive."""
+    """Runs the host's main loop for all its Raft groups, and builds the parts that it drives."""
 
     def __init__(
         self,
@@ -125,7 +125,7 @@ class Rounds(Part):
         return not self.pipeline.is_busy and not self.applies.is_refused
 
     def take_longest_s(self) -> float:
-        """Returns the duration of the longest pass over the groups since the last call."""
+        """Returns the duration of the longest main loop iteration since the last call."""
         longest_s, self._longest_s = self._longest_s, 0.0
         return longest_s
 
@@ -142,7 +142,7 @@ class Rounds(Part):
         self.applies.drop(group)
 
     def _serve_what_waited(self) -> None:
-        """Schedules a pass of the host (round) for the reads whose entries were applied late.
+        """Schedules a round (main loop iteration) for reads whose entries were applied late.
 
         In a group without peers, nothing else would trigger the next round.
         """
@@ -153,7 +153,7 @@ class Rounds(Part):
     # A round
 
     def run(self) -> None:
-        """Runs and times one pass over all groups: proposes, persists, sends, applies, reads."""
+        """Runs and times one main loop iteration: proposes, persists, sends, applies, reads."""
         began_s = self._shared.monotonic_s()
         self.count += 1
         if self.proposer.has_writes and self._keeps_up():
@@ -223,7 +223,7 @@ class Rounds(Part):
     def _serve_all(self, replicas: Iterable[Replica]) -> None:
         """Serves the confirmed reads of `replicas`, for at most _SERVING_S_MAX.
 
-        Replicas that were not reached go first in the host's next pass.
+        Replicas that were not reached go first in the next iteration of the host's main loop.
         """
         until_s = 0.0
         unfinished: list[Replica] = []

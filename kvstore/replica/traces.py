@@ -149,7 +149,7 @@ class Traces:
     def on_proposed(
         self, round_s: float, replicas: Mapping[GroupId, Replica]
     ) -> list[tuple[GroupId, TracedEntry]]:
-        """Records the traced writes proposed in the host's pass that began at `round_s`.
+        """Records the traced writes proposed in the main loop iteration that began at `round_s`.
 
         Returns messages for peers.
         """

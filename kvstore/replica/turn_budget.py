@@ -31,8 +31,8 @@ class TurnBudget:
     def spend(self, size: int) -> None:
         """Charges `size` bytes of work.
 
-        If that exhausts the budget, schedules another pass of the host over its groups, so that the
-        remaining work continues.
+        If that exhausts the budget, schedules another iteration of the host's main loop, so that
+        the remaining work continues.
         """
         self.left -= size
         if self.left <= 0:
@@ -40,7 +40,7 @@ class TurnBudget:
             self._schedule_round()
 
     def begin_round(self) -> None:
-        """Renews the budget at the start of a pass of the host over its groups (round).
+        """Renews the budget at the start of a round (an iteration of the host's main loop).
 
         An exhausted budget stays empty for PAUSE_ROUNDS rounds first, so that other work can run.
         """

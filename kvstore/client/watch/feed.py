@@ -1,11 +1,12 @@
-"""The *feed*: one stream of changes, shared by all watches of a client that are up to date.
+"""A *feed* is a stream of changes that the up-to-date watches of one client share.
 
 Nodes keep no state for subscribers. The feed long-polls each node for new events in the partitions
 that the node leads, in one call for all subscribers. A subscriber that has fallen behind reads the
 history separately until it has caught up.
 
 Programs use `AsyncClient.watch`. This is the layer below, for parts of the library that follow many
-keys, such as the near cache. `feeds_of` returns the feeds of a client.
+keys, such as the near cache. A client has one feed for each combination of the options `keys_only`
+and `previous`, and `feeds_of` gives access to them.
 """
 
 from __future__ import annotations

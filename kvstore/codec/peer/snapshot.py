@@ -87,12 +87,16 @@ def record_hashes(
 
 
 def encode_inventory(last_key: bytes, hashes: Sequence[bytes]) -> bytes:
-    """Encodes the inventory of the range that ends with `last_key`."""
+    """Encodes the hashes of the records that a receiver has in the range up to `last_key`."""
     return _KEY_LENGTH.pack(len(last_key)) + last_key + b"".join(hashes)
 
 
 def decode_inventory(data: bytes) -> tuple[bytes, list[bytes]]:
-    """Returns the last key and the hashes of an inventory. Raises CodecError if it is malformed."""
+    """Decodes a receiver's list of the snapshot records that it already has in one key range.
+
+    Returns the last key of that range, and a hash of each record's key and value. Raises CodecError
+    if `data` is malformed.
+    """
     key_end = _KEY_LENGTH.size + int.from_bytes(data[: _KEY_LENGTH.size], "little")
     if key_end > len(data):
         raise CodecError("an inventory ends within its last key")

@@ -98,7 +98,8 @@ def _judge_read(session: _Session, read: Operation, receipt: Receipt) -> list[Fi
 def judge_revisions(operations: Sequence[Operation]) -> list[Finding]:
     """Returns findings for reads of one register that contradict the revision they report.
 
-    Returns no findings if no write has a known revision, because others may have written the key.
+    The check needs at least one write with a known revision. Otherwise it is skipped, because the
+    key may have been written by clients that the history does not record.
 
     A response's receipt gives the revision of the state that served a read. So, at every
     consistency level and on every replica, the read must return the last write up to that revision,

@@ -150,7 +150,7 @@ def _lost(
     partition: int,
     is_covered: IsCovered,
 ) -> list[Finding]:
-    """Returns findings for acknowledged writes without a change.
+    """Returns findings for acknowledged writes that are missing from the change stream.
 
     Writes with a known revision are skipped, because `streams.py` checks them.
     """

@@ -1,4 +1,4 @@
-"""Latency measurements for reports: ticks, the host's passes, and log and engine writes."""
+"""Latency measurements for reports: ticks, main loop iterations, and log and engine writes."""
 
 from __future__ import annotations
 

@@ -280,8 +280,8 @@ def _scan(
 ) -> SectionResult | None:
     """Returns the response to a scan, or None if it has found only a long run of expired keys.
 
-    The scan then continues in the host's next pass over its groups, on a snapshot of the current
-    state.
+    The scan then continues in the next iteration of the host's main loop, on a snapshot of the
+    current state.
     """
     source = request.view or state
     try:

@@ -7,8 +7,8 @@
  timeout, leader change, replica closed or node stopping ──▶ answer
 ```
 
-A *round* is one pass of the host over its groups. Every response states the revision up to which it
-is complete. An event costs only the calls that want it. Whatever concerns all parked calls is
+A *round* is one iteration of the host's main loop. Every response states the revision up to which
+it is complete. An event costs only the calls that want it. Whatever concerns all parked calls is
 spread over several turns or ticks.
 """
 

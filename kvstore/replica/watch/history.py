@@ -44,7 +44,7 @@ class HistoryLimits:
     """The size limit for all partitions of the cluster together. Each gets an equal share."""
 
     def of_one(self, partitions: int) -> HistoryLimits:
-        """Returns the limits for one partition, given the number of partitions."""
+        """Returns one partition's retention limits: the same age, and an equal share of bytes."""
         return HistoryLimits(self.age_ms, self.bytes_max // partitions)
 
 

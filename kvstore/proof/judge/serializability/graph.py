@@ -153,7 +153,11 @@ class Graph:
     def _shortest_of(
         self, edges: Edges, end_for: Callable[[int], IsEnd], length_min: int
     ) -> list[Link]:
-        """Returns the shortest path from any start to a node that `end_for` accepts, or []."""
+        """Searches from each transaction in `edges`, and returns the shortest path found, or [].
+
+        `end_for(start)` returns a predicate for the nodes at which a path from `start` may end. The
+        search stops early at a path of `length_min` links, or after _VISITS_MAX visits.
+        """
         best: list[Link] = []
         visits = 0
         for start in edges:

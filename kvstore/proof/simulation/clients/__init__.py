@@ -1,4 +1,5 @@
 """The simulated clients, and the journal of their operations.
 
-`client.py` generates the basic load, and `guest.py` runs the chaos workloads.
+`client.py` generates the basic load. `guest.py` adds client processes that come and go, and that
+run the workloads of `kvstore chaos`.
 """
