@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Generic, cast
 
-from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.core import Begun, Core
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.key_calls import KeyCalls
 from kvstore.client.values import Codec, V, value_of
@@ -55,6 +55,11 @@ class ClientView(Generic[V]):
     def _condition(self, value: V | str | None) -> bytes | None:
         """Encodes an `if_value` argument. Returns None for None."""
         return None if value is None else self._data("if_value", value)
+
+
+async def connected(client: ClientView[Any], timeout_s: float) -> Begun:
+    """Connects `client` if necessary, and returns its dispatcher and the deadline of a call."""
+    return await client._core.begin(timeout_s)
 
 
 def started_dispatcher(client: ClientView[Any]) -> Dispatcher | None:

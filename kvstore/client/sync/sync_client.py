@@ -580,8 +580,9 @@ class Client(ThreadedClient[V]):
         (`if_revision`; 0 means absent) or has a different value (`if_value`). With `fence`, it
         raises Fenced if the partition has seen a later holder of the lock.
 
-        With `return_previous`, it returns a PutResult with the replaced record. It appends a
-        receipt to `receipts`, even if the partition rejects the write.
+        With `return_previous`, it returns a PutResult with the replaced record. If you pass a list
+        as `receipts`, it appends a Receipt (which node served the write, and at which log index),
+        even if the partition rejects the write.
         """
         return self._do(
             lambda client: client.put(
@@ -779,8 +780,9 @@ class Client(ThreadedClient[V]):
 
         The call is not atomic, so readers may see some keys before others. Use a `transaction` of
         Put operations for all or nothing. If any write fails, the call raises BatchFailed, which
-        has the outcome of each key. `ttl` and `keep_ttl` work as in `put`. The call appends one or
-        more receipts per partition to `receipts`.
+        has the outcome of each key. `ttl` and `keep_ttl` work as in `put`. If you pass a list as
+        `receipts`, the call appends at least one Receipt per partition: which node served the
+        writes, and at which log index.
         """
         return self._background.run(
             self._client.put_many(
@@ -798,8 +800,9 @@ class Client(ThreadedClient[V]):
         """Deletes all `keys`, and returns how many of them existed.
 
         The call is not atomic: use a `transaction` of Delete operations for all or nothing. If any
-        delete fails, the call raises BatchFailed, which has the outcome of each key. The call
-        appends one or more receipts per partition to `receipts`.
+        delete fails, the call raises BatchFailed, which has the outcome of each key. If you pass a
+        list as `receipts`, the call appends at least one Receipt per partition: which node served
+        the deletes, and at which log index.
         """
         return self._background.run(
             self._client.delete_many(collected(keys), receipts=receipts, timeout_s=timeout_s)
@@ -826,8 +829,9 @@ class Client(ThreadedClient[V]):
         Put is None, because its revision is not known yet. A Get that follows a write of the same
         key waits for that revision, and reports 0 if the client could not learn it.
 
-        The call raises TransactionConflict if conflicts persist until the timeout. It appends one
-        receipt per partition to `receipts`.
+        The call raises TransactionConflict if conflicts persist until the timeout. If you pass a
+        list as `receipts`, it appends one Receipt per partition: which node served that part of the
+        transaction, and at which log index.
         """
         return self._background.run(
             self._client.transaction(
@@ -878,7 +882,8 @@ class Client(ThreadedClient[V]):
         proceeds page by page in key order, and calls `progress` with the running count after each
         page. After a failure, the keys deleted so far stay deleted, and you can repeat the call. A
         key that is written concurrently may or may not be deleted. `timeout_s` applies to each
-        page. The call appends the receipts of the deletes to `receipts`.
+        page. If you pass a list as `receipts`, the call appends Receipts that say which nodes
+        served the deletes, and at which log indexes.
         """
         return self._background.run(
             self._client.delete_range(
@@ -901,9 +906,9 @@ class Client(ThreadedClient[V]):
         """Compares the replicas of `partitions`; by default, of all partitions and the meta group.
 
         Each replica hashes all its data as of the same log index, which takes as long as reading
-        the data. `timeout_s` limits how long a partition may be without a leader that runs the
-        scrub. The result also lists the groups that could not be compared. The call raises
-        InvalidArgument if a partition does not exist.
+        the data. `timeout_s` does not limit that time. It limits the wait for a group's leader to
+        start or restart the scrub; after that, the result lists the group as not compared. The call
+        raises InvalidArgument if a partition does not exist.
         """
         return self._background.run(
             self._client.scrub(partitions, timeout_s=timeout_s, progress=progress)

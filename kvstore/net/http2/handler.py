@@ -24,6 +24,9 @@ class PendingResponse:
         """
         raise NotImplementedError
 
+    def abandon(self) -> None:
+        """Called instead of `response` if `future` was cancelled."""
+
 
 @dataclass(frozen=True, slots=True)
 class Handler:
@@ -43,5 +46,5 @@ class Handler:
     node_id: str = ""
     """The serving node, which refuses calls meant for another node. If empty, it refuses none."""
     begin: Callable[[Any, Any], PendingResponse | None] | None = None
-    """A fast path for small requests, with the arguments of `answer`. If it returns None, it has
-    done nothing, and `answer` serves the call. Code that guards `answer` must also guard this."""
+    """Starts a small request without a task, and has the arguments of `answer`. If it returns None,
+    it has done nothing, and `answer` serves the call. Code that guards `answer` must guard this."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import zlib
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
@@ -330,16 +330,16 @@ class ServedCall(Stream):
 
     def _start(self) -> None:
         self._is_started = True
-        pending = self._pending = self._begin_fast()
+        pending = self._begin_without_task()
         if pending is None:
             self._start_task()
             return
-        self.task = pending.future
+        self._pending, self.task = pending, pending.future
         self._link.tasks[self.task] = None
-        self.task.add_done_callback(self._end_fast)
+        self.task.add_done_callback(self._on_ready)
 
-    def _begin_fast(self) -> PendingResponse | None:
-        """Starts the handler's fast path, or returns None if the call needs a task."""
+    def _begin_without_task(self) -> PendingResponse | None:
+        """Tries `Handler.begin`. Returns None if the call needs a task, or has failed."""
         begin, message = self._handler.begin, self._message
         if begin is None or message is None or len(message) > _SMALL_BYTES:
             return None
@@ -349,26 +349,45 @@ class ServedCall(Stream):
             self._fail(problem)
             return None
 
-    def _end_fast(self, future: asyncio.Future[Any]) -> None:
+    def _on_ready(self, future: asyncio.Future[Any]) -> None:
+        """Responds to a call without a task, whose future is done."""
         pending, self._pending, self.task = self._pending, None, None
         self._link.forget_task(future)
-        if pending is None or future.cancelled():
-            self._on_cancelled()
+        if pending is None:
             return
         try:
-            response = pending.response()
-            if response is None:
-                self._start_task()
-            else:
+            if future.cancelled():
+                pending.abandon()
+                self._on_cancelled()
+            elif (response := pending.response()) is not None:
                 self._succeed(response)
+                self._end_when_sent()
+                return
         except Exception as problem:
             self._fail(problem)
+        self._start_task()
 
     def _start_task(self) -> None:
         """Runs the handler in a task, unless the call has already ended."""
         if self._link.streams.get(self.number) is self:
-            self.task = self._link.loop.create_task(self._run())
-            self._link.tasks[self.task] = None
+            self._spawn(self._run())
+        else:
+            self._on_finished()
+
+    def _end_when_sent(self) -> None:
+        """Runs the done callbacks of a call without a task, once its response has been sent."""
+        if self._on_done is None:
+            return
+        if self.unsent or self._link.outflow.is_transport_full:
+            task = self._spawn(self._link.has_room_for(self))
+            task.add_done_callback(lambda _task: self._on_finished())
+        else:
+            self._on_finished()
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = self.task = self._link.loop.create_task(work)
+        self._link.tasks[task] = None
+        return task
 
     async def _run(self) -> None:
         try:
@@ -382,11 +401,14 @@ class ServedCall(Stream):
             if self._on_done is not None:
                 await self._link.has_room_for(self)
         finally:
-            self._link.forget_task(self.task)
-            self.task = None  # a cancelled task refers back to this call, through its traceback
-            for callback in self._on_done or ():
-                callback(self)
-            self._on_done = None
+            self._on_finished()
+
+    def _on_finished(self) -> None:
+        self._link.forget_task(self.task)
+        self.task = None  # a cancelled task refers back to this call, through its traceback
+        callbacks, self._on_done = self._on_done, None
+        for callback in callbacks or ():
+            callback(self)
 
     def _fail(self, problem: Exception) -> None:
         """Ends the call with the status for an exception from its handler."""

@@ -94,12 +94,12 @@ class AuthInterceptor:
 
     def _guarded(self, path: str, handler: Handler) -> Handler:
         need = NEEDS[path]
+        if not self._is_on and path in (_BATCH, _EVENTS):  # these are never forwarded
+            return handler
         if handler.begin is not None:
             begin = partial(self._begin, handler.begin) if need is Need.USER else None
             handler = replace(handler, begin=begin)
         if not self._is_on:
-            if path in (_BATCH, _EVENTS):  # these are never forwarded
-                return handler
             return replace(handler, answer=partial(self._let_in, need, handler.answer))
         takes_long = handler.writes_many or path == _EVENTS
         answer = self._answer_long if takes_long else self._answer
@@ -114,7 +114,7 @@ class AuthInterceptor:
         return answer(request, context)
 
     def _begin(self, begin: Any, request: Any, context: Context) -> Any:
-        """Runs a handler's fast path as the caller. Leaves possible refusals to `_answer`."""
+        """Runs `Handler.begin` as the caller. Leaves possible refusals to `_answer`."""
         caller_context = self._caller_context_of(context)
         if self._is_on and (caller_context.problem or self._is_catching_up):
             return None

@@ -8,10 +8,12 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
 from kvstore.client import AsyncClient
-from kvstore.client.consistency import Consistency, Receipt
+from kvstore.client.consistency import Receipt
+from kvstore.client.view import connected
 from kvstore.codec.limits import MESSAGE_BYTES_MAX, check_scan_bound
 from kvstore.errors import DeadlineExceeded, InvalidArgument, ResourceExhausted
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.service.kv.gateway_get_put import get_response, queue_get
 from kvstore.service.kv.gateway_messages import (
     answer_to,
     compares_of,
@@ -22,7 +24,6 @@ from kvstore.service.kv.gateway_messages import (
     receipt_message,
     record_message,
     set_receipt,
-    set_record,
     write_of,
 )
 from kvstore.service.kv.quotas import AnswerRoom
@@ -58,16 +59,9 @@ class GatewayCalls:
         return self._room.repeatable(self._get, request, context)
 
     async def _get(self, request: pb.GetRequest, timeout_s: float) -> pb.GetResponse:
-        key, level = request.key, level_of(request)
-        min_index = request.min_index if level is Consistency.SESSION else None
-        answer = await self._caller_client().read(
-            key, consistency=level, min_index=min_index, timeout_s=timeout_s
-        )
-        response = pb.GetResponse()
-        set_receipt(response.receipt, answer.receipt)
-        if answer.record is not None:
-            set_record(response.record, key, answer.record)
-        return response
+        dispatcher, deadline_s = await connected(self._caller_client(), timeout_s)
+        stored, receipt = await queue_get(dispatcher, request, deadline_s)
+        return get_response(request.key, stored, receipt)
 
     async def ttl(self, request: pb.TtlRequest, context: Context) -> pb.TtlResponse:
         """Returns the remaining TTL of a key."""

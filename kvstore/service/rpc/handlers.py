@@ -125,7 +125,7 @@ class Refusal(KVStoreError):
 def service(descriptor: ServiceDescriptor, *rooms: object) -> Methods:
     """Returns the methods of a service, by path. Each is handled by the first object in `rooms`
     that has a function of its name in snake case. Other methods are unimplemented. A function
-    with the prefix `begin_` is the method's fast path (`Handler.begin`).
+    with the prefix `begin_` starts small requests without a task (`Handler.begin`).
     """
     methods: dict[str, Handler] = {}
     for method in descriptor.methods:

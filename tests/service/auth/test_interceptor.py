@@ -90,7 +90,7 @@ class Door:
         return await guarded.answer(Empty(), cast("Context", call))
 
     def begin(self, path: str, call: Call) -> CallerContext | None:
-        """Returns the caller as a fast path sees it, or None if the fast path did not run."""
+        """Returns the caller as `Handler.begin` sees it, or None if that did not run."""
         handler = Handler(None, bytes, bytes, begin=lambda _request, _call: CALLER_CONTEXT.get())
         begin = self.keeper.guarded({path: handler})[path].begin
         return None if begin is None else begin(Empty(), call)
@@ -129,12 +129,12 @@ async def test_whom_a_token_names_is_known_by_its_rights(door: Door) -> None:
     assert caller_context.limits is None  # no key has to be looked at
 
 
-def test_a_fast_path_runs_as_its_caller_and_leaves_no_identity_behind(door: Door) -> None:
+def test_a_call_without_a_task_runs_as_its_caller_and_leaves_no_identity_behind(door: Door) -> None:
     assert door.begin(GET, with_her_token()).caller.user == "alice"
     assert CALLER_CONTEXT.get() is None
 
 
-def test_a_fast_path_does_not_run_for_a_call_that_may_be_refused(door: Door) -> None:
+def test_a_call_that_may_be_refused_does_not_begin_without_a_task(door: Door) -> None:
     assert door.begin(GET, Call(Caller("a"))) is None
     assert door.begin(GET, Call(Caller("a"), with_token(new_token()).headers)) is None
     assert door.begin(RESHAPE, with_her_token()) is None

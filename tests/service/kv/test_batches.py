@@ -170,6 +170,19 @@ async def test_a_call_whose_caller_is_gone_does_not_stay_counted(world: World) -
     assert admission.enter("other", everything, 0) is None
 
 
+async def test_a_small_call_is_served_without_a_task(world: World) -> None:
+    service = KVService(view_of(world), AsyncClient, tick_ms=50)
+    call = service.begin_batch(write_to(world.partition_of(KEY)), Call())
+    world.run()
+    assert call.future.done()
+    assert list(call.response().statuses) == [pb.SECTION_STATUS_OK]
+    everything = AdmissionLimits().requests_max
+    assert world.members[ME].host.admission.enter("other", everything, 0) is None
+    with pytest.raises(CallFailed) as caught:
+        service.begin_batch(write_to(world.partition_of(KEY)), Call())
+    assert caught.value.code is Code.RESOURCE_EXHAUSTED
+
+
 async def test_a_connection_that_floods_a_node_takes_no_room_from_another(world: World) -> None:
     service = KVService(view_of(world), AsyncClient, tick_ms=50)
     world.members[ME].host.admission.limits = AdmissionLimits(requests_max=10)  # type: ignore[misc]

@@ -1,8 +1,7 @@
-"""The fast path of the gateway calls `Get` and `Put`, which queues the operation without a task.
+"""The gateway calls `Get` and plain `Put`, which usually need no task.
 
-A task and the client's coroutines would cost a third of a get's CPU time. The fast path takes only
-the usual calls, and never refuses one: all others go to `GatewayCalls`, which also reports errors
-in arguments. tests/service/kv/test_gateway_fast.py compares the two paths.
+A task and its coroutines would take a fifth of a get's CPU time. `GatewayCalls` serves the calls
+that must first wait for the cluster map or for quota, puts with options, and invalid requests.
 """
 
 from __future__ import annotations
@@ -12,8 +11,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvstore.client import AsyncClient
-from kvstore.client.consistency import Receipt
-from kvstore.client.dispatch.read_sections import ReceiptReads
+from kvstore.client.consistency import Consistency, Receipt
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.read_sections import kind_of_reads
 from kvstore.client.values import value_of
 from kvstore.client.view import started_dispatcher
 from kvstore.codec.command import OperationKind
@@ -21,16 +21,49 @@ from kvstore.codec.record import HEADER
 from kvstore.errors import CorruptionError, KVStoreError
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2.handler import PendingResponse
-from kvstore.service.kv.gateway_messages import set_receipt
+from kvstore.service.kv.gateway_messages import level_of, set_receipt
 from kvstore.service.kv.quotas import AnswerRoom
 from kvstore.service.rpc.handlers import Context, as_status, time_left_s
 
 _PUT: Final = int(OperationKind.PUT)
 _LINEARIZABLE: Final = (pb.CONSISTENCY_UNSPECIFIED, pb.CONSISTENCY_LINEARIZABLE)
+_LINEARIZABLE_READS: Final = kind_of_reads(Consistency.LINEARIZABLE)
 
 
-class FastGatewayCalls:
-    """Implements `Handler.begin` for linearizable gets of small values, and for plain puts."""
+def queue_get(dispatcher: Dispatcher, request: pb.GetRequest, deadline_s: float) -> Future[Any]:
+    """Queues the read of `request`, whose future yields the stored record or None, and a receipt.
+
+    Raises InvalidArgument, or ResourceExhausted if too many reads are queued.
+    """
+    kind, bound = _LINEARIZABLE_READS
+    if request.consistency not in _LINEARIZABLE:
+        level = level_of(request)
+        kind, bound = kind_of_reads(
+            level, request.min_index if level is Consistency.SESSION else None
+        )
+    key = request.key
+    dispatcher.routing.limits.check_key(key)
+    return dispatcher.ask(kind, dispatcher.partition_of(key), key, deadline_s, bound)
+
+
+def get_response(key: bytes, stored: bytes | None, receipt: Receipt) -> pb.GetResponse:
+    """Returns the response to a get that has found the record `stored`, or None."""
+    response = pb.GetResponse()
+    set_receipt(response.receipt, receipt)
+    if stored is not None:
+        record = response.record
+        record.key, record.value = key, value_of(key, stored)
+        _format, version, create_revision, mod_revision, expiry_ms = HEADER.unpack_from(stored)
+        record.version = version
+        record.create_revision = create_revision
+        record.mod_revision = mod_revision
+        if expiry_ms:
+            record.expiry_ms = expiry_ms
+    return response
+
+
+class GetPutCalls:
+    """Implements `Handler.begin` for gets of small values, and for plain puts."""
 
     __slots__ = ("_caller_client", "_room")
 
@@ -40,19 +73,15 @@ class FastGatewayCalls:
         self._room = room
 
     def begin_get(self, request: pb.GetRequest, context: Context) -> PendingResponse | None:
-        """Queues a linearizable read, unless recent responses were large enough to need quota."""
+        """Queues a read, unless recent responses were large enough to need quota."""
         dispatcher = started_dispatcher(self._caller_client())
-        if dispatcher is None or request.consistency not in _LINEARIZABLE:
+        if dispatcher is None or not self._room.expects_small:
             return None
-        if not self._room.expects_small:
-            return None
-        key, deadline_s = request.key, dispatcher.loop.time() + time_left_s(context)
         try:
-            dispatcher.routing.limits.check_key(key)
-            read = dispatcher.ask(ReceiptReads, dispatcher.partition_of(key), key, deadline_s)
+            read = queue_get(dispatcher, request, dispatcher.loop.time() + time_left_s(context))
         except KVStoreError:
             return None
-        return _PendingGet(read, key, self._room)
+        return _PendingGet(read, request.key, self._room)
 
     def begin_put(self, request: pb.PutRequest, context: Context) -> PendingResponse | None:
         """Queues a write, if the request has only a key and a value."""
@@ -88,18 +117,7 @@ class _PendingGet(PendingResponse):
         stored, receipt = _result_of(self.future)
         if not self._room.note_response(0 if stored is None else len(self._key) + len(stored)):
             return None
-        response = pb.GetResponse()
-        set_receipt(response.receipt, receipt)
-        if stored is not None:
-            record = response.record
-            record.key, record.value = self._key, value_of(self._key, stored)
-            _format, version, create_revision, mod_revision, expiry_ms = HEADER.unpack_from(stored)
-            record.version = version
-            record.create_revision = create_revision
-            record.mod_revision = mod_revision
-            if expiry_ms:
-                record.expiry_ms = expiry_ms
-        return response
+        return get_response(self._key, stored, receipt)
 
 
 class _PendingPut(PendingResponse):

@@ -17,7 +17,7 @@ from kvstore.service.auth import user_clients
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 from kvstore.service.auth.user_clients import UserClients
 from kvstore.service.kv.gateway import GatewayCalls
-from kvstore.service.kv.gateway_fast import FastGatewayCalls
+from kvstore.service.kv.gateway_get_put import GetPutCalls
 from kvstore.service.kv.quotas import SMALL_BYTES, AnswerRoom
 from kvstore.service.rpc.handlers import KV, service
 from tests.client.fake_cluster import dispatcher_of, every_section, hang, running
@@ -53,7 +53,7 @@ class Gateway:
             room.note_response(0)
         self.main = CountedCalls(lambda: self.client, room)
         self.main.count = 0
-        fast = [FastGatewayCalls(lambda: self.client, room)] if is_fast else []
+        fast = [GetPutCalls(lambda: self.client, room)] if is_fast else []
         self.door = await stack.enter_async_context(Door(more=[service(KV, self.main, *fast)]))
         dialer = self.door.dialer()
         stack.push_async_callback(dialer.close)
@@ -111,7 +111,8 @@ REQUESTS = [
     (pb.PutRequest(value=b"v"), "main"),
     (pb.GetRequest(), "main"),
     (pb.GetRequest(key=bytes(5000)), "main"),
-    (pb.GetRequest(key=b"k", consistency=pb.CONSISTENCY_SESSION), "main"),
+    (pb.GetRequest(key=b"k", consistency=pb.CONSISTENCY_SESSION), "fast"),
+    (pb.GetRequest(key=b"k", consistency=pb.CONSISTENCY_STALE, max_staleness_ms=900), "fast"),
     (pb.GetRequest(key=b"k", consistency=77), "main"),
     (pb.PutRequest(key=b"large", value=LARGE), "main"),
     (pb.GetRequest(key=b"large"), "main"),

@@ -1,0 +1,88 @@
+"""One admitted `Batch` call, from the submission of its requests to its response."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.net.http2.handler import PendingResponse
+from kvstore.replica.requests import Request
+from kvstore.replica.traces import Traced
+from kvstore.service.kv.batch import BatchReply, follow, response_of
+from kvstore.service.node_view import NodeView
+
+
+class BatchCall(PendingResponse):
+    """Holds the call's share of the node's admission limits, until `response` or `abandon`."""
+
+    __slots__ = (
+        "_count",
+        "_followed",
+        "_peer",
+        "_request",
+        "_requests",
+        "_size",
+        "_view",
+        "began_s",
+        "reply",
+    )
+
+    def __init__(
+        self,
+        view: NodeView,
+        request: pb.BatchRequest,
+        peer: str,
+        size: int,
+        take: Callable[[int], bool],
+    ) -> None:
+        """The host has admitted the `size` bytes of `request` from `peer`. `take` reserves
+        response quota."""
+        super().__init__(asyncio.get_running_loop().create_future())
+        self._view = view
+        self._request = request
+        self._peer = peer
+        self._count = len(request.bodies)
+        self._size = size
+        self._requests: list[Request] = []
+        self._followed: list[Traced] = []
+        self.began_s = view.host.monotonic_s()
+        self.reply = BatchReply(self.future, self._count, take)
+
+    def on_submitted(self, requests: list[Request]) -> None:
+        """Records `requests`, which the host has just received, and starts their trace spans."""
+        self._requests += requests
+        traces = self._view.host.traces
+        if traces is not None and self._request.traced:
+            self._followed += follow(traces, self._request, requests, self.began_s)
+
+    def response(self) -> pb.BatchResponse:
+        """Ends the call once all results are in, and returns its response."""
+        self._end()
+        view, request = self._view, self._request
+        view.load.note(request, self.reply.answers, self.began_s, view.host.monotonic_s())
+        return with_newer_map(view, request, response_of(self.reply))
+
+    def abandon(self) -> None:
+        """Ends the call without a response, and withdraws the requests that still wait."""
+        self._end()
+        if not self.future.done() or self.future.cancelled():
+            for unanswered in self._requests:
+                unanswered.abandon()
+
+    def _end(self) -> None:
+        host = self._view.host
+        if host.traces is not None:
+            for each in self._followed:
+                host.traces.end(each, self.reply.answers[each.request.slot])
+        host.admission.leave(self._peer, self._count, self._size)
+
+
+def with_newer_map(
+    view: NodeView, request: pb.BatchRequest, response: pb.BatchResponse
+) -> pb.BatchResponse:
+    """Returns `response`, with the cluster map if the client's map is older."""
+    newer = view.newer_map(request.map_epoch)
+    if newer is not None:
+        response.map.CopyFrom(newer)
+    return response
