@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from kvstore.errors import ConfigurationError
-from kvstore.security.tls_contexts import Path, calling_context, serving_context
+from kvstore.security.tls_contexts import PEER_PROTOCOL, Path, calling_context, serving_context
 
 VersionMin = Literal["1.2", "1.3"]
 
@@ -59,16 +59,16 @@ class Credentials:
         self._retry_at_s = 0.0
         self._version_min: VersionMin = version_min
         self._signature = _signature(files)
-        self._calling, self._serving = self._load()
+        self._calling, self._serving, self._calling_peer = self._load()
         self.loads = 1
         """How many times the files were loaded successfully."""
         self.problem = ""
         """Why the current files are not in use; empty if they are."""
 
-    def calling(self) -> ssl.SSLContext:
-        """Returns the context for an outgoing connection."""
+    def calling(self, *, is_peer: bool = False) -> ssl.SSLContext:
+        """Returns the context for an outgoing connection, which carries Raft if `is_peer`."""
         self.refresh()
-        return self._calling
+        return self._calling_peer if is_peer else self._calling
 
     def serving(self) -> ssl.SSLContext:
         """Returns the context for an incoming connection."""
@@ -84,7 +84,7 @@ class Credentials:
             return
         self._signature = signature
         try:
-            self._calling, self._serving = self._load()
+            self._calling, self._serving, self._calling_peer = self._load()
         except ConfigurationError as problem:
             self.problem = str(problem)
             self._retry_at_s = time.monotonic() + RETRY_S
@@ -92,12 +92,16 @@ class Credentials:
         self.problem = ""
         self.loads += 1
 
-    def _load(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    def _load(self) -> tuple[ssl.SSLContext, ssl.SSLContext, ssl.SSLContext]:
         given = self.files.ca, self.files.cert, self.files.key, self._version_min
-        contexts = calling_context(*given), serving_context(*given)
+        calling, serving = calling_context(*given), serving_context(*given)
         if self._check is not None:
-            self._check(*contexts)
-        return contexts
+            self._check(calling, serving)
+        if self.files.cert is None:  # not a node
+            return calling, serving, calling
+        calling_peer = calling_context(*given)
+        calling_peer.set_alpn_protocols(["h2", PEER_PROTOCOL])
+        return calling, serving, calling_peer
 
 
 def _signature(files: Tls) -> _FileVersions:

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 NODE: Final = "kvstore://node/"
 USER: Final = "kvstore://user/"
+PEER_PROTOCOL: Final = "kvstore-peer"
+"""Nodes offer this name besides h2 (ALPN), so that a busy peer makes their handshake first."""
 _VERSIONS: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
 
 Path = str | os.PathLike[str]

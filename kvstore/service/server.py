@@ -20,6 +20,7 @@ from kvstore.net.http2.serving import ServerLink
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.refusals import TLS_ONLY
 from kvstore.security.tls import Credentials
+from kvstore.security.tls_contexts import PEER_PROTOCOL
 from kvstore.service.kv.quotas import Shares
 from kvstore.service.request_limits import limited
 from kvstore.service.rpc.handlers import (
@@ -32,6 +33,7 @@ from kvstore.service.rpc.handlers import (
     Refusal,
     service,
 )
+from kvstore.service.rpc.handshakes import HandshakeQueue
 from kvstore.service.rpc.listener import (
     Listener,
     Refusals,
@@ -75,7 +77,7 @@ class NodeServer:
         raise_limit()
         self._listener = Listener(bind(listen))
         self._tls = tls
-        self._turn = asyncio.Lock()
+        self._handshakes = HandshakeQueue()
         self._silent = SilentConnections()
         self._rejected = RejectedCallers()
         self._refusals = Refusals()
@@ -127,8 +129,9 @@ class NodeServer:
     async def _take_in(self, accepted: socket.socket, make: partial[ServerLink]) -> None:
         link = make()
         protocol: asyncio.Protocol = link
+        first = b""
         if self._tls is not None:
-            first = await self._silent.first_byte(accepted)
+            first = await self._silent.first_bytes(accepted)
             if not first:
                 accepted.close()
                 return
@@ -146,12 +149,15 @@ class NodeServer:
         loop = asyncio.get_running_loop()
         if protocol is link:
             await loop.connect_accepted_socket(lambda: protocol, accepted)
-        else:
-            # One handshake at a time: each takes milliseconds, and all clients of a restarted node
-            # reconnect at once.
-            async with self._turn:
+        elif await self._handshakes.enter(is_peer=PEER_PROTOCOL.encode() in first):
+            try:
                 await loop.connect_accepted_socket(lambda: protocol, accepted)
                 await asyncio.sleep(0)
+            finally:
+                self._handshakes.leave()
+        else:
+            accepted.close()
+            return
         if not link.has_methods:
             self._rejected.note(link.peer, "it does not speak TLS, which is required")
         if not link.is_closed:

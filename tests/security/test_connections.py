@@ -7,6 +7,7 @@ import os
 import ssl
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -17,12 +18,13 @@ from structlog.testing import capture_logs
 
 from kvstore.errors import ConfigurationError
 from kvstore.net.http2 import serving
+from kvstore.net.http2.connecting import connect
 from kvstore.net.http2.handler import Handler
 from kvstore.security import certificates
 from kvstore.security.caller import Caller
 from kvstore.security.tls import Credentials, Tls
 from kvstore.service.peer.peer_service import ROUNDS
-from kvstore.service.rpc import listener
+from kvstore.service.rpc import handshakes, listener
 from tests.http2.support import OPTIONS, path, until
 from tests.service.door import Door, ends, link_of, visit
 from tests.support.certs import Certs
@@ -280,6 +282,20 @@ async def test_garbage_ends_a_connection_and_nothing_else(secure: Port, certs: C
     assert (await met(secure, certs.of("ada"))).user == "ada"
 
 
+async def test_a_busy_node_tells_peers_from_clients_before_their_handshakes(
+    secure, certs, monkeypatch
+):
+    monkeypatch.setattr(handshakes, "WAIT_S_MAX", 60)
+    queue = secure.server._handshakes
+    assert await queue.enter(is_peer=False)
+    dial = partial(connect, secure.address, 20, tls=certs.of("n2"))
+    dialing = [asyncio.create_task(dial(is_peer=is_peer)) for is_peer in (True, False, False)]
+    await until(lambda: (len(queue._peers), len(queue._clients)) == (1, 2))
+    queue.leave()
+    for link in await asyncio.gather(*dialing):
+        link.lose("the test is over")
+
+
 async def test_a_handshake_that_does_not_go_on_is_cut_off(secure: Port, certs: Certs) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(serving, "_HANDSHAKE_S", 0.05)
@@ -399,4 +415,4 @@ async def test_a_python_that_cannot_name_x25519_offers_another_single_group(
 
     monkeypatch.setattr(ssl.SSLContext, "set_ecdh_curve", choose_by_old_names)
     assert (await met(secure, Credentials(certs.files("ada")))).user == "ada"
-    assert chosen == ["prime256v1"]
+    assert set(chosen) == {"prime256v1"}

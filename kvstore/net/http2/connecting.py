@@ -54,13 +54,18 @@ _here: Final = _Here()
 
 
 async def connect(
-    address: str, timeout_s: float, *, is_direct: bool = True, tls: Credentials | None = None
+    address: str,
+    timeout_s: float,
+    *,
+    is_direct: bool = True,
+    tls: Credentials | None = None,
+    is_peer: bool = False,
 ) -> ClientLink:
     """Connects and waits for the peer's settings. Raises one of FAILURES.
 
     With `is_direct` the link identifies itself as kvstore's own client. Leave that off for
     server-streaming calls, which a node of release 0.1.0 cannot serve on such a link. Without `tls`
-    the connection is not encrypted.
+    the connection is not encrypted. With `is_peer`, a busy node makes its TLS handshake first.
     """
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
@@ -69,7 +74,7 @@ async def connect(
 
     async def attempt(place: Place) -> bool:
         try:
-            opened.append(await _open(host, place, tls, is_direct=is_direct))
+            opened.append(await _open(host, place, tls, is_direct=is_direct, is_peer=is_peer))
         except FAILURES as problem:
             problems[str(problem)] = None
             return False
@@ -102,12 +107,14 @@ def _least_used_first(places: Sequence[Place]) -> Sequence[Place]:
     return sorted(places, key=used.count)
 
 
-async def _open(host: str, place: Place, tls: Credentials | None, *, is_direct: bool) -> ClientLink:
+async def _open(
+    host: str, place: Place, tls: Credentials | None, *, is_direct: bool, is_peer: bool
+) -> ClientLink:
     make = partial(ClientLink, authority(host, place[1]), is_direct=is_direct)
     if tls is not None:
         link = make(scheme="https")
         encrypted = EncryptedTransport(
-            link, tls.calling(), objection_to_node, server_name=server_name(host)
+            link, tls.calling(is_peer=is_peer), objection_to_node, server_name=server_name(host)
         )
         try:
             return await _begin(link, encrypted, place)

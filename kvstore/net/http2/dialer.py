@@ -31,11 +31,13 @@ class Dialer:
         idle_s: float,
         answer_s: float,
         tls: Credentials | None = None,
+        is_peer: bool = False,
     ) -> None:
         """An unused connection is checked every `idle_s`, and one that ignores a ping for
-        `answer_s` is dropped. Without `tls`, connections are not encrypted."""
+        `answer_s` is dropped. Without `tls`, connections are not encrypted. With `is_peer`, a busy
+        node makes their TLS handshakes first."""
         self._address = address
-        self._connect = partial(connect, address, connect_timeout_s, tls=tls)
+        self._connect = partial(connect, address, connect_timeout_s, tls=tls, is_peer=is_peer)
         self._backoff_s_min = backoff_s_min
         self._backoff_s_max = backoff_s_max
         self._idle_s = idle_s

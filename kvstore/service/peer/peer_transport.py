@@ -127,6 +127,7 @@ class PeerStream:
             idle_s=_IDLE_S,
             answer_s=ANSWER_S,
             tls=self._tls,
+            is_peer=True,
         )
         has_lasted = False
         while await dialer.connected(_CONNECT_TIMEOUT_S) and dialer.link is not None:
@@ -135,7 +136,7 @@ class PeerStream:
             has_lasted = True
             self._forget_queue()
         else:
-            self._report(dialer.problem)
+            self._report(dialer.problem or f"no connection within {_CONNECT_TIMEOUT_S:g} s")
         self._forget_queue()
         await dialer.close()
         return has_lasted

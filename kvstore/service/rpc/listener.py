@@ -34,6 +34,8 @@ _FILES_WANTED: Final = 65_536
 _RESERVED_SHARE: Final = 4
 _RESERVED_MAX: Final = 2048
 _QUIET_S: Final = 60.0
+_PEEKED_BYTES: Final = 2048
+"""Enough for the first message of a TLS handshake."""
 _HOSTS_TOLD_MAX: Final = 100
 
 _log = structlog.get_logger(__name__)
@@ -151,8 +153,8 @@ class SilentConnections:
     def __init__(self) -> None:
         self._waiting: dict[asyncio.Future[None], None] = {}
 
-    async def first_byte(self, accepted: socket.socket) -> bytes:
-        """Peeks at a connection's first byte. Returns empty bytes on timeout or error."""
+    async def first_bytes(self, accepted: socket.socket) -> bytes:
+        """Peeks at a connection's first bytes. Returns empty bytes on timeout or error."""
         loop = asyncio.get_running_loop()
         heard: asyncio.Future[None] = loop.create_future()
         self._waiting[heard] = None
@@ -160,7 +162,7 @@ class SilentConnections:
         loop.add_reader(accepted, _complete, heard)
         try:
             await asyncio.wait((heard,), timeout=_TIMEOUT_S)
-            return accepted.recv(1, socket.MSG_PEEK)
+            return accepted.recv(_PEEKED_BYTES, socket.MSG_PEEK)
         except OSError:
             return b""
         finally:

@@ -1,0 +1,53 @@
+"""Orders the TLS handshakes of new connections, when more arrive than a node can make at once.
+
+Each handshake takes milliseconds, and all clients of a restarted node reconnect at once. So the
+node makes one at a time. Other nodes go first, because Raft needs their connections. Of the rest,
+the newest goes first: the older ones are about to time out, and their handshakes would be wasted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import Final
+
+WAIT_S_MAX: Final = 5.0
+"""A connection that has waited this long is dropped. Its client has probably given up."""
+
+
+class HandshakeQueue:
+    """A lock that serves other nodes before clients, and the newest connection first."""
+
+    def __init__(self) -> None:
+        self._is_busy = False
+        self._peers: deque[tuple[float, asyncio.Future[bool]]] = deque()
+        self._clients: deque[tuple[float, asyncio.Future[bool]]] = deque()
+
+    async def enter(self, *, is_peer: bool) -> bool:
+        """Waits for this connection's turn, which `leave` ends. Returns False if it is dropped."""
+        if not self._is_busy:
+            self._is_busy = True
+            return True
+        loop = asyncio.get_running_loop()
+        turn: asyncio.Future[bool] = loop.create_future()
+        (self._peers if is_peer else self._clients).append((loop.time(), turn))
+        return await turn
+
+    def leave(self) -> None:
+        """Ends a turn, and starts the next one."""
+        too_old_s = asyncio.get_running_loop().time() - WAIT_S_MAX
+        for waiting in (self._peers, self._clients):
+            while waiting and waiting[0][0] < too_old_s:
+                _settle(waiting.popleft()[1], is_served=False)
+        while waiting := self._peers or self._clients:
+            if _settle(waiting.pop()[1], is_served=True):
+                return
+        self._is_busy = False
+
+
+def _settle(turn: asyncio.Future[bool], *, is_served: bool) -> bool:
+    """Wakes a waiting connection. Returns False if its task was cancelled."""
+    if turn.done():
+        return False
+    turn.set_result(is_served)
+    return True
