@@ -56,15 +56,25 @@ def add_status(parser: Parser) -> None:
 
     examples:
       kvstore status --check > /dev/null || echo "the cluster needs attention"
+      kvstore status --wait
       kvstore status --output table
       kvstore status --output json | jq '.partitions[] | select(.leader == null)'
     """
     parser.switch("--check", "Exit with code 1 if anything is wrong, and say what.")
+    parser.switch(
+        "--wait", "First wait until all nodes respond and have caught up, as in a rolling restart."
+    )
     parser.set_defaults(run=_status)
 
 
+async def _caught_up(client: AsyncClient) -> ClusterStatus:
+    from kvstore.client.admin.catching_up import wait_caught_up  # noqa: PLC0415 - not for --help
+
+    return await wait_caught_up(client.status, lambda reason: say(f"waiting: {reason}"))
+
+
 def _status(options: Options, typed: Namespace) -> int:
-    found = options.run(lambda client: client.status())
+    found = options.run(_caught_up if typed.wait else lambda client: client.status())
     if options.output is Output.JSON:
         _print_status_json(found)
     elif options.output is None and sys.stdout.isatty():
