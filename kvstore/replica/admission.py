@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE
-from kvstore.cluster.ids import ReplicaId, replica_of
+from kvstore.cluster.ids import META_GROUP, ReplicaId, replica_of
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.quorum import is_majority
@@ -164,7 +164,8 @@ class Admission:
             return SectionResult(Status.NOT_LEADER, leader=leader)
         voters = replica.voters
         reached = self._contacts.reachable(map(replica_of, voters), self._silence_ticks_max + 1)
-        said = f"group {replica.group} has no leader; {reached} of {len(voters)} replicas answer"
+        name = "the meta group" if replica.group == META_GROUP else "the partition"
+        said = f"{name} has no leader; {reached} of {len(voters)} replicas answer"
         if 0 < 2 * reached <= len(voters):
             said += f": {NO_MAJORITY_ADVICE}"
         return SectionResult(Status.UNAVAILABLE, detail=said)

@@ -24,7 +24,7 @@ def parse_size(text: str) -> int:
         return int(number) << 10 * ("", "K", "M", "G").index(unit.upper())
     except ValueError:
         raise ValueError(
-            f"is {text!r}; it must be a number of bytes, such as 4096, 64KiB or 1GiB"
+            f"is {text!r}; it must be a whole number of bytes, such as 4096, 64KiB or 1GiB"
         ) from None
 
 

@@ -254,3 +254,14 @@ async def test_a_watch_goes_on_by_its_cursor_at_any_node(cluster: LocalCluster) 
             assert (change.key, change.value) == (b"by-cursor/%d" % number, b"value")
             request = kv_pb2.WatchRequest(cursor=answer.cursor)
             call.cancel()
+
+
+async def test_a_transaction_puts_keys_of_several_partitions(plain: Plain) -> None:
+    keys = [b"plain-transaction/%d" % number for number in range(12)]
+    then = [kv_pb2.Operation(put=kv_pb2.PutRequest(key=key, value=b"v")) for key in keys]
+    request = kv_pb2.TransactionRequest(then=then)
+    response = await plain("/kvstore.v1.KV/Transaction", request, kv_pb2.TransactionResponse)
+    assert response.succeeded
+    assert [each.WhichOneof("result") for each in response.results] == ["put"] * len(keys)
+    assert {each.put.revision for each in response.results} == {0}
+    assert [(await plain.get(key)).record.value for key in keys] == [b"v"] * len(keys)

@@ -129,7 +129,7 @@ class GatewayCalls:
     async def transaction(
         self, request: pb.TransactionRequest, context: Context
     ) -> pb.TransactionResponse:
-        """Runs an atomic transaction on the keys of one partition."""
+        """Runs an atomic transaction."""
         if any(each.HasField("get") for each in (*request.then, *request.otherwise)):
             return await self._room.once(self._transaction, request, context)
         return await self._transaction(request, time_left_s(context))

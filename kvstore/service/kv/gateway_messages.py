@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from datetime import timedelta
 from typing import Any, Final
 
-from kvstore.client.consistency import Consistency, Level, Receipt, Seen, Stale
+from kvstore.client.consistency import STALENESS_S_MAX, Consistency, Level, Receipt, Seen, Stale
 from kvstore.codec.change import TTL_MS_MAX, Fence
 from kvstore.codec.record import Record
 from kvstore.codec.transaction import Subject
@@ -49,6 +49,7 @@ _ANSWERS: Final[dict[type[Any], tuple[Any, str]]] = {
 """For each operation: the response, and the field that has the result."""
 _TAKEN: Final = frozenset({"key", "value", "by", "initial", "suffix", "ttl_ms", "keep_ttl"})
 """The fields that an operation may have inside a transaction."""
+_STALENESS_MS_MAX: Final = int(STALENESS_S_MAX * 1000)
 _RELATIONS: Final = {
     pb.Comparison.RELATION_EQUAL: "==",
     pb.Comparison.RELATION_NOT_EQUAL: "!=",
@@ -151,6 +152,11 @@ def level_of(request: pb.GetRequest | pb.GetManyRequest | pb.ScanRequest) -> Lev
                 return Consistency.SESSION
             return Seen(dict(request.min_indexes))
         case pb.CONSISTENCY_STALE:
+            if request.max_staleness_ms > _STALENESS_MS_MAX:
+                raise InvalidArgument(
+                    f"max_staleness_ms is {request.max_staleness_ms}; it must be 0 to"
+                    f" {_STALENESS_MS_MAX}"
+                )
             return Stale(request.max_staleness_ms / 1000)
     raise InvalidArgument(f"consistency {request.consistency} is not known here")
 
@@ -164,7 +170,7 @@ def answer_to(
     """Builds the response for the result of an operation of the class `kind` on `key`."""
     response, name = _ANSWERS[kind]
     answer = response()
-    if kind is not Get:
+    if kind is not Get and result is not None:  # across partitions, a put has no revision yet
         setattr(answer, name, getattr(result, name, result))
     record = result if isinstance(result, Record) else getattr(result, "previous", None)
     if record is not None:

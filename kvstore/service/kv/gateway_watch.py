@@ -1,7 +1,7 @@
 """The gateway call `Watch`: a stream of changes, served by any node, for any language.
 
-For a caller that stops reading, the node keeps only the cursor. The node closes the underlying
-watch, and opens a new watch at that cursor when the caller reads again.
+For a caller that stops reading, the node keeps only the unread message and its cursor. The node
+closes the underlying watch, and opens a new watch at that cursor when the caller reads again.
 """
 
 from __future__ import annotations
@@ -13,10 +13,13 @@ from typing import Any, Final
 from kvstore.client import AsyncClient
 from kvstore.client.watch.change import Change, ChangeKind
 from kvstore.client.watch.watch import AsyncWatch
+from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.kv.gateway_messages import record_message
+from kvstore.service.kv.quotas import SMALL_BYTES, caller_of
 from kvstore.service.kv.turnstile import Turnstile
+from kvstore.service.kv.watch_messages import UnreadMessages
 from kvstore.service.kv.watch_shares import WatchShares
 from kvstore.service.rpc.handlers import Context, time_left_s
 
@@ -42,7 +45,11 @@ _KINDS: Final = {
 class WatchCalls:
     """Serves `Watch` through the caller's client, which follows the leaders."""
 
-    def __init__(self, caller_client: Callable[[], AsyncClient]) -> None:
+    def __init__(
+        self, caller_client: Callable[[], AsyncClient], unread_bytes: int = MESSAGE_BYTES_MAX
+    ) -> None:
+        """`unread_bytes` limits the large messages that callers have not read yet."""
+        self._unread = UnreadMessages(unread_bytes)
         self._caller_client = caller_client
         self._calls = WatchShares(WATCHES_MAX, "watches are open")
         self._turnstile = Turnstile(STARTS_PER_TURN)
@@ -55,10 +62,11 @@ class WatchCalls:
             await self._turnstile.enter()
             if self._is_stopping:
                 raise Unavailable(_STOPPING)
-            cursor = await self._stream(self._begin(request, context), context)
+            cursor, size = await self._stream(self._begin(request, context), context)
             while True:
-                await context.write(pb.WatchResponse(cursor=cursor))  # blocks until it is read
-                cursor = await self._stream(self._again(request, cursor, context), context)
+                with self._unread.stalled(caller_of(context), size):
+                    await context.write(pb.WatchResponse(cursor=cursor))  # blocks until it is read
+                cursor, size = await self._stream(self._again(request, cursor, context), context)
 
     async def stop(self) -> None:
         """Ends all watches at shutdown, so that their callers resume at other nodes."""
@@ -80,31 +88,42 @@ class WatchCalls:
     ) -> AsyncWatch[bytes]:
         return self._caller_client().watch(cursor=cursor, **keys, **_how(request, context))
 
-    async def _stream(self, watch: AsyncWatch[bytes], context: Context) -> str:
-        """Sends the changes of `watch`. Returns its cursor when the caller falls behind."""
+    async def _stream(self, watch: AsyncWatch[bytes], context: Context) -> tuple[str, int]:
+        """Sends the changes of `watch` until the caller falls behind. Returns the cursor and the
+        size of the message that the caller has not read."""
         self._open[watch] = None
         try:
             async with watch:
                 changes: list[Change[bytes]] = []
                 while not watch.is_closed:
-                    cursor = watch.cursor
-                    message = pb.WatchResponse(changes=map(_message, changes), cursor=cursor)
-                    if not await _is_read(message, context):
-                        return cursor
+                    cursor, size = watch.cursor, sum(map(_size, changes))
+                    if size <= SMALL_BYTES:
+                        is_read = await _is_read(changes, cursor, context)
+                    else:
+                        async with self._unread.sending(caller_of(context), size):
+                            is_read = await _is_read(changes, cursor, context)
+                    if not is_read:
+                        return cursor, size
+                    changes.clear()  # do not keep large values while the stream is idle
                     changes = await watch.take(CHANGES_MAX, wait_s=PROGRESS_S)
         finally:
             del self._open[watch]
         raise Unavailable(_STOPPING)
 
 
-async def _is_read(message: pb.WatchResponse, context: Context) -> bool:
-    """Sends `message`, and returns whether the caller took it within `TIMEOUT_S`."""
+async def _is_read(changes: list[Change[bytes]], cursor: str, context: Context) -> bool:
+    """Sends one message, and returns whether the caller took it within `TIMEOUT_S`."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            await context.write(message)
+            await context.write(pb.WatchResponse(changes=map(_message, changes), cursor=cursor))
     except TimeoutError:
         return False
     return True
+
+
+def _size(change: Change[bytes]) -> int:
+    previous = b"" if change.previous is None else change.previous.value
+    return len(change.key) + len(change.value or b"") + len(previous)
 
 
 def _keys(request: pb.WatchRequest) -> dict[str, bytes]:

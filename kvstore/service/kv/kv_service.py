@@ -46,7 +46,8 @@ class KVService:
     ) -> None:
         """`caller_client` returns the client that forwards the current gateway call.
 
-        `responses_bytes` limits the large responses that callers have not read yet.
+        `responses_bytes` limits the large responses that callers have not read yet, and
+        separately the messages of `Watch` streams.
         """
         self._view = view
         self._tick_s = tick_ms / 1000
@@ -54,7 +55,7 @@ class KVService:
         self._events = EventCalls(view, self._room, self._tick_s)
         self._plain = GatewayCalls(caller_client, self._room)
         self._get_put = GetPutCalls(caller_client, self._room)
-        self._watches = WatchCalls(caller_client)
+        self._watches = WatchCalls(caller_client, responses_bytes)
 
     def handler(self, *others: object) -> Methods:
         """Returns the service's methods for a server, including those that `others` handle."""

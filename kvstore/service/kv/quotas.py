@@ -6,6 +6,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from enum import Enum, auto
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
@@ -91,6 +92,15 @@ class Sized(Protocol):
 R = TypeVar("R", bound=Sized)
 
 
+class _Need(Enum):
+    """How well the size of a response is known."""
+
+    EXACT = auto()
+    GUESS = auto()
+    GUESS_OF_READ = auto()
+    """An estimate for a response that can be dropped and read again."""
+
+
 @dataclass(slots=True)
 class _Place:
     """The response memory that one RPC has reserved, and the caller that it is charged to."""
@@ -162,14 +172,14 @@ class AnswerRoom:
         place = None
         if expected > SMALL_BYTES:
             place = self._place(context, caller_of(context))
-            await self._enter(place, expected, context, is_guess=True)
+            await self._enter(place, expected, context, _Need.GUESS_OF_READ)
         response = await answer(request, time_left_s(context))
         size = response.ByteSize()
-        is_small = self.note_response(size, keys)
-        if place is None:
-            if is_small:
-                return response
-            place = self._place(context, caller_of(context))
+        if self.note_response(size, keys):
+            if place is not None:
+                self._leave(place)
+            return response
+        place = place or self._place(context, caller_of(context))
         more = size - place.size
         if more <= 0 or self._shares.take(place.caller, more):
             place.size = size
@@ -177,7 +187,7 @@ class AnswerRoom:
             return response
         del response
         self._leave(place)
-        await self._enter(place, size, context)
+        await self._enter(place, size, context, _Need.EXACT)
         return await answer(request, time_left_s(context))
 
     async def once(
@@ -190,7 +200,7 @@ class AnswerRoom:
         `answer` has started.
         """
         place = self._place(context, caller_of(context))
-        await self._enter(place, _VALUES_BYTES, context, is_guess=True)
+        await self._enter(place, _VALUES_BYTES, context, _Need.GUESS)
         response = await answer(request, time_left_s(context))
         more = response.ByteSize() - place.size
         if more > 0:
@@ -203,21 +213,19 @@ class AnswerRoom:
         context.add_done_callback(lambda _context: self._leave(place))
         return place
 
-    async def _enter(
-        self, place: _Place, size: int, context: Context, *, is_guess: bool = False
-    ) -> None:
+    async def _enter(self, place: _Place, size: int, context: Context, need: _Need) -> None:
         """Waits until `size` bytes of response quota are free, and reserves them in `place`.
 
-        If `size` is an estimate (`is_guess`), the RPC queues behind the same client's other RPCs.
+        If `size` is an estimate, the RPC queues behind the same client's other RPCs.
         An exact size comes from a read whose first response was dropped as too large, and that
         retry goes to the front. Raises ResourceExhausted at the RPC's deadline.
         """
-        if place.caller not in self._waiting and self._fill(place, size, is_guess=is_guess):
+        if place.caller not in self._waiting and self._fill(place, size, need):
             return
         try:
             async with asyncio.timeout(time_left_s(context)):
-                await self._turn(place.caller, is_next=not is_guess)
-                while not self._fill(place, size, is_guess=is_guess):
+                await self._turn(place.caller, is_next=need is _Need.EXACT)
+                while not self._fill(place, size, need):
                     await self._turn(place.caller, is_next=True)
         except TimeoutError:
             raise ResourceExhausted(
@@ -227,15 +235,19 @@ class AnswerRoom:
         finally:
             self._wake(place.caller)  # there may be space for one more
 
-    def _fill(self, place: _Place, size: int, *, is_guess: bool) -> bool:
+    def _fill(self, place: _Place, size: int, need: _Need) -> bool:
         """Tries to reserve `size` bytes of response quota in `place`, and returns whether it did.
 
         If `size` is an estimate and the client has nothing reserved, whatever is free suffices,
-        since the response may be smaller.
+        since the response may be smaller. A read needs nothing free: its response may be small
+        enough to need no quota, and is dropped otherwise.
         """
-        if is_guess and not self._shares.has(place.caller):
+        is_first_guess = need is not _Need.EXACT and not self._shares.has(place.caller)
+        if is_first_guess:
             size = min(size, max(1, self._shares.left_for(place.caller)))
-        if not self._shares.take(place.caller, size):
+        if is_first_guess and need is _Need.GUESS_OF_READ:
+            self._shares.add(place.caller, size)
+        elif not self._shares.take(place.caller, size):
             return False
         place.size = size
         return True

@@ -16,6 +16,7 @@ from kvstore.codec.tokens import WatchCursor, encode_watch_cursor
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.kv import gateway_watch as plain_watch
 from kvstore.service.kv.gateway_watch import WatchCalls
+from kvstore.service.kv.watch_messages import UnreadMessages
 from kvstore.service.rpc.handlers import KV, service
 from tests.client.fake_cluster import CLUSTER_ID, running
 from tests.http2.support import until
@@ -150,6 +151,44 @@ async def test_one_that_does_not_read_holds_nothing_and_misses_nothing(
     await until(lambda: not node.calls._open)
     found = await stream.changes(len(keys))
     assert sorted(change.key for change in found) == keys
+
+
+async def test_unread_streams_are_ended_beyond_a_limit_and_resume_without_a_gap(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(plain_watch, "TIMEOUT_S", 0.05)
+    node.calls._unread = UnreadMessages(2 << 20)
+    streams = [await node.watch() for _ in range(3)]
+    keys = [b"%02d" % number for number in range(20)]
+    for key in keys:
+        await node.kv.put(key, bytes(1 << 20))
+    await until(lambda: not node.calls._open)
+    ended = 0
+    for stream in streams:
+        found = []
+        while len(found) < len(keys):
+            try:
+                found += [change.key for change in await stream.read()]
+            except grpc.aio.AioRpcError as end:
+                assert end.code() is grpc.StatusCode.RESOURCE_EXHAUSTED  # noqa: PT017
+                ended += 1
+                stream.call = (await node.watch(cursor=stream.cursor)).call
+        assert sorted(found) == keys
+        stream.call.cancel()
+    assert ended >= 2
+
+
+async def test_large_messages_wait_for_each_other_but_not_for_another_caller() -> None:
+    unread, order = UnreadMessages(2 * 100), []
+
+    async def send(caller):
+        async with unread.sending(caller, 40):
+            order.append(caller)
+            await asyncio.sleep(0)
+
+    await asyncio.gather(*[send("greedy") for _ in range(6)], send("modest"))
+    assert order.index("modest") < 4
+    assert order.count("greedy") == 6
 
 
 async def test_when_the_node_stops_callers_go_elsewhere(node: Node) -> None:

@@ -122,6 +122,17 @@ async def test_small_responses_need_no_quota_but_a_large_one_among_them_does() -
     assert reads.room.bytes > held + MIB
 
 
+async def test_small_reads_pass_while_others_have_left_the_whole_quota_unread() -> None:
+    reads = Reads(AnswerRoom(10 * MIB))
+    await reads.room.repeatable(reads.answer, 10 * MIB, Call("stalled").context)
+    held = reads.room.bytes
+    small = [reads.room.repeatable(reads.answer, 1, Call().context) for _ in range(8)]
+    assert len(await asyncio.gather(*small)) == 8
+    with pytest.raises(ResourceExhausted):
+        await reads.room.repeatable(reads.answer, MIB, Call(timeout_s=0.1).context)
+    assert reads.room.bytes == held
+
+
 async def test_a_read_of_many_keys_does_not_wait_until_nobody_else_reads() -> None:
     reads = Reads(AnswerRoom(10 * MIB))
     await reads.room.repeatable(reads.answer, MIB, Call().context)

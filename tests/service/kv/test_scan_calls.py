@@ -226,7 +226,7 @@ TOO_FEW = Cursor(CLUSTER_ID, b"", None, False, b"k", 5, {0: 1})
         ({"consistent": True, "consistency": 2}, "consistent is given together with consistency="),
         ({"consistent": True, "consistency": 3}, "consistent is given together with consistency="),
         ({"consistency": 9}, "consistency 9 is not known here"),
-        ({"consistency": 3, "max_staleness_ms": 86_400_001}, "max_staleness_s is 86400.001"),
+        ({"consistency": 3, "max_staleness_ms": 86_400_001}, "max_staleness_ms is 86400001"),
     ],
 )
 async def test_it_is_refused_as_invalid(plain: Plain, fields: dict[str, Any], words: str) -> None:

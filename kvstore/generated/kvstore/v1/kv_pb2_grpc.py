@@ -180,7 +180,7 @@ class KVServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Transaction(self, request, context):
-        """Runs operations on keys of one partition atomically.
+        """Runs operations on any keys atomically.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

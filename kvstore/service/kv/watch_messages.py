@@ -1,0 +1,55 @@
+"""Limits the memory of large `Watch` messages that their callers have not read yet."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from weakref import WeakValueDictionary
+
+from kvstore.errors import ResourceExhausted
+from kvstore.service.kv.quotas import SMALL_BYTES, Shares
+
+
+class UnreadMessages:
+    """Two quotas: for messages that are being sent, and for those of callers that stopped reading.
+
+    A message waits for the first quota, which each message holds only briefly. A stream that does
+    not fit into the second quota is ended, so that it cannot block other streams.
+    """
+
+    def __init__(self, bytes_max: int) -> None:
+        """Each quota gets half of `bytes_max`."""
+        self._sending = Shares(bytes_max // 2)
+        self._stalled = Shares(bytes_max // 2)
+        self._queues: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._freed = asyncio.Event()
+
+    @asynccontextmanager
+    async def sending(self, caller: str, size: int) -> AsyncIterator[None]:
+        """Waits until `size` bytes are free, and holds them during the block."""
+        async with self._queues.setdefault(caller, asyncio.Lock()):
+            while not self._sending.take(caller, size):
+                await self._freed.wait()
+        try:
+            yield
+        finally:
+            self._sending.leave(caller, size)
+            freed, self._freed = self._freed, asyncio.Event()
+            freed.set()
+
+    @contextmanager
+    def stalled(self, caller: str, size: int) -> Iterator[None]:
+        """Counts an unread message during the block, or raises ResourceExhausted."""
+        if size <= SMALL_BYTES:
+            yield
+            return
+        if not self._stalled.take(caller, size):
+            raise ResourceExhausted(
+                f"this stream is not being read, and the node already keeps {self._stalled.bytes}"
+                " bytes for such streams: resume with the last cursor"
+            )
+        try:
+            yield
+        finally:
+            self._stalled.leave(caller, size)
