@@ -42,7 +42,8 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     (
         "Consistency",
         "Consistency levels of reads, and receipts that show who served a read"
-        " ([more](consistency.md)). A `Level` is a Consistency, its name, a Stale or a Seen.",
+        ' ([more](consistency.md)). The `consistency` argument takes "linearizable",'
+        ' "session", or an object of one of the classes Consistency, Stale and Seen below.',
         ("Consistency", "Stale", "Seen", "Answer", "Receipt"),
     ),
     ("Scans", "The iterators that the scan methods return.", ("AsyncScan", "SyncScan")),

@@ -86,7 +86,7 @@ class Collector:
 
 
 async def limit_pauses(connections: Callable[[], int], resident_bytes: Callable[[], int]) -> None:
-    """Runs a Collector for this process until cancelled."""
+    """Keeps the pauses of this process's garbage collector short, until cancelled."""
 
     def usage() -> Usage:
         load = connections() + len(asyncio.all_tasks())

@@ -71,7 +71,10 @@ class _Wait:
     tell: Tell
 
     async def until(self, waiting: Callable[[], Awaitable[Sequence[str]]]) -> None:
-        """Polls `waiting` until nothing is pending. Raises OutcomeUnknown after STEP_S_MAX."""
+        """Polls `waiting`, which returns the names of unfinished nodes, until it returns none.
+
+        Raises OutcomeUnknown if that takes longer than STEP_S_MAX seconds.
+        """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + STEP_S_MAX
         while left := ", ".join(await waiting()):

@@ -58,7 +58,8 @@ class Connection(asyncio.Protocol):
         self.task = asyncio.create_task(self._serve())
 
     def data_received(self, data: bytes) -> None:
-        """Buffers requests, up to the limits."""
+        """Buffers requests. Pauses reading if this connection has buffered too much, and closes it
+        if all connections together have."""
         session = self._session
         if session.is_ending:
             return

@@ -297,8 +297,10 @@ class FollowerReads(Part):
 
 
 def _needs_later(request: LevelRead, answered_s: float) -> bool:
-    """Whether `request` is a stale read that needs fresher data than a read index requested at
-    `answered_s` can guarantee."""
+    """Returns whether `request` has a staleness bound that the latest read index is too old for.
+
+    `answered_s` is the time at which this replica requested that read index.
+    """
     return isinstance(request, StaleRead) and (
         request.came_s - answered_s > request.max_staleness_s
     )
