@@ -359,13 +359,14 @@ class ServedCall(Stream):
             if future.cancelled():
                 pending.abandon()
                 self._on_cancelled()
-            elif (response := pending.response()) is not None:
-                self._succeed(response)
-                self._end_when_sent()
+            elif (response := pending.response()) is None:
+                self._start_task()
                 return
+            else:
+                self._succeed(response)
         except Exception as problem:
             self._fail(problem)
-        self._start_task()
+        self._end_when_sent()
 
     def _start_task(self) -> None:
         """Runs the handler in a task, unless the call has already ended."""

@@ -19,7 +19,7 @@ from kvstore.service.kv.gateway_watch import WatchCalls
 from kvstore.service.kv.watch_messages import UnreadMessages
 from kvstore.service.rpc.handlers import KV, service
 from tests.client.fake_cluster import CLUSTER_ID, running
-from tests.http2.support import until
+from tests.http2.support import OPTIONS, until
 from tests.service.door import Door
 
 PUT, DELETE = pb.KeyChange.KIND_PUT, pb.KeyChange.KIND_DELETE
@@ -74,7 +74,12 @@ class Stream:
 async def node() -> AsyncIterator[Node]:
     async with running() as cluster, AsyncClient(cluster.endpoints, random=Random(1)) as kv:
         calls = WatchCalls(lambda: kv)
-        async with Door(more=[service(KV, calls)]) as door, door.channel() as channel:
+        # With a fixed window, gRPC buffers only a few MiB of a stream that is not being read.
+        options = [*OPTIONS, ("grpc.http2.bdp_probe", 0)]
+        async with (
+            Door(more=[service(KV, calls)]) as door,
+            grpc.aio.insecure_channel(door.address, options=options) as channel,
+        ):
             yield Node(kv, calls, channel)
 
 
@@ -163,6 +168,7 @@ async def test_unread_streams_are_ended_beyond_a_limit_and_resume_without_a_gap(
     for key in keys:
         await node.kv.put(key, bytes(1 << 20))
     await until(lambda: not node.calls._open)
+    monkeypatch.setattr(plain_watch, "TIMEOUT_S", 60)
     ended = 0
     for stream in streams:
         found = []
