@@ -117,15 +117,15 @@ class Snapshot:
         query = encode_scan(Scan(rest.start, rest.end, 0, bytes_max, rest.keys_only))
         deadline_s = self._dispatcher.loop.time() + timeout_s
         receipts: dict[int, list[Receipt]] = {each: [] for each in self._partitions}
-        pages: list[Page] = await asyncio.gather(
-            *(
+        pages = await _if_small(
+            [
                 self._dispatcher.ask(
                     ScanSection, PartitionId(each), query, deadline_s, receipts=receipts[each]
                 )
                 for each in self._partitions
-            )
+            ]
         )
-        if any(page.more for page in pages):
+        if pages is None:
             return False
         revisions = {each: receipt.revision for each, (receipt,) in receipts.items()}
         await self._go_to(revisions, timeout_s, on_begin)
@@ -211,6 +211,27 @@ class Snapshot:
                 following.close()
         on_begin()
         self._move(revisions, covered)
+
+
+async def _if_small(asked: list[asyncio.Future[Page]]) -> list[Page] | None:
+    """Waits for the `asked` pages. Returns None as soon as they show that the range is not small.
+
+    The other pages are then cancelled, because each may hold a large value.
+    """
+    try:
+        while True:
+            pages = [each.result() for each in asked if each.done()]
+            size = sum([len(record) for page in pages for record in page.records])
+            if size > 2 * SMALL_BYTES or any(page.more for page in pages):
+                return None
+            if len(pages) == len(asked):
+                return pages
+            waiting = [each for each in asked if not each.done()]
+            await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for each in asked:
+            if not each.cancel() and not each.cancelled():
+                each.exception()  # marks it as retrieved
 
 
 def _rows(pages: Sequence[Page]) -> Iterator[Row]:

@@ -12,6 +12,7 @@ import pytest
 from kvstore import AsyncWatch, Change, ChangeKind, HistoryGone, Unavailable
 from kvstore.client import AsyncClient
 from kvstore.client.watch import initial_scan as snapshot
+from kvstore.codec.scan import Page
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from tests.client.fake_cluster import FakeCluster, FakeNode
 from tests.client.fake_events import honest_events, told
@@ -199,3 +200,11 @@ async def test_a_partition_begins_to_keep_changes_when_it_is_asked_for_them(
         await follow(changes, mirror, lambda: mirror == {b"a": b"2"})
         await kv.put("a", "3")
         await follow(changes, mirror, lambda: mirror == {b"a": b"3"})
+
+
+async def test_the_first_pages_are_not_all_collected_if_the_values_are_large() -> None:
+    asked = [asyncio.get_running_loop().create_future() for _ in range(16)]
+    for page in asked[-3:]:
+        page.set_result(Page([b"key"], [bytes(snapshot.SMALL_BYTES)], more=False))
+    assert await snapshot._if_small(asked) is None
+    assert all(page.cancelled() for page in asked[:-3])
