@@ -31,6 +31,7 @@ from kvstore.service.rpc.handlers import (
     require_recovered,
     service,
     time_left_s,
+    with_begins,
 )
 
 
@@ -59,8 +60,11 @@ class KVService:
 
     def handler(self, *others: object) -> Methods:
         """Returns the service's methods for a server, including those that `others` handle."""
-        methods = service(
-            KV, self, self._events, self._plain, self._get_put, self._watches, *others
+        methods = with_begins(
+            service(KV, self, self._events, self._plain, self._watches, *others),
+            Batch=self.begin_batch,
+            Get=self._get_put.begin_get,
+            Put=self._get_put.begin_put,
         )
         return {
             path: replace(handler, request_bytes_max=self._request_bytes_max)

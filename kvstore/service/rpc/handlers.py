@@ -8,6 +8,7 @@ metadata say whether a write may have been applied.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 from typing import Any, Final, Protocol
 
 from google.protobuf.descriptor import ServiceDescriptor
@@ -124,13 +125,12 @@ class Refusal(KVStoreError):
 
 def service(descriptor: ServiceDescriptor, *rooms: object) -> Methods:
     """Returns the methods of a service, by path. Each is handled by the first object in `rooms`
-    that has a function of its name in snake case. Other methods are unimplemented. A function
-    with the prefix `begin_` starts small requests without a task (`Handler.begin`).
+    that has a function of its name in snake case. Other methods are unimplemented.
     """
     methods: dict[str, Handler] = {}
     for method in descriptor.methods:
         name = python_name(method.name)
-        answer = _function_of(rooms, name)
+        answer = next((getattr(room, name) for room in rooms if hasattr(room, name)), None)
         if answer is not None:
             methods[f"/{descriptor.full_name}/{method.name}"] = Handler(
                 with_status(answer),
@@ -138,13 +138,16 @@ def service(descriptor: ServiceDescriptor, *rooms: object) -> Methods:
                 GetMessageClass(method.output_type).SerializeToString,
                 reads_many=method.client_streaming,
                 writes_many=method.server_streaming,
-                begin=_function_of(rooms, f"begin_{name}"),
             )
     return methods
 
 
-def _function_of(rooms: tuple[object, ...], name: str) -> Any:
-    return next((getattr(room, name) for room in rooms if hasattr(room, name)), None)
+def with_begins(methods: Methods, **begins: Any) -> Methods:
+    """Returns `methods` with a `Handler.begin` for each RPC that is named in `begins`."""
+    return {
+        path: replace(handler, begin=begins.get(path.rpartition("/")[2]))
+        for path, handler in methods.items()
+    }
 
 
 def with_status(answer: Callable[[Any, Context], Awaitable[Any]]) -> Any:

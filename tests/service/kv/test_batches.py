@@ -172,6 +172,8 @@ async def test_a_call_whose_caller_is_gone_does_not_stay_counted(world: World) -
 
 async def test_a_small_call_is_served_without_a_task(world: World) -> None:
     service = KVService(view_of(world), AsyncClient, tick_ms=50)
+    begins = {path for path, handler in service.handler().items() if handler.begin}
+    assert begins == {f"/kvstore.v1.KV/{name}" for name in ("Batch", "Get", "Put")}
     call = service.begin_batch(write_to(world.partition_of(KEY)), Call())
     world.run()
     assert call.future.done()

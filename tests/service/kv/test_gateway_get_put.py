@@ -19,7 +19,7 @@ from kvstore.service.auth.user_clients import UserClients
 from kvstore.service.kv.gateway import GatewayCalls
 from kvstore.service.kv.gateway_get_put import GetPutCalls
 from kvstore.service.kv.quotas import SMALL_BYTES, AnswerRoom
-from kvstore.service.rpc.handlers import KV, service
+from kvstore.service.rpc.handlers import KV, service, with_begins
 from tests.client.fake_cluster import dispatcher_of, every_section, hang, running
 from tests.http2.support import until
 from tests.service.door import Door, link_of
@@ -53,8 +53,11 @@ class Gateway:
             room.note_response(0)
         self.main = CountedCalls(lambda: self.client, room)
         self.main.count = 0
-        fast = [GetPutCalls(lambda: self.client, room)] if is_fast else []
-        self.door = await stack.enter_async_context(Door(more=[service(KV, self.main, *fast)]))
+        methods = service(KV, self.main)
+        if is_fast:
+            fast = GetPutCalls(lambda: self.client, room)
+            methods = with_begins(methods, Get=fast.begin_get, Put=fast.begin_put)
+        self.door = await stack.enter_async_context(Door(more=[methods]))
         dialer = self.door.dialer()
         stack.push_async_callback(dialer.close)
         self.link = await link_of(dialer)
