@@ -42,8 +42,8 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     (
         "Consistency",
         "Consistency levels of reads, and receipts that show who served a read"
-        ' ([more](consistency.md)). The `consistency` argument takes "linearizable",'
-        ' "session", or an object of one of the classes Consistency, Stale and Seen below.',
+        " ([more](consistency.md)). A `Level` is what the `consistency` argument takes:"
+        ' "linearizable", "session", or an object of the classes Consistency, Stale or Seen below.',
         ("Consistency", "Stale", "Seen", "Answer", "Receipt"),
     ),
     ("Scans", "The iterators that the scan methods return.", ("AsyncScan", "SyncScan")),

@@ -24,6 +24,7 @@ from kvstore.service.admin.backup_service import BACKUPS_MAX, BACKUPS_OF_ALL_MAX
 from kvstore.service.kv import batch, events
 from kvstore.service.kv import gateway as plain_calls
 from kvstore.service.kv import gateway_watch as plain_watch
+from kvstore.service.kv.watch_messages import UnreadMessages
 from kvstore.service.rpc import handlers
 from kvstore.service.server import REQUESTS_BYTES_MAX
 from kvstore.storage.apply.changes import WORK_BYTES_MAX
@@ -79,6 +80,7 @@ LIMITS = {
     "`key` or `prefix` of a watch": limits.KEY_BYTES_MAX,
     "`start` or `end` of a watch": events._BOUND_BYTES_MAX,
     "`Watch` streams": plain_watch.WATCHES_MAX,
+    "messages above 16 KiB of `Watch`": UnreadMessages(limits.MESSAGE_BYTES_MAX)._stalled.bytes_max,
     "waiting `Events`": events.CALLS_MAX,
     "ranges of `Events`": events.RANGES_MAX,
     "`cluster_id`": events._CLUSTER_ID_CHARACTERS_MAX,

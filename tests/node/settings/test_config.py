@@ -93,7 +93,7 @@ def test_settings_cannot_be_changed() -> None:
         ({"replicas": 8}, "replicas is 8; it must be at most 7"),
         ({"value_bytes_max": 17 << 20}, "value-bytes-max is 17825792; it must be at most 16777216"),
         ({"value_bytes_max": "17MiB"}, "value-bytes-max is 17825792; it must be at most"),
-        ({"value_bytes_max": "1 apple"}, "value-bytes-max is '1 apple'; it must be a number of b"),
+        ({"value_bytes_max": "1 apple"}, "value-bytes-max is '1 apple'; it must be a whole"),
         (
             {"commit_log_bytes_max": 1 << 28},
             "commit-log-bytes-max is 268435456; with commit-log-segment-bytes 67108864 it must be"
