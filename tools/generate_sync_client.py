@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import Final
 
 PACKAGE: Final = Path(__file__).resolve().parent.parent / "kvstore" / "client"
-SOURCES: Final = ("async_reader.py", "async_client.py", "lock/lock.py")
+SOURCES: Final = ("async_reader.py", "async_client.py", "async_admin.py", "lock/lock.py")
 TARGET: Final = PACKAGE / "sync" / "sync_client.py"
 
 HEAD: Final = '''\
-# Written by tools/generate_sync_client.py from async_reader.py, async_client.py and lock.py.
+# Written by tools/generate_sync_client.py from async_*.py and lock/lock.py.
 """The client for programs without asyncio: the methods of AsyncClient and Lock, for threads."""
 '''
 _NOT_GENERATED: Final = frozenset(
@@ -55,7 +55,7 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 def render() -> str:
     """Returns the text of the generated module."""
     trees = [ast.parse((PACKAGE / name).read_text()) for name in SOURCES]
-    reader, client, lock = trees
+    *client, lock = trees
     text = "\n".join(
         [
             HEAD,
@@ -68,9 +68,7 @@ def render() -> str:
             "from kvstore.client.sync.watch import SyncWatch",
             *_imports(trees),
             *dict.fromkeys(_type_variables(trees)),
-            *_for_threads(
-                "Client(ThreadedClient[V])", "self._client", _class(reader), _class(client)
-            ),
+            *_for_threads("Client(ThreadedClient[V])", "self._client", *map(_class, client)),
             *_for_threads("SyncLock(ThreadedLock)", "self._lock", _class(lock)),
         ]
     )

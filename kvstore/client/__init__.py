@@ -1,9 +1,9 @@
 """The client library: `AsyncClient` for asyncio and `Client` for threads, with the same methods.
 
-Start with `async_reader` and `async_client`, which define the public API. `dispatch` batches
-operations by partition and routes them to nodes, over the connections in `transport`. `scan`,
-`txn`, `watch`, `cache`, `lock` and `admin` each implement one feature on top of that. `sync`
-contains `Client`, which is generated from `AsyncClient`.
+Start with `async_reader`, `async_client` and `async_admin`, which define the public API. `dispatch`
+batches operations by partition and routes them to nodes, over the connections in `transport`.
+`scan`, `txn`, `watch`, `cache`, `lock` and `admin` each implement one feature on top of that.
+`sync` contains `Client`, which is generated from `AsyncClient`.
 """
 
 from __future__ import annotations

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from copy import copy
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
 
+from kvstore.client.async_admin import AsyncAdmin
 from kvstore.client.async_reader import AsyncReader
 from kvstore.client.consistency import Receipt, checked_receipts
 from kvstore.client.dispatch.levels import require_versioned_rules
@@ -18,7 +18,6 @@ from kvstore.client.txn.compare import transact
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.client.txn.tries import run_until_done
 from kvstore.client.values import ByKey, Codec, V, value_of
-from kvstore.cluster.ids import META_GROUP, GroupId, PartitionId, group_of
 from kvstore.codec.change import Fence
 from kvstore.codec.command import OperationKind
 from kvstore.codec.transaction import encode_transaction
@@ -46,9 +45,7 @@ from kvstore.operations.operation import (
 from kvstore.operations.transaction import checked_transaction, transaction_result
 
 if TYPE_CHECKING:
-    from kvstore.client.admin.leaders import LeaderPlacement
-    from kvstore.client.admin.reshaping import ShapeChange
-    from kvstore.client.admin.scrub import GroupScrub, ScrubProgress
+    pass
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -59,7 +56,7 @@ _DELETE: Final = int(OperationKind.DELETE)
 _TRANSACTION: Final = int(OperationKind.TRANSACTION)
 
 
-class AsyncClient(AsyncReader[V]):
+class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
     """An asyncio client for a kvstore cluster. Use it from one event loop.
 
     ```python
@@ -564,91 +561,3 @@ class AsyncClient(AsyncReader[V]):
         return await delete_keys(
             self._core, wanted, progress, checked_receipts(receipts), timeout_s
         )
-
-    async def scrub(
-        self,
-        partitions: Sequence[int] | None = None,
-        *,
-        timeout_s: float | None = None,
-        progress: ScrubProgress = lambda _done, _of: None,
-    ) -> tuple[GroupScrub, ...]:
-        """Compares the replicas of `partitions`; by default, of all partitions and the meta group.
-
-        Each replica hashes all its data as of the same log index, which takes as long as reading
-        the data. `timeout_s` does not limit that time. It limits the wait for a group's leader to
-        start or restart the scrub; after that, the result lists the group as not compared. The call
-        raises InvalidArgument if a partition does not exist.
-        """
-        from kvstore.client.admin.scrub import ScrubRun  # noqa: PLC0415 - loaded when it is called
-
-        dispatcher, _ = await self._core.refreshed(timeout_s)
-        cluster_map = dispatcher.routing.map
-        run = ScrubRun(
-            dispatcher.connections,
-            cluster_map,
-            _groups(partitions, len(cluster_map.partitions)),
-            newest_map=partial(self.cluster_map, timeout_s=timeout_s),
-            timeout_s=self._core.checked_timeout_s(timeout_s),
-            progress=progress,
-        )
-        return await run.run()
-
-    async def gather_leaders(
-        self, node_id: str, *, timeout_s: float | None = None
-    ) -> LeaderPlacement:
-        """Makes `node_id` the leader of every partition that it holds, and waits until it is.
-
-        The preference is stored in the cluster map, so it survives restarts until you call
-        `spread_leaders`. Other nodes lead while this node is down, or its disk is full or stuck.
-        The result lists as `unsettled` the partitions whose leader did not move within `timeout_s`.
-        The call raises InvalidArgument if the node does not exist.
-        """
-        if not node_id:
-            raise InvalidArgument("node_id is empty; it must be the name of a node")
-        return await self._place_leaders(node_id, timeout_s)
-
-    async def spread_leaders(self, *, timeout_s: float | None = None) -> LeaderPlacement:
-        """Spreads the partition leaders evenly over all nodes, as in a new cluster."""
-        return await self._place_leaders("", timeout_s)
-
-    async def reshape(
-        self,
-        change: ShapeChange,
-        node_id: str = "",
-        *,
-        dry_run: bool = False,
-        timeout_s: float | None = None,
-    ) -> bool:
-        """Drains or removes a node, or pauses rebalancing.
-
-        "drain" moves all of the node's partitions to other nodes, and "undrain" cancels that.
-        "remove" removes a node that holds nothing, and "remove-dead" a node that will not come
-        back. "pause" stops moves that only improve balance, until "resume".
-
-        The call returns once the cluster has accepted the change. Partitions move afterwards, and
-        `status().shape` shows the progress. The call returns False while other nodes are still
-        taking over a dead node's partitions; in that case, call it again. With `dry_run`, nothing
-        changes. The call raises InvalidArgument if the change is not possible.
-        """
-        from kvstore.client.admin.reshaping import ReshapeRun  # noqa: PLC0415 - loaded when it is called
-
-        dispatcher, deadline_s = await self._core.refreshed(timeout_s)
-        newest_map = partial(self.cluster_map, timeout_s=timeout_s)
-        run = ReshapeRun(dispatcher.connections, newest_map, deadline_s)
-        return await run.run(change, node_id, dry_run=dry_run)
-
-    async def _place_leaders(self, node_id: str, timeout_s: float | None) -> LeaderPlacement:
-        from kvstore.client.admin.leaders import LeaderRun  # noqa: PLC0415 - loaded when it is called
-
-        dispatcher, deadline_s = await self._core.refreshed(timeout_s)
-        newest_map = partial(self.cluster_map, timeout_s=timeout_s)
-        return await LeaderRun(dispatcher.connections, newest_map, deadline_s).run(node_id)
-
-
-def _groups(partitions: Sequence[int] | None, count: int) -> list[GroupId]:
-    if partitions is None:
-        return [META_GROUP, *(group_of(PartitionId(number)) for number in range(count))]
-    for number in partitions:
-        if not 0 <= number < count:
-            raise InvalidArgument(f"partition is {number}; it must be 0 to {count - 1}")
-    return [group_of(PartitionId(number)) for number in dict.fromkeys(partitions)]

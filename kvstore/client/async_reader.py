@@ -1,11 +1,10 @@
-"""The read-only part of AsyncClient: gets, scans, watches and cluster status."""
+"""The read-only part of AsyncClient: gets, scans, snapshots and watches."""
 
 from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
-from contextlib import aclosing
+from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from pathlib import Path
 from random import Random
@@ -25,8 +24,6 @@ from kvstore.client.transport.channel import DirectChannel, OpenChannel
 from kvstore.client.transport.connection import Suspects, suspects_nobody
 from kvstore.client.values import ByKey, V, record_of
 from kvstore.client.view import ClientView
-from kvstore.cluster.ids import PartitionId
-from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.record import Record
 from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.operations.arguments import as_bytes
@@ -34,10 +31,6 @@ from kvstore.security.tls import Tls
 from kvstore.system.boot_time import boot_time
 
 if TYPE_CHECKING:
-    from kvstore.client.admin.backup import BackupEvent
-    from kvstore.client.admin.hot_keys import HotBy, HotKey
-    from kvstore.client.admin.node_metrics import NodeMetrics
-    from kvstore.client.admin.status import ClusterStatus, Location
     from kvstore.client.cache.near_cache import NearCache, NearCacheStatus
     from kvstore.client.metrics import ClientMetrics
     from kvstore.client.snapshot.snapshot import AsyncSnapshot
@@ -562,70 +555,3 @@ class AsyncReader(ClientView[V]):
         from kvstore.client.watch.wait_for import wait_until  # noqa: PLC0415 - loaded when it is called
 
         return await wait_until(self, key, until, revision, timeout_s)
-
-    # --- the cluster
-
-    async def locate(self, key: bytes | str, *, timeout_s: float | None = None) -> Location:
-        """Returns the partition of `key`, with its current leader and replicas."""
-        from kvstore.client.admin.status import Location  # noqa: PLC0415 - loaded when it is called
-
-        full = self._full(key)
-        dispatcher, _ = await self._core.refreshed(timeout_s)
-        dispatcher.routing.limits.check_key(full)
-        partition, nodes = dispatcher.partition_of(full), dispatcher.routing.nodes
-        route = dispatcher.routing.routes[partition]
-        leader = None if route.leader is None else nodes[route.leader].node_id
-        replicas = tuple(nodes[replica].node_id for replica in route.replicas)
-        return Location(as_bytes("key", key), partition, leader, replicas)
-
-    async def status(self, *, timeout_s: float | None = None) -> ClusterStatus:
-        """Returns the status of all nodes and partitions. Unreachable nodes are marked as such."""
-        from kvstore.client.admin.status import ask_status  # noqa: PLC0415 - loaded when it is called
-
-        dispatcher, deadline_s = await self._core.refreshed(timeout_s)
-        remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
-        cluster_map = dispatcher.routing.map
-        return await ask_status(dispatcher.connections, cluster_map, remaining_s)
-
-    async def hot_keys(
-        self, by: HotBy = "reads", *, limit: int = 10, timeout_s: float | None = None
-    ) -> tuple[HotKey, ...]:
-        """Returns the most heavily used keys, hottest first.
-
-        `by` is "reads", "writes" or "bytes", and `limit` is at most 64. The rates are estimates
-        over the last minute or two. Reads served by a near cache do not count.
-        """
-        from kvstore.client.admin.hot_keys import ask_hot_keys  # noqa: PLC0415 - loaded when it is called
-
-        dispatcher, deadline_s = await self._core.refreshed(timeout_s)
-        remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
-        cluster_map = dispatcher.routing.map
-        return await ask_hot_keys(dispatcher.connections, cluster_map, by, limit, remaining_s)
-
-    async def node_metrics(self, *, timeout_s: float | None = None) -> tuple[NodeMetrics, ...]:
-        """Returns the metrics of each node (docs/metrics.md). Unreachable nodes are marked."""
-        from kvstore.client.admin.node_metrics import ask_metrics  # noqa: PLC0415 - loaded when called
-
-        dispatcher, deadline_s = await self._core.refreshed(timeout_s)
-        remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
-        return await ask_metrics(dispatcher.connections, dispatcher.routing.map, remaining_s)
-
-    async def cluster_map(self, *, timeout_s: float | None = None) -> ClusterMap:
-        """Returns the current cluster map: all nodes, and the partitions that they hold."""
-        dispatcher, _ = await self._core.refreshed(timeout_s)
-        return dispatcher.routing.map
-
-    async def backup(
-        self, partition: int, *, timeout_s: float | None = None
-    ) -> AsyncGenerator[BackupEvent, None]:
-        """Yields a point-in-time snapshot of one partition, for a backup.
-
-        The snapshot includes every write that was acknowledged before the call. `timeout_s` applies
-        to the start, and to each chunk.
-        """
-        from kvstore.client.admin.backup import partition_events  # noqa: PLC0415 - loaded when it is called
-
-        partition_id = PartitionId(partition)
-        async with aclosing(partition_events(self._core, partition_id, timeout_s)) as events:
-            async for event in events:
-                yield event

@@ -1,4 +1,4 @@
-# Written by tools/generate_sync_client.py from async_reader.py, async_client.py and lock.py.
+# Written by tools/generate_sync_client.py from async_*.py and lock/lock.py.
 """The client for programs without asyncio: the methods of AsyncClient and Lock, for threads."""
 
 from __future__ import annotations
@@ -31,14 +31,16 @@ from kvstore.operations.arguments import Ttl
 from kvstore.operations.operation import Write
 
 if TYPE_CHECKING:
+    from kvstore.client.cache.near_cache import NearCacheStatus
+    from kvstore.client.watch.wait_for import Until
+
+    pass
     from kvstore.client.admin.hot_keys import HotBy, HotKey
     from kvstore.client.admin.leaders import LeaderPlacement
     from kvstore.client.admin.node_metrics import NodeMetrics
     from kvstore.client.admin.reshaping import ShapeChange
     from kvstore.client.admin.scrub import GroupScrub, ScrubProgress
     from kvstore.client.admin.status import ClusterStatus, Location
-    from kvstore.client.cache.near_cache import NearCacheStatus
-    from kvstore.client.watch.wait_for import Until
 R = TypeVar("R")
 T = TypeVar("T")
 
@@ -468,32 +470,6 @@ class Client(ThreadedClient[V]):
             self._client.wait_for(key, until, revision=revision, timeout_s=timeout_s)
         )
 
-    def locate(self, key: bytes | str, *, timeout_s: float | None = None) -> Location:
-        """Returns the partition of `key`, with its current leader and replicas."""
-        return self._background.run(self._client.locate(key, timeout_s=timeout_s))
-
-    def status(self, *, timeout_s: float | None = None) -> ClusterStatus:
-        """Returns the status of all nodes and partitions. Unreachable nodes are marked as such."""
-        return self._background.run(self._client.status(timeout_s=timeout_s))
-
-    def hot_keys(
-        self, by: HotBy = "reads", *, limit: int = 10, timeout_s: float | None = None
-    ) -> tuple[HotKey, ...]:
-        """Returns the most heavily used keys, hottest first.
-
-        `by` is "reads", "writes" or "bytes", and `limit` is at most 64. The rates are estimates
-        over the last minute or two. Reads served by a near cache do not count.
-        """
-        return self._background.run(self._client.hot_keys(by, limit=limit, timeout_s=timeout_s))
-
-    def node_metrics(self, *, timeout_s: float | None = None) -> tuple[NodeMetrics, ...]:
-        """Returns the metrics of each node (docs/metrics.md). Unreachable nodes are marked."""
-        return self._background.run(self._client.node_metrics(timeout_s=timeout_s))
-
-    def cluster_map(self, *, timeout_s: float | None = None) -> ClusterMap:
-        """Returns the current cluster map: all nodes, and the partitions that they hold."""
-        return self._background.run(self._client.cluster_map(timeout_s=timeout_s))
-
     def with_codec(self, codec: Codec[T]) -> Client[T]:
         """Returns a client that converts values with `Codec.JSON`, `Codec.TEXT` or your own codec.
 
@@ -895,6 +871,32 @@ class Client(ThreadedClient[V]):
                 progress=progress,
             )
         )
+
+    def locate(self, key: bytes | str, *, timeout_s: float | None = None) -> Location:
+        """Returns the partition of `key`, with its current leader and replicas."""
+        return self._background.run(self._client.locate(key, timeout_s=timeout_s))
+
+    def status(self, *, timeout_s: float | None = None) -> ClusterStatus:
+        """Returns the status of all nodes and partitions. Unreachable nodes are marked as such."""
+        return self._background.run(self._client.status(timeout_s=timeout_s))
+
+    def hot_keys(
+        self, by: HotBy = "reads", *, limit: int = 10, timeout_s: float | None = None
+    ) -> tuple[HotKey, ...]:
+        """Returns the most heavily used keys, hottest first.
+
+        `by` is "reads", "writes" or "bytes", and `limit` is at most 64. The rates are estimates
+        over the last minute or two. Reads served by a near cache do not count.
+        """
+        return self._background.run(self._client.hot_keys(by, limit=limit, timeout_s=timeout_s))
+
+    def node_metrics(self, *, timeout_s: float | None = None) -> tuple[NodeMetrics, ...]:
+        """Returns the metrics of each node (docs/metrics.md). Unreachable nodes are marked."""
+        return self._background.run(self._client.node_metrics(timeout_s=timeout_s))
+
+    def cluster_map(self, *, timeout_s: float | None = None) -> ClusterMap:
+        """Returns the current cluster map: all nodes, and the partitions that they hold."""
+        return self._background.run(self._client.cluster_map(timeout_s=timeout_s))
 
     def scrub(
         self,

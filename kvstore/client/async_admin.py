@@ -1,0 +1,181 @@
+"""The part of AsyncClient for operators: cluster status, backups, scrubs and placement."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+from functools import partial
+from typing import TYPE_CHECKING
+
+from kvstore.client.values import V
+from kvstore.client.view import ClientView
+from kvstore.cluster.ids import META_GROUP, GroupId, PartitionId, group_of
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.errors import InvalidArgument
+from kvstore.operations.arguments import as_bytes
+
+if TYPE_CHECKING:
+    from kvstore.client.admin.backup import BackupEvent
+    from kvstore.client.admin.hot_keys import HotBy, HotKey
+    from kvstore.client.admin.leaders import LeaderPlacement
+    from kvstore.client.admin.node_metrics import NodeMetrics
+    from kvstore.client.admin.reshaping import ShapeChange
+    from kvstore.client.admin.scrub import GroupScrub, ScrubProgress
+    from kvstore.client.admin.status import ClusterStatus, Location
+
+
+class AsyncAdmin(ClientView[V]):
+    """The methods of AsyncClient, its subclass, that inspect and operate the cluster."""
+
+    async def locate(self, key: bytes | str, *, timeout_s: float | None = None) -> Location:
+        """Returns the partition of `key`, with its current leader and replicas."""
+        from kvstore.client.admin.status import Location  # noqa: PLC0415 - loaded when it is called
+
+        full = self._full(key)
+        dispatcher, _ = await self._core.refreshed(timeout_s)
+        dispatcher.routing.limits.check_key(full)
+        partition, nodes = dispatcher.partition_of(full), dispatcher.routing.nodes
+        route = dispatcher.routing.routes[partition]
+        leader = None if route.leader is None else nodes[route.leader].node_id
+        replicas = tuple(nodes[replica].node_id for replica in route.replicas)
+        return Location(as_bytes("key", key), partition, leader, replicas)
+
+    async def status(self, *, timeout_s: float | None = None) -> ClusterStatus:
+        """Returns the status of all nodes and partitions. Unreachable nodes are marked as such."""
+        from kvstore.client.admin.status import ask_status  # noqa: PLC0415 - loaded when it is called
+
+        dispatcher, deadline_s = await self._core.refreshed(timeout_s)
+        remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
+        cluster_map = dispatcher.routing.map
+        return await ask_status(dispatcher.connections, cluster_map, remaining_s)
+
+    async def hot_keys(
+        self, by: HotBy = "reads", *, limit: int = 10, timeout_s: float | None = None
+    ) -> tuple[HotKey, ...]:
+        """Returns the most heavily used keys, hottest first.
+
+        `by` is "reads", "writes" or "bytes", and `limit` is at most 64. The rates are estimates
+        over the last minute or two. Reads served by a near cache do not count.
+        """
+        from kvstore.client.admin.hot_keys import ask_hot_keys  # noqa: PLC0415 - loaded when it is called
+
+        dispatcher, deadline_s = await self._core.refreshed(timeout_s)
+        remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
+        cluster_map = dispatcher.routing.map
+        return await ask_hot_keys(dispatcher.connections, cluster_map, by, limit, remaining_s)
+
+    async def node_metrics(self, *, timeout_s: float | None = None) -> tuple[NodeMetrics, ...]:
+        """Returns the metrics of each node (docs/metrics.md). Unreachable nodes are marked."""
+        from kvstore.client.admin.node_metrics import ask_metrics  # noqa: PLC0415 - loaded when called
+
+        dispatcher, deadline_s = await self._core.refreshed(timeout_s)
+        remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
+        return await ask_metrics(dispatcher.connections, dispatcher.routing.map, remaining_s)
+
+    async def cluster_map(self, *, timeout_s: float | None = None) -> ClusterMap:
+        """Returns the current cluster map: all nodes, and the partitions that they hold."""
+        dispatcher, _ = await self._core.refreshed(timeout_s)
+        return dispatcher.routing.map
+
+    async def backup(
+        self, partition: int, *, timeout_s: float | None = None
+    ) -> AsyncGenerator[BackupEvent, None]:
+        """Yields a point-in-time snapshot of one partition, for a backup.
+
+        The snapshot includes every write that was acknowledged before the call. `timeout_s` applies
+        to the start, and to each chunk.
+        """
+        from kvstore.client.admin.backup import partition_events  # noqa: PLC0415 - loaded when it is called
+
+        partition_id = PartitionId(partition)
+        async with aclosing(partition_events(self._core, partition_id, timeout_s)) as events:
+            async for event in events:
+                yield event
+
+    async def scrub(
+        self,
+        partitions: Sequence[int] | None = None,
+        *,
+        timeout_s: float | None = None,
+        progress: ScrubProgress = lambda _done, _of: None,
+    ) -> tuple[GroupScrub, ...]:
+        """Compares the replicas of `partitions`; by default, of all partitions and the meta group.
+
+        Each replica hashes all its data as of the same log index, which takes as long as reading
+        the data. `timeout_s` does not limit that time. It limits the wait for a group's leader to
+        start or restart the scrub; after that, the result lists the group as not compared. The call
+        raises InvalidArgument if a partition does not exist.
+        """
+        from kvstore.client.admin.scrub import ScrubRun  # noqa: PLC0415 - loaded when it is called
+
+        dispatcher, _ = await self._core.refreshed(timeout_s)
+        cluster_map = dispatcher.routing.map
+        run = ScrubRun(
+            dispatcher.connections,
+            cluster_map,
+            _groups(partitions, len(cluster_map.partitions)),
+            newest_map=partial(self.cluster_map, timeout_s=timeout_s),
+            timeout_s=self._core.checked_timeout_s(timeout_s),
+            progress=progress,
+        )
+        return await run.run()
+
+    async def gather_leaders(
+        self, node_id: str, *, timeout_s: float | None = None
+    ) -> LeaderPlacement:
+        """Makes `node_id` the leader of every partition that it holds, and waits until it is.
+
+        The preference is stored in the cluster map, so it survives restarts until you call
+        `spread_leaders`. Other nodes lead while this node is down, or its disk is full or stuck.
+        The result lists as `unsettled` the partitions whose leader did not move within `timeout_s`.
+        The call raises InvalidArgument if the node does not exist.
+        """
+        if not node_id:
+            raise InvalidArgument("node_id is empty; it must be the name of a node")
+        return await self._place_leaders(node_id, timeout_s)
+
+    async def spread_leaders(self, *, timeout_s: float | None = None) -> LeaderPlacement:
+        """Spreads the partition leaders evenly over all nodes, as in a new cluster."""
+        return await self._place_leaders("", timeout_s)
+
+    async def reshape(
+        self,
+        change: ShapeChange,
+        node_id: str = "",
+        *,
+        dry_run: bool = False,
+        timeout_s: float | None = None,
+    ) -> bool:
+        """Drains or removes a node, or pauses rebalancing.
+
+        "drain" moves all of the node's partitions to other nodes, and "undrain" cancels that.
+        "remove" removes a node that holds nothing, and "remove-dead" a node that will not come
+        back. "pause" stops moves that only improve balance, until "resume".
+
+        The call returns once the cluster has accepted the change. Partitions move afterwards, and
+        `status().shape` shows the progress. The call returns False while other nodes are still
+        taking over a dead node's partitions; in that case, call it again. With `dry_run`, nothing
+        changes. The call raises InvalidArgument if the change is not possible.
+        """
+        from kvstore.client.admin.reshaping import ReshapeRun  # noqa: PLC0415 - loaded when it is called
+
+        dispatcher, deadline_s = await self._core.refreshed(timeout_s)
+        newest_map = partial(self.cluster_map, timeout_s=timeout_s)
+        run = ReshapeRun(dispatcher.connections, newest_map, deadline_s)
+        return await run.run(change, node_id, dry_run=dry_run)
+
+    async def _place_leaders(self, node_id: str, timeout_s: float | None) -> LeaderPlacement:
+        from kvstore.client.admin.leaders import LeaderRun  # noqa: PLC0415 - loaded when it is called
+
+        dispatcher, deadline_s = await self._core.refreshed(timeout_s)
+        newest_map = partial(self.cluster_map, timeout_s=timeout_s)
+        return await LeaderRun(dispatcher.connections, newest_map, deadline_s).run(node_id)
+
+
+def _groups(partitions: Sequence[int] | None, count: int) -> list[GroupId]:
+    if partitions is None:
+        return [META_GROUP, *(group_of(PartitionId(number)) for number in range(count))]
+    for number in partitions:
+        if not 0 <= number < count:
+            raise InvalidArgument(f"partition is {number}; it must be 0 to {count - 1}")
+    return [group_of(PartitionId(number)) for number in dict.fromkeys(partitions)]
