@@ -11,10 +11,9 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from kvstore.client.admin.status import Leaders, leaders_in
+from kvstore.client.admin.status import Leaders, leaders_in, pending_voters, voters_by_map
 from kvstore.client.transport.channel import STATUS, OpenChannel, ask_nodes
-from kvstore.cluster.ids import META_GROUP, GroupId, group_of, partition_of
-from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.ids import META_GROUP, group_of, partition_of
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.service.node_view import NodeView
 
@@ -62,26 +61,18 @@ def lag_reason(view: NodeView, leaders: Leaders) -> str:
         if replica is not None and replica.is_leader:
             continue
         name = "the meta group" if group == META_GROUP else f"partition {partition_of(group)}"
-        must_vote = _must_vote(cluster_map, view, group)
         if group not in leaders:
-            if must_vote or group == META_GROUP:
+            if group == META_GROUP or view.me in voters_by_map(cluster_map, group):
                 return f"the leader of {name} does not respond"
             continue
         _, leader = leaders[group]
-        votes = view.me in leader.voter_ids
-        if must_vote and (not votes or leader.is_changing_members):
+        if view.me in pending_voters(cluster_map, group, leader):
             return f"{name} has not made this node a voter yet"
         # A partition that is still moving here does not depend on this node.
-        is_needed = votes or group == META_GROUP
+        is_needed = view.me in leader.voter_ids or group == META_GROUP
         if is_needed and (replica is None or replica.core.applied < leader.commit_index):
             return f"{name} is catching up"
     return ""
-
-
-def _must_vote(cluster_map: ClusterMap, view: NodeView, group: GroupId) -> bool:
-    if group == META_GROUP:
-        return view.me in cluster_map.voters
-    return view.me in cluster_map.partitions[partition_of(group)].settled
 
 
 async def _ask_leaders(view: NodeView, open_channel: OpenChannel) -> Leaders:

@@ -251,7 +251,7 @@ _NODE_CELLS: Final[dict[str, Callable[[NodeStatus], object]]] = {
     "leads": lambda node: node.leads,
     "uptime": lambda node: _rounded(node.uptime_s, "s"),
     "log MiB": lambda node: _mib(node.log_bytes),
-    "free MiB": lambda node: _mib(node.free_bytes),
+    "free MiB": lambda node: _mib(node.free_bytes or None),
     "write ms": lambda node: _rounded(node.log_write_ms_max),
     "lag ms": lambda node: _rounded(node.loop_lag_ms_max),
     "round ms": lambda node: _rounded(node.round_ms_max),

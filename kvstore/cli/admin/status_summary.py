@@ -55,7 +55,7 @@ def _cells(node: NodeStatus) -> tuple[object, ...]:
         state_of(node),
         "-" if node.leads is None else node.leads,
         _in_units(node.data_bytes, _SIZES),
-        _in_units(node.free_bytes, _SIZES),
+        _in_units(node.free_bytes or None, _SIZES),
         _in_units(node.uptime_s, _TIMES),
     )
 

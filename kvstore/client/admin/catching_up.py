@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from kvstore.client.admin.status import ClusterStatus
+from kvstore.client.admin.status import ClusterStatus, NodeStatus
 from kvstore.errors import Unavailable
 
 INTERVAL_S: Final = 1.0
 """The time between two statuses. A replica has this long to apply what was committed."""
+STARTUP_S_MAX: Final = 5.0
+"""A node measures its free disk space within this time of its start, unless that fails."""
+SILENT_S_MAX: Final = 5.0
+"""A node counts as cut off once the other nodes have received nothing from it for this long."""
 
 
 async def wait_caught_up(
@@ -22,8 +27,8 @@ async def wait_caught_up(
     while True:
         try:
             now = await status()
-        except Unavailable:
-            before, reason = None, "no node responds"
+        except Unavailable as problem:
+            before, reason = None, str(problem)
         else:
             reason = lag_reason(before or now, now)
             if not reason:
@@ -37,16 +42,47 @@ async def wait_caught_up(
 
 
 def lag_reason(before: ClusterStatus, now: ClusterStatus) -> str:
-    """Returns why some replica lacks entries that were committed `before`; "" if none does."""
-    if silent := [node.node_id for node in now.nodes if not node.is_reachable]:
-        return f"no response from {', '.join(silent)}"
+    """Returns why no node may be stopped `now`; "" if one may.
+
+    All nodes must accept writes, vote, and have applied the entries that were committed `before`.
+    """
+    if reasons := [reason for node in now.nodes if (reason := _node_reason(now, node))]:
+        return "; ".join(reasons)
     if not now.is_healthy:
         return "a partition has no leader"
-    pairs = zip((before.meta, *before.partitions), (now.meta, *now.partitions), strict=True)
-    behind = {
-        node: None
-        for earlier, group in pairs
+    groups = (now.meta, *now.partitions)
+    behind = Counter(
+        node
+        for earlier, group in zip((before.meta, *before.partitions), groups, strict=True)
         for node in group.replicas
         if (group.applied or {}).get(node, 0) < (earlier.commit_index or 0)
-    }
-    return f"catching up: {', '.join(sorted(behind))}" if behind else ""
+    )
+    if behind:
+        return "; ".join(f"{node} is behind in {_groups(behind[node])}" for node in sorted(behind))
+    changing = sum(bool(group.pending_voters) for group in groups)
+    return f"the voters are changing in {_groups(changing)}" if changing else ""
+
+
+def _node_reason(status: ClusterStatus, node: NodeStatus) -> str:
+    """Returns why `node` cannot count toward a majority for writes; "" if it can."""
+    name = node.node_id
+    shape = status.shape.nodes.get(name) if status.shape else None
+    if node.is_rejoining:
+        return f"{name} is rejoining"
+    if not node.is_reachable:
+        is_drained = shape is not None and shape.is_draining and not shape.partitions
+        advice = f", which is drained (kvstore node remove {name})" if is_drained else ""
+        return f"no response from {name}{advice}"
+    if node.short_of_space:
+        return f"{name} is short of disk space"
+    uptime_s = node.uptime_s or 0.0
+    if not node.free_bytes and uptime_s < STARTUP_S_MAX:
+        return f"{name} is starting"
+    # Contact from before a restart does not count.
+    if shape is not None and shape.silent_s > min(SILENT_S_MAX, uptime_s):
+        return f"no messages from {name} reach the other nodes"
+    return ""
+
+
+def _groups(count: int) -> str:
+    return "1 Raft group" if count == 1 else f"{count} Raft groups"

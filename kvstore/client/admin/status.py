@@ -12,7 +12,15 @@ from kvstore.client.transport.channel import STATUS
 from kvstore.client.transport.connection import Connections
 from kvstore.client.transport.retry import judge
 from kvstore.cluster.errors import REJOINING
-from kvstore.cluster.ids import META_GROUP, GroupId, NodeId, PartitionId, ReplicaId, group_of
+from kvstore.cluster.ids import (
+    META_GROUP,
+    GroupId,
+    NodeId,
+    PartitionId,
+    ReplicaId,
+    group_of,
+    partition_of,
+)
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.status import CallFailed
@@ -167,6 +175,9 @@ class GroupStatus:
     writes_per_s: float = 0.0
     bytes_per_s: float = 0.0
     """The estimated throughput of keys and values."""
+    pending_voters: tuple[NodeId, ...] = ()
+    """The members whose vote the group cannot count on yet: a node that has rejoined and is still
+    a learner, or all voters while a membership change is in progress."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -389,4 +400,27 @@ def _group_statuses(
         behind = {ReplicaId(each.replica_id): each.entries for each in seen.lags}
         lag = {names[replica]: entries for replica, entries in behind.items() if replica in names}
         indexes = (seen.term, seen.commit_index, seen.applied_index)
-        yield GroupStatus(group, nodes, names[leader], *indexes, lag, heard, *rates)
+        pending = tuple(names[each] for each in pending_voters(cluster_map, group, seen))
+        yield GroupStatus(group, nodes, names[leader], *indexes, lag, heard, *rates, pending)
+
+
+def pending_voters(
+    cluster_map: ClusterMap, group: GroupId, leader: admin_pb2.ReplicaStatus
+) -> tuple[ReplicaId, ...]:
+    """Returns the replicas that vote in `group` by the map, but not yet by its leader's status.
+
+    During a membership change, all voters count as pending. Release 0.1.0 reports no voters.
+    """
+    voters = voters_by_map(cluster_map, group)
+    if not leader.voter_ids:
+        return ()
+    if leader.is_changing_members:
+        return voters
+    return tuple(replica for replica in voters if replica not in leader.voter_ids)
+
+
+def voters_by_map(cluster_map: ClusterMap, group: GroupId) -> tuple[ReplicaId, ...]:
+    """Returns the replicas that must vote in `group`, without those that are moving in or out."""
+    if group == META_GROUP:
+        return cluster_map.voters
+    return cluster_map.partitions[partition_of(group)].settled

@@ -59,3 +59,13 @@ async def test_a_recovery_is_advised_only_if_a_node_confirms_the_loss(
     assert status.lacks_majority == is_lost
     assert ("kvstore recover" in " ".join(verdict_on(status).more)) == is_lost
     assert not status.is_healthy
+
+
+@pytest.mark.parametrize(
+    ("voters", "is_changing", "pending"),
+    [([1, 2, 3], False, ()), ([1, 2], False, ("n3",)), ([1, 2, 3], True, ("n1", "n2", "n3"))],
+    ids=["all vote", "one is a learner", "joint consensus"],
+)
+async def test_the_status_lists_the_members_that_do_not_vote_yet(voters, is_changing, pending):
+    leader = pb.ReplicaStatus(role="leader", voter_ids=voters, is_changing_members=is_changing)
+    assert (await status_of(leader)).meta.pending_voters == pending
