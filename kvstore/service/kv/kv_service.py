@@ -47,15 +47,18 @@ class KVService:
     ) -> None:
         """`caller_client` returns the client that forwards the current gateway call.
 
-        `responses_bytes` limits the large responses that callers have not read yet, and
-        separately the messages of `Watch` streams.
+        `responses_bytes` limits the large responses to `Batch` and `Events` that callers have not
+        read yet, and separately the messages of `Watch` streams. Gateway calls get half as much.
         """
         self._view = view
         self._tick_s = tick_ms / 1000
         self._room = AnswerRoom(responses_bytes)
         self._events = EventCalls(view, self._room, self._tick_s)
-        self._plain = GatewayCalls(caller_client, self._room)
-        self._get_put = GetPutCalls(caller_client, self._room)
+        # Gateway calls are forwarded in batches. If both shared a quota, unread gateway responses
+        # would block the batches, and with them the small reads of all other callers.
+        gateway_quota = AnswerRoom(responses_bytes // 2)
+        self._plain = GatewayCalls(caller_client, gateway_quota)
+        self._get_put = GetPutCalls(caller_client, gateway_quota)
         self._watches = WatchCalls(caller_client, responses_bytes)
 
     def handler(self, *others: object) -> Methods:

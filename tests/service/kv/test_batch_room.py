@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -13,14 +14,16 @@ from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.codec.read_level import encode_level_read
-from kvstore.codec.record import decode_record
+from kvstore.codec.record import Record, decode_record
 from kvstore.codec.results import Results, decode_results
 from kvstore.codec.scan import Scan, decode_page, encode_scan
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.reads.read_server import ANSWER_BYTES_MAX, KEYS_AT_ONCE
 from kvstore.service.kv.batch import BatchReply, enter, response_of
+from kvstore.service.kv.kv_service import KVService
 from tests.replica.world import LONG_TICKS, TICK_MS, World
 from tests.service.kv.test_batches import view_of
+from tests.service.kv.test_quotas import Call
 
 LARGE = bytes(16 << 20)
 OK, NO_ROOM = pb.SECTION_STATUS_OK, pb.SECTION_STATUS_NO_ROOM
@@ -171,3 +174,21 @@ async def test_ttls_are_told_as_what_is_left_of_them_without_values(world: World
     assert records[1] is not None
     assert (records[1].value, records[1].expiry_ms) == (b"", 0)
     assert records[2] is None
+
+
+async def test_unread_gateway_responses_do_not_block_the_batches_that_forward_gets(world):
+    async def get_many_records(keys, **_options):
+        return dict.fromkeys(keys, Record(LARGE, 1, 1, 1))
+
+    client = SimpleNamespace(get_many_records=get_many_records)
+    service = KVService(view_of(world), lambda: client, TICK_MS, responses_bytes=len(LARGE))
+    get_many = service.handler()["/kvstore.v1.KV/GetMany"].answer
+    await get_many(pb.GetManyRequest(keys=[b"large"]), Call("stalled"))  # the call never ends
+    (key,) = keys_of(world, 0, 1)
+    put(world, key, bytes(1 << 20))
+    request = pb.BatchRequest(
+        partition_ids=[0], kinds=[pb.SECTION_KIND_READ], bodies=[encode_list([key])]
+    )
+    call = service.begin_batch(request, Call("forwarding node"))
+    world.run()
+    assert list(call.response().statuses) == [OK]
