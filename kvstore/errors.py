@@ -40,6 +40,7 @@ from kvstore.cluster.errors import InvariantViolation
 __all__ = [
     "BatchFailed",
     "ClientClosed",
+    "ClusterReplaced",
     "ConditionFailed",
     "ConfigurationError",
     "CorruptionError",
@@ -60,6 +61,7 @@ __all__ = [
     "ResourceExhausted",
     "ScanExpired",
     "SessionExpired",
+    "SnapshotExpired",
     "TransactionConflict",
     "Unauthenticated",
     "Unavailable",

@@ -317,6 +317,10 @@ def _place(option: str) -> str:
     return f"shared_{option[2:].replace('-', '_')}"
 
 
+SHARED_DESTS: Final = tuple(map(_place, _SHARED))
+"""The attributes in which argparse stores the options that all commands share."""
+
+
 def options_from_environment(parser: Parser) -> Options:
     """Returns the shared options from the environment, with the user's config file as a fallback.
     Warns of misspelt variables.

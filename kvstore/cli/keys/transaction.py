@@ -13,7 +13,7 @@ from kvstore.cli.exits import ExitCode
 from kvstore.cli.keys.reads import record_to_json
 from kvstore.cli.keys.receipts import Receipts, add_receipt_option
 from kvstore.cli.keys.writes import operation_of, result_name
-from kvstore.cli.options import Options, Output
+from kvstore.cli.options import SHARED_DESTS, Options, Output
 from kvstore.cli.parser import Parser, from_argument, whole
 from kvstore.cli.printing import reporting_change, write, write_json, write_line, write_table
 from kvstore.codec.record import Record
@@ -35,9 +35,7 @@ _OPERATIONS: Final = sorted(
 _INSTEAD: Final = {
     "return_previous": "add a 'get' before it",
     **dict.fromkeys(("consistency", "max_staleness", "token"), "it reads linearizably"),
-    **dict.fromkeys(
-        ("receipt", "shared_endpoints", "shared_timeout", "shared_output"), "give it to txn itself"
-    ),
+    **dict.fromkeys(("receipt", *SHARED_DESTS), "give it to txn itself"),
 }
 """Options that operations of a transaction do not support, and the alternative."""
 

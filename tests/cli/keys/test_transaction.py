@@ -105,6 +105,7 @@ def test_a_refused_operation_undoes_the_others(kvstore: Command, background: Bac
             2,
         ),
         (("--then", "get a --output json"), "txn does not support --output here", 2),
+        (("--then", "get a --token-file t"), "txn does not support --token-file here", 2),
         (("--then", "put a 1 --ttl"), "--ttl needs a value", 2),
         (("--then", "put a 1 --ttl 1w"), "ttl is '1w'", 2),
         (("--then", "increment a --by x"), "--by is 'x'; it must be a whole number", 2),
