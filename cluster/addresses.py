@@ -29,8 +29,8 @@ class AddressBook:
     ) -> None:
         """Starts with the addresses that are known without a cluster map.
 
-        `first` has the initial addresses of all nodes, including this one, for use until there is a
-        map. `named` has the addresses from the settings, by node name.
+        `initial` has the addresses of all nodes, including this one, for use until there is a map.
+        `configured` has the addresses from the settings, by node name.
         """
         self._me = me
         self._first = dict(first)
@@ -60,7 +60,8 @@ class AddressBook:
         )
 
     def follow(self, cluster_map: ClusterMap) -> None:
-        """Adopts a first or newer cluster map, which usually supersedes the addresses heard so far.
+        """Adopts a first or newer cluster map, which usually supersedes the addresses that peers
+        announced or reported earlier.
 
         A lagging node replays outdated addresses from its log, however, so superseded addresses are
         still tried as a last resort.
@@ -109,7 +110,7 @@ class AddressBook:
         return {replica: ways[replica] for replica in sorted(ways) if replica != self._me}
 
     def current(self) -> dict[ReplicaId, str]:
-        """Returns one address per node, with no address used twice."""
+        """Returns the best known address of each node, with no address used twice."""
         found = {self._me: self.own}
         ways, taken = self.ways(), {self.own}
         for replica in sorted(ways, key=lambda each: each not in self._heard):
@@ -124,6 +125,11 @@ class AddressBook:
         return self._in_turn(node.replica, node.address, self._named.get(node.node_id))
 
     def _in_turn(self, replica: ReplicaId, *others: str | None) -> tuple[str, ...]:
+        """Returns the addresses to try for `replica`, most trusted first.
+
+        The order is: announced by the node, reported by another node, `others`, superseded. Returns
+        a placeholder if no address is usable.
+        """
         first, last = (
             (self._heard.get(replica), self._told.get(replica)),
             self._doubted.get(replica),
@@ -147,11 +153,11 @@ class AddressBook:
 
 
 def moves_of(cluster_map: ClusterMap, said: Mapping[ReplicaId, str]) -> dict[ReplicaId, str]:
-    """Returns the address changes that `cluster_map` needs, given the addresses that nodes
-    announce.
+    """Returns the new address of each node whose entry in `cluster_map` is out of date.
 
-    A node whose address was taken over by another gets a placeholder until it announces a new one,
-    because clients of release 0.1.0 reject a map with duplicate addresses.
+    `announced` has the address that each node announces for itself. A node whose address was taken
+    over by another gets a placeholder until it announces a new one, because clients of release
+    0.1.0 reject a map with duplicate addresses.
     """
     taken = {address: replica for replica, address in said.items()}
     moves = {}

@@ -2,7 +2,7 @@
 
 ```
             a write takes stuck_ticks            the write ends
-   QUICK ───────────────────────────────▶ STUCK ─────────────────▶ SLOW
+ HEALTHY ───────────────────────────────▶ STUCK ─────────────────▶ SLOW
      ▲                                      ▲                       │ │
      │                                      └─ another write stalls ┘ │
      └────────────── no write stalls for recovery_ticks ──────────────┘
@@ -35,7 +35,10 @@ class DiskState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class DiskTimeout:
-    """Disk timeouts in ticks. Raises ValueError unless they are in ascending order."""
+    """The ticks after which a disk counts as stuck, its leaders step down, and it is trusted again.
+
+    Raises ValueError unless the three are in ascending order.
+    """
 
     stuck_ticks: int
     """How long a write may take before the disk counts as stuck."""
@@ -46,7 +49,7 @@ class DiskTimeout:
 
     def __post_init__(self) -> None:
         if not 1 <= self.stuck_ticks < self.step_down_ticks <= self.recovery_ticks:
-            raise ValueError(f"{self} does not rise")
+            raise ValueError(f"the timeouts of {self} must be in ascending order")
 
     @classmethod
     def of_elections(cls, election_ticks_max: int) -> DiskTimeout:
@@ -110,14 +113,14 @@ def way_out(
     attempt: int,
     others_can_elect: bool,
 ) -> HandOver | StepDown | None:
-    """Returns what a leader that is unfit to lead should do, or None if it should keep leading.
+    """Decides how a leader with a full or stuck disk gives up leadership; None means not yet.
 
-    `writing_ticks` is the age of the leader's current log write. `heirs` are the possible
-    successors: the voters that are nearly caught up, recently active and fit to lead; each
-    `attempt` picks the next of them, since a transfer may fail. `others_can_elect` says whether the
-    other voters are believed to form a majority that can persist its votes. If there is no such
-    majority, and the local disk cannot persist a vote either, no other node can be elected.
-    Stepping down would then only stop reads, which need no disk.
+    `writing_ticks` is the age of the leader's current log write. `successors` are the voters that
+    are nearly caught up, recently active and fit to lead; each `attempt` picks the next of them,
+    since a transfer may fail. `others_can_elect` says whether the other voters are believed to form
+    a majority that can persist its votes. If there is no such majority, and the local disk cannot
+    persist a vote either, no other node can be elected. Stepping down would then only stop reads,
+    which need no disk.
     """
     if writing_ticks >= timeout.stuck_ticks and not others_can_elect:
         return None

@@ -32,7 +32,8 @@ LEVEL: Final = VERSIONED_RULES
 def may_rise(
     level: int, members: Collection[ReplicaId], announced: Mapping[ReplicaId, int]
 ) -> bool:
-    """Returns whether every member has announced a level above `level`, so the cluster may advance.
+    """Returns whether the cluster may go beyond feature `level`: every member has announced that
+    its release supports a higher one.
 
     An unreachable member blocks the advance: it may come back with its old release, which could no
     longer read its data.

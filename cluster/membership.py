@@ -53,8 +53,10 @@ class PeerContacts:
         self.watch(peers)
 
     def watch(self, peers: Iterable[ReplicaId], known: Iterable[ReplicaId] = ()) -> None:
-        """Tracks exactly `peers` from now on, keeping the state of peers that were already
-        tracked. The rest of the `known` peers are distant."""
+        """Sets the `peers` to monitor for silence, keeping the state of those already monitored.
+
+        The other `known` peers become *distant*: they are not monitored, and so never suspected.
+        """
         kept = set(peers) - {self._me}
         self._distant = set(known) - kept - {self._me}
         # A peer that is no longer tracked may still track this node, so keep sending to that peer.
@@ -71,7 +73,7 @@ class PeerContacts:
         }
 
     def is_heard(self, peer: ReplicaId) -> bool:
-        """Returns whether `peer` has been heard from and is not suspected."""
+        """Returns whether `peer` has sent a message within the last `suspect_after_ticks` ticks."""
         return self.is_reachable(peer, self._suspect_after_ticks)
 
     @property
@@ -81,7 +83,8 @@ class PeerContacts:
 
     @property
     def observers(self) -> Collection[ReplicaId]:
-        """The distant peers that track this node, and so expect to hear from it."""
+        """The peers that monitor this node and so need its keep-alives, although this node does
+        not monitor them."""
         return self._observers.keys()
 
     def heard(self, peer: ReplicaId) -> None:
@@ -93,15 +96,18 @@ class PeerContacts:
             self._observers[peer] = None
 
     def only_replies(self, peer: ReplicaId) -> None:
-        """Records that `peer` only replies to this node's keep-alives, and needs none in return.
+        """Stops sending keep-alives to `peer`, which has said that it does not monitor this node.
 
-        Otherwise two former neighbors would reply to each other forever.
+        Otherwise two nodes that once monitored each other would reply to each other forever.
         """
         self._observers.pop(peer, None)
 
     def says_unfit(self, peer: ReplicaId, *, takes_entries: bool, for_ticks: int) -> None:
-        """Records that `peer` is unfit to lead and, unless `takes_entries`, cannot store entries.
-        The report holds for `for_ticks` ticks, or until the peer sends another."""
+        """Records `peer`'s report that it is unfit to lead, because its disk is full or stuck.
+
+        `accepts_entries` says whether it can still store log entries. The report is valid for
+        `for_ticks` ticks, or until the peer sends another.
+        """
         self._unfit_until[peer] = self._now + for_ticks
         self._full_until[peer] = self._now if takes_entries else self._now + for_ticks
 
@@ -114,7 +120,8 @@ class PeerContacts:
         return self._full_until.get(peer, 0) <= self._now
 
     def tick(self) -> list[ReplicaId]:
-        """Advances by one tick and returns the newly suspected peers, in ascending order.
+        """Advances by one tick, and returns the peers whose silence has just reached
+        `suspect_after_ticks`, in ascending order.
 
         A peer is returned again only if it has been heard from in between.
         """
@@ -126,8 +133,8 @@ class PeerContacts:
         return [peer for peer, since in self._silent_since.items() if since == begun]
 
     def silent_ticks(self, peer: ReplicaId) -> int:
-        """Returns the ticks since `peer` was last heard from: 0 for a distant peer, and
-        UNKNOWN_SILENCE_TICKS for an unknown one."""
+        """Returns the ticks since `peer` was last heard from: 0 for a peer that is not
+        monitored, and UNKNOWN_SILENCE_TICKS for an unknown one."""
         since = self._silent_since.get(peer)
         if since is None:
             return 0 if peer in self._distant else UNKNOWN_SILENCE_TICKS

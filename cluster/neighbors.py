@@ -24,7 +24,11 @@ from kvstore.cluster.partition.map import ClusterMap
 
 
 class Neighbors:
-    """Collects the reasons to monitor peers. Time is measured in ticks."""
+    """Tracks which peers this node must monitor with keep-alives (its neighbors).
+
+    These are the meta group's voters, the members of its partitions, and the nodes to which it
+    forwards RPCs. Time is measured in ticks.
+    """
 
     def __init__(self, me: ReplicaId, called_ticks: int) -> None:
         """A peer stays a neighbor for `called_ticks` after the last RPC that was forwarded to
@@ -39,7 +43,7 @@ class Neighbors:
         self._called_until: dict[ReplicaId, int] = {}
 
     def among(self, known: Iterable[ReplicaId]) -> list[ReplicaId]:
-        """Returns the neighbors among the `known` peers, in the same order."""
+        """Returns those of the `known` peers that this node must monitor, in the same order."""
         cluster_map = self._map
         if cluster_map is None or self._monitors_all(cluster_map):
             return list(known)
@@ -83,15 +87,17 @@ class Neighbors:
         self._reported_voters = frozenset(voters)
 
     def note_call(self, peer: ReplicaId) -> bool:
-        """Records that this node forwards RPCs to `peer`. Returns whether it did not recently do
-        so."""
+        """Records that this node forwards an RPC to `peer`, which must therefore be monitored.
+
+        Returns True if no RPC was forwarded to that peer in the last `called_ticks`.
+        """
         is_new = peer not in self._called_until
         self._called_until[peer] = self._now + self._called_ticks
         return is_new
 
     def tick(self) -> bool:
-        """Advances by one tick. Returns whether it forgot a peer to which RPCs are no longer
-        forwarded."""
+        """Advances by one tick, and forgets the peers to which no RPC was forwarded for
+        `called_ticks`. Returns whether there were any."""
         self._now += 1
         expired = [peer for peer, until in self._called_until.items() if until <= self._now]
         for peer in expired:

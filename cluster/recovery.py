@@ -58,7 +58,8 @@ class TransactionPart:
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """One survivor's replica of a group."""
+    """A surviving node's replica of one Raft group: the end of its log, its configuration and
+    its open transactions."""
 
     member: MemberId
     last_term: int
@@ -82,7 +83,7 @@ class Copy:
 
 @dataclass(frozen=True, slots=True)
 class Survivor:
-    """A surviving node, and the replicas that it holds."""
+    """A node that survived the loss of a majority, with its cluster map and its replicas."""
 
     node: NodeInfo
     map: ClusterMap | None
@@ -121,7 +122,8 @@ class RecoveryPlan:
 
     @property
     def is_needed(self) -> bool:
-        """Whether a Raft group needs recovery to make progress."""
+        """Whether any Raft group has lost its majority, and so cannot continue without a
+        recovery."""
         return bool(self.is_meta_at_risk or self.at_risk or self.empty)
 
 
@@ -232,8 +234,8 @@ def _nodes(old: ClusterMap, survivors: Sequence[Survivor]) -> tuple[NodeInfo, ..
 def _partitions(
     newest: Mapping[PartitionId, Mapping[ReplicaId, Copy]], alive: list[ReplicaId], most: int
 ) -> tuple[PartitionInfo, ...]:
-    """Assigns each partition to up to `most` of the nodes that have its newest log, and spreads the
-    leaders."""
+    """Assigns each partition to up to `replicas_max` of the nodes that have its newest log, and
+    spreads the leaders. A partition without a surviving log may go to any node in `alive`."""
     led: Counter[ReplicaId] = Counter()
     partitions: list[PartitionInfo] = []
     for partition, copies in newest.items():
@@ -248,8 +250,11 @@ def _partitions(
 def _broken(
     chosen: Mapping[PartitionId, Copy], complete: set[PartitionId], committed: set[bytes]
 ) -> Iterator[BrokenTransaction]:
-    """Yields the multi-partition transactions whose writes in some partition are lost, or may
-    be."""
+    """Yields the multi-partition transactions whose writes in some partition are lost, or may be.
+
+    `chosen` has the replica from which each partition continues, `complete` the partitions that
+    lost no committed entry, and `committed` the names of the transactions known to have committed.
+    """
     for partition, copy in chosen.items():
         for part in copy.commits:
             there = chosen.get(part.other)

@@ -17,7 +17,10 @@ from kvstore.cluster.raft.quorum import is_majority
 
 @unique
 class Outcome(IntEnum):
-    """The result of a comparison. The values are sent over the wire: never renumber them."""
+    """The result of comparing the state hashes of a group's replicas (a scrub).
+
+    The values are sent over the wire: never renumber them.
+    """
 
     PENDING = 0
     """The comparison is still waiting for responses."""
@@ -40,7 +43,8 @@ class Outcome(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The conclusion drawn from the hashes of all members."""
+    """The result of comparing the state hashes of a group's members: which hash is correct, and
+    which members are damaged or did not respond."""
 
     outcome: Outcome
     hash: int | None
@@ -52,7 +56,7 @@ class Verdict:
 
 
 def verdict(configuration: Configuration, hashes: Mapping[MemberId, int | None]) -> Verdict:
-    """Returns the verdict on the members of `configuration`, given the hashes that they reported.
+    """Compares the state `hashes` that a group's members reported, to find damaged replicas.
 
     A hash of None means that the replica could not read its state. Only voters count toward a
     majority (of both voter sets during joint consensus, dissertation 4.3), but learners can be

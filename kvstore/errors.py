@@ -23,7 +23,7 @@ KVStoreError
 ├── HistoryGone            the changes that a watch needs are gone      exit 3
 ├── ClientClosed           the client was closed
 ├── ConfigurationError     the node cannot start as configured          exit 2
-├── IncarnationEnded               the node's data was lost or replaced         exit 70
+├── IncarnationEnded       the node's data was lost or replaced         exit 70
 └── CorruptionError        bytes on disk are not what was written       exit 2
 ```
 

@@ -21,9 +21,10 @@ this gap, each move lowers the sum of squared excesses, so balancing converges."
 
 
 def place_for(outlook: Outlook, info: PartitionInfo, old: MemberId) -> ReplicaId | None:
-    """Returns the node that should replace member `old`, or supply a missing replica.
+    """Returns the node that should replace member `old` of a partition, or add a replica if `old`
+    is 0.
 
-    Returns None, and records the reason in `outlook`, if no node qualifies now. Load outranks
+    Returns None, and records the reason in `planner`, if no node qualifies now. Load outranks
     zones: a second member in the same zone is better than a node that is already above its share.
     """
     if outlook.suited and outlook.nobody_can_receive:
@@ -117,6 +118,7 @@ def _move_to(receiver: ReplicaId, movable: Container[PartitionId], outlook: Outl
 
 
 def _zone_loss(info: PartitionInfo, giver: ReplicaId, receiver: ReplicaId, outlook: Outlook) -> int:
-    """Returns the change in the number of same-zone member pairs. Negative is an improvement."""
+    """Returns by how much a move from `source` to `receiver` changes the number of the
+    partition's member pairs that share a zone. Negative is an improvement."""
     zones = [outlook.zones[replica] for replica in info.replicas if replica != giver]
     return zones.count(outlook.zones[receiver]) - zones.count(outlook.zones[giver])

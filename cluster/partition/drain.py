@@ -87,7 +87,7 @@ def _why_no_room(
         ]
         best = max(others, key=free_bytes.__getitem__, default=None)
         if best is None:
-            return f"no other node can take partition {partition}: too few answer"
+            return f"no other node can take partition {partition}: too few nodes are reachable"
         free_bytes[best] -= size_bytes(partition)
         if free_bytes[best] < 0:
             return f"no other node has space for partition {partition}"

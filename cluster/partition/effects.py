@@ -11,7 +11,7 @@ from kvstore.cluster.partition.map import ClusterMap
 
 @unique
 class Effect(Enum):
-    """The effect of a command."""
+    """Whether a meta group command changed the cluster map, changed nothing, or was refused."""
 
     CHANGED = "changed"
     """The command produced a new map with the next epoch."""
@@ -23,7 +23,7 @@ class Effect(Enum):
 
 @dataclass(frozen=True, slots=True)
 class MetaResult:
-    """The effect of a command, and the state after it."""
+    """The effect of a meta group command, and the cluster map after it."""
 
     state: ClusterMap | None
     """The cluster map, or None if the cluster has not been bootstrapped."""
@@ -41,7 +41,8 @@ def changed(state: ClusterMap, **fields: Any) -> MetaResult:
 
 
 def unchanged(state: ClusterMap, reason: str) -> MetaResult:
-    """Returns the result of a command that is already satisfied."""
+    """Returns the result of a command that changes nothing, because the map is already as
+    requested."""
     return MetaResult(state, Effect.UNCHANGED, reason)
 
 

@@ -283,7 +283,7 @@ def _check_nodes(nodes: Sequence[NodeInfo], level: int) -> None:
     for node, following in pairwise(nodes):
         if node.replica >= following.replica:
             raise InvalidMap(
-                f"nodes: replica {following.replica} follows {node.replica}; they must rise"
+                f"nodes: replica {following.replica} follows {node.replica}; ids must ascend"
             )
     node_ids: set[NodeId] = set()
     addresses: set[str] = set()
@@ -308,7 +308,7 @@ def _check_partitions(
     for number, info in enumerate(partitions):
         if info.partition != number:
             raise InvalidMap(
-                f"partitions: {info.partition} stands at place {number}; they must be in order"
+                f"partitions: {info.partition} is at position {number}; they must be in order"
             )
         for founder in info.founders:
             if not 1 <= founder < next_replica:

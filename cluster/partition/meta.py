@@ -124,9 +124,10 @@ MetaCommand = (
 
 
 def apply(state: ClusterMap | None, command: MetaCommand) -> MetaResult:
-    """Applies `command` to `state`.
+    """Applies a meta group `command` to the cluster map `state` (None before bootstrap).
 
-    The map epoch increases by one if and only if the cluster map changes.
+    Returns the resulting map, or the reason why nothing changed. The map epoch increases by one if
+    and only if the cluster map changes.
     """
     if isinstance(command, BootstrapCluster):
         return _bootstrap(state, command)

@@ -119,7 +119,7 @@ def cancel_move(state: ClusterMap, command: CancelMove) -> MetaResult:
     if member and member in info.leaving:
         return unchanged(state, f"member {member} is leaving partition {info.partition} already")
     if not info.is_moving or member != info.coming:
-        return refused(state, f"member {member} does not come to partition {info.partition}")
+        return refused(state, f"member {member} is not joining partition {info.partition}")
     staying = [each for each in info.members if each != member]
     members = [*staying, *info.leaving]
     if not members:
@@ -161,6 +161,7 @@ def _with_members(
     leaving: tuple[MemberId, ...],
     coming: MemberId,
 ) -> MetaResult:
+    """Returns a result whose cluster map has the given membership for the partition of `info`."""
     moved = replace(info, members=tuple(members), leaving=leaving, coming=coming)
     partitions = (
         *state.partitions[: info.partition],
@@ -175,8 +176,10 @@ def _those(member: MemberId) -> tuple[MemberId, ...]:
 
 
 def _least_burdened(state: ClusterMap, info: PartitionInfo) -> MemberId:
-    """Returns the member to prefer as leader, keeping the current choice unless a change evens out
-    leader loads."""
+    """Returns the partition's member that leads the fewest partitions for its node's weight.
+
+    On a tie, that is the current preferred leader.
+    """
     led = Counter(each.preferred_leader for each in state.partitions if each is not info)
     weights = {node.replica: node.weight for node in state.nodes}
 

@@ -121,7 +121,7 @@ def add_node(state: ClusterMap, command: AddNode) -> MetaResult:
         if command.incarnation == node.incarnation != 0:
             if command.node_id == node.node_id:
                 return unchanged(state, f"node {node.node_id} belongs to the cluster already")
-            return refused(state, f"node {node.node_id} has these data")
+            return refused(state, f"node {node.node_id} already uses this data directory")
     if state.node(command.node_id) is not None:
         return refused(state, f"another node is called {command.node_id}")
     if command.incarnation == 0:
@@ -174,7 +174,8 @@ def set_draining(state: ClusterMap, command: SetDraining) -> MetaResult:
 
 
 def _too_few_left(state: ClusterMap, node: NodeInfo) -> str:
-    """Returns why too few nodes would remain without `node`, or "" if enough would.
+    """Returns why draining or removing `node` would leave too few nodes for the replication factor,
+    or "" if enough would remain.
 
     Draining nodes do not count as remaining, and their partitions need new nodes too.
     """
@@ -272,8 +273,8 @@ def _outvote(voters: int) -> bool:
 
 
 def _with_new(info: PartitionInfo, old: ReplicaId, new: ReplicaId) -> PartitionInfo:
-    """Returns `info` with `old` replaced by `new`. A leaving member has lost its data, so it is
-    simply dropped."""
+    """Returns `info` with replica `old` replaced by `new`. If `old` was leaving the partition,
+    it is simply dropped, since it has lost its data."""
 
     def successor(member: MemberId) -> MemberId:
         return member_of(new, 0) if replica_of(member) == old else member

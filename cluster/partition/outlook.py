@@ -58,7 +58,8 @@ class PlannerSettings:
 
 
 class Outlook:
-    """The state that the planner works on. It changes with each move that is planned."""
+    """The rebalancing planner's view of the cluster: the map, the reports of nodes and groups,
+    and each node's projected load. It is updated with each move that is planned."""
 
     def __init__(
         self,
@@ -87,7 +88,7 @@ class Outlook:
             if self._silence_s(node) > settings.replace_after_s
             and (node not in self.missed or len(self.missed) == 1)
         ]
-        """The silent nodes whose replicas are moved to other nodes. `missed` nodes are left out if
+        """The silent nodes whose replicas are moved to other nodes. `missing` nodes are left out if
         there are several at once, which suggests a network partition rather than a dead disk."""
         self.suited = [node.replica for node in cluster_map.nodes if self._is_suited(node)]
         """The nodes that may receive replicas."""
@@ -113,7 +114,10 @@ class Outlook:
         return self.groups.get(group_of(info.partition))
 
     def waits(self, replica: ReplicaId, reason: str) -> None:
-        """Records what a node is waiting for. Only the first, most urgent reason is kept."""
+        """Records why the moves that concern node `replica` are blocked, to show to operators.
+
+        Only the first, most urgent reason is kept.
+        """
         self.waiting.setdefault(replica, reason)
 
     def excess(self, replica: ReplicaId) -> float:
@@ -162,9 +166,11 @@ class Outlook:
         )
 
     def can_move(self, info: PartitionInfo, old: MemberId) -> bool:
-        """Returns whether both `is_free` and `can_send` are true, and records any reason to wait.
+        """Returns whether a move can replace member `old` now, and its sender is not busy with
+        another.
 
-        Used for urgent moves. If such a move is blocked, load balancing waits for it.
+        Otherwise records the reason to wait. Used for urgent moves: if such a move is blocked, load
+        balancing waits for it.
         """
         group, partition = self.group(info), info.partition
         if group is None:

@@ -33,7 +33,7 @@ M = TypeVar("M", bound=int)
 
 @dataclass(frozen=True, slots=True)
 class LedReplica:
-    """What a leader knows about the voters that could take over its group."""
+    """The voters to which a leader could transfer its group's leadership, with their lag."""
 
     lags: Mapping[ReplicaId, int]
     """How many entries each other voter lags. Omits voters that were not heard from recently."""

@@ -54,7 +54,8 @@ def plan(
     settings: PlannerSettings,
     hash64: Callable[[bytes], int],
 ) -> Plan:
-    """Returns the next few commands, or none if nothing needs to be done or can be done.
+    """Returns the next meta group commands that repair, drain or balance the cluster, and the
+    reasons why other moves are blocked.
 
     `nodes` has the latest report of each node, and `groups` of each group that has a leader. A node
     sends at most one partition and receives at most one at a time.
@@ -93,6 +94,7 @@ def _descriptions(
 
 
 def _note_silence(outlook: Outlook) -> None:
+    """Records, for each unreachable node whose replicas are not being replaced yet, why not."""
     names = [node.node_id for node in outlook.missed]
     for node in outlook.missed:
         if len(names) > 1:

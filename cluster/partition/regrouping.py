@@ -58,7 +58,7 @@ def membership_step(
 def meta_step(members: Members, wanted: Members, lags: Mapping[MemberId, int]) -> Members | None:
     """Returns the meta group's next membership on the way to `wanted`, or None if none is due.
 
-    Stricter than `membership_step`, because a node may have died just before it was chosen as a
+    Stricter than `next_membership`, because a node may have died just before it was chosen as a
     voter. Each new voter, and a majority of all voters after the step, must have no lag at all.
     Such a member has acknowledged the cluster map that names the new voters, so it was alive after
     they were chosen.

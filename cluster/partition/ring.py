@@ -33,7 +33,7 @@ def virtual_nodes(node_id: NodeId, hash64: Callable[[bytes], int]) -> tuple[int,
 
 
 def distance(point: int, spots: Sequence[int]) -> int:
-    """Returns the ring distance from `point` upward to the nearest of the sorted `spots`."""
+    """Returns the ring distance from `point` upward to the nearest of the sorted `positions`."""
     place = bisect_left(spots, point)
     return (spots[place % len(spots)] - point) % HASH_SPACE
 
@@ -110,12 +110,13 @@ class _Room:
         self._others_allowed = self._count - max(0, scarce - excess)
 
     def allows(self, owner: int) -> bool:
-        """Returns whether the current point may use the node. False is final for this point."""
+        """Returns whether node number `owner` may be assigned to the current point without
+        leaving too little capacity for later points. False is final for this point."""
         free = self._room[owner]
         return free >= self._left or (free > 0 and self._others_allowed > 0)
 
     def take(self, owner: int) -> None:
-        """Uses one of the node's slots for the current point."""
+        """Assigns node number `owner` to the current point, which uses one unit of its capacity."""
         if self._room[owner] < self._left:
             self._others_allowed -= 1
         self._room[owner] -= 1

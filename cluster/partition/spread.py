@@ -36,7 +36,8 @@ def _improvement(
     chosen: Sequence[ReplicaId],
     loads: dict[ReplicaId, int],
 ) -> list[tuple[int, ReplicaId]]:
-    """Returns a chain of reassignments that lowers the sum of squares; empty if it is minimal."""
+    """Returns a chain of (item, new replica) reassignments that makes `loads` more even, by
+    lowering their sum of squares. Returns [] if that sum is minimal."""
     enough = min(loads.values(), default=0) + 1
     for source in sorted(loads, key=lambda replica: (-loads[replica], replica)):
         if loads[source] <= enough:

@@ -23,7 +23,11 @@ _TRIED_MAX: Final = 1000
 
 
 def zone_swaps(outlook: Outlook, movable: Iterable[PartitionId]) -> list[Move]:
-    """Returns the moves, two per swap, of all useful swaps that can run concurrently."""
+    """Returns moves that spread replicas over more zones without changing any node's load.
+
+    The moves come in pairs, by which two of the `movable` partitions swap a member. All can run
+    concurrently.
+    """
     if len(set(outlook.zones.values())) == len(outlook.zones):
         return []
     used = {

@@ -38,10 +38,10 @@ class MembershipChange:
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The members of a group. Implements `Electorate`; raises ValueError on inconsistent sets.
+    """The voters and learners of a Raft group. Raises ValueError if the sets are inconsistent.
 
     A joining replica has an empty configuration until it hears from the group's leader, and does
-    not campaign meanwhile.
+    not campaign meanwhile. Implements `VoterSets`.
     """
 
     voters: frozenset[MemberId] = _NOBODY
@@ -59,11 +59,12 @@ class Configuration:
         if both:
             raise ValueError(f"{sorted(both)} cannot be voters and learners at once")
         if not self.demoted <= self.outgoing - self.voters:
-            raise ValueError(f"not all of {sorted(self.demoted)} are voters that go")
+            raise ValueError(f"not all of {sorted(self.demoted)} are outgoing voters")
 
     @property
     def is_joint(self) -> bool:
-        """Whether majorities of two sets of voters are needed."""
+        """Whether the group is in joint consensus, and so needs majorities of old and new
+        voters."""
         return bool(self.outgoing)
 
     @property
@@ -77,7 +78,8 @@ class Configuration:
         return self.voters | self.outgoing | self.learners
 
     def elects(self, replica: MemberId) -> bool:
-        """Returns whether `replica` has a vote."""
+        """Returns whether `replica` is a voter, counting the outgoing voters of a joint
+        consensus."""
         return replica in self.voters or replica in self.outgoing
 
     def peers_of(self, replica: MemberId) -> tuple[MemberId, ...]:

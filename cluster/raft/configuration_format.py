@@ -1,7 +1,7 @@
 """The encoding of a configuration: the payload of a MEMBERSHIP entry, on disk and on the wire.
 
 ```
-u8 version = 1 | voters | outgoing | learners | demoted       each: u16 n | n × u64 replica, rising
+u8 version = 1 | voters | outgoing | learners | demoted       each: u16 n | n × u64 replica, sorted
 ```
 
 All integers are little-endian. The encoding is canonical: equal configurations have equal bytes.
@@ -63,5 +63,5 @@ def _decode_set(payload: bytes, position: int) -> tuple[frozenset[MemberId], int
         raise ValueError("the configuration ends early")
     ids = unpack_from(f"<{count}Q", payload, start)
     if any(one >= other for one, other in pairwise(ids)):
-        raise ValueError(f"the replicas {ids} do not rise")
+        raise ValueError(f"the replicas {ids} are not in ascending order")
     return frozenset(map(MemberId, ids)), end

@@ -121,10 +121,11 @@ class Raft(ReplicaView):
             leader.on_snapshot_failed(request.to, request.snapshot.index)
 
     def read_index(self, context: int, now_us: int | None = None) -> None:
-        """Requests a ReadState for `context`. The request is dropped if leadership is lost.
+        """Requests a read index for a linearizable read, which the host identifies by `context`.
 
-        `now_us` is needed for lease reads (lease.py), and must be taken after the read arrived.
-        Raises NotLeader or TooManyReads.
+        The result arrives as a ReadState, unless leadership is lost first. `now_us` is needed for
+        lease reads (lease.py), and must be taken after the read arrived. Raises NotLeader or
+        TooManyReads.
         """
         self._require_leader().reads.add(context, now_us)
         if self._state.quiet:
@@ -134,9 +135,9 @@ class Raft(ReplicaView):
         """Starts one leadership check (a ReadIndex round) for all waiting reads, without
         heartbeats.
 
-        The host itself then asks each peer to `confirm`. Returns the check's number, or 0 if the
-        host need not ask: no peer is needed, or heartbeats will carry the check. Heartbeats also
-        retry a check whose responses were lost.
+        The host itself then asks each peer to call `confirm_leader`. Returns the check's number, or
+        0 if the host need not ask: no peer is needed, or heartbeats will carry the check.
+        Heartbeats also retry a check whose responses were lost.
         """
         leader = self._roles.leader
         return 0 if leader is None else leader.reads.begin_unsent_round()
@@ -199,8 +200,10 @@ class Raft(ReplicaView):
     # Time
 
     def tick(self, now_us: int | None = None) -> None:
-        """Advances by one tick. The current time `now_us` is required if leases are on
-        (lease.py)."""
+        """Advances the election and heartbeat timers by one tick, unless the group is quiescent.
+
+        The current time `now_us` is required if leases are on (lease.py).
+        """
         state = self._state
         if state.quiet:
             return

@@ -85,12 +85,12 @@ class Protection:
         self._until_us: int | None = None if may_have_answered else 0
 
     def renew(self, leader: MemberId) -> None:
-        """Restarts the protection period after a message from `leader`."""
+        """Renews the promise not to help replace `leader`, after a message from it."""
         self._leader = leader
         self._until_us = None
 
     def tick(self, now_us: int) -> None:
-        """Records the current time, and starts the protection period if its start is pending."""
+        """Records the current time. If the promise was just renewed, its period starts now."""
         if now_us < self._now_us:
             raise InvariantViolation(f"the clock went back from {self._now_us} to {now_us} us")
         self._now_us = now_us
@@ -116,8 +116,8 @@ class Lease:
         """Unconfirmed heartbeat rounds, as (round, time at which it was passed to the host)."""
 
     def begin_round(self, number: int, now_us: int) -> None:
-        """Records when heartbeat round `number` is sent. A lease that the round earns starts
-        then."""
+        """Records that heartbeat round `number` is sent at `now_us`. If a majority confirms that
+        round, the lease counts from this time."""
         self._observe(now_us)
         if len(self._rounds) < _ROUNDS_MAX:
             self._rounds.append((number, now_us))

@@ -4,7 +4,7 @@ that no `Ready` has passed to the host yet.
 ```
    first_index …             persisted …          _offset …        last_index
    ├──── in LogStorage, persisted ──┼── in flight ──┼── unstable ────┤
-                     commit ≤ last_index;  handed_out ≤ min(commit, persisted)
+                     commit ≤ last_index;  applying ≤ min(commit, persisted)
 ```
 
 A snapshot (dissertation 5.3) replaces the whole log. The log then starts after the snapshot's
@@ -178,7 +178,7 @@ class RaftLog:
             if entries[0].index <= self.last_index:
                 self._cut(entries[0].index)
         if entries[0].index != self.last_index + 1:
-            raise InvariantViolation(f"entry {entries[0].index} put behind {self.last_index}")
+            raise InvariantViolation(f"entry {entries[0].index} does not follow {self.last_index}")
         self._unstable.extend(entries)
         self.last_index = entries[-1].index
         self.last_term = entries[-1].term
@@ -242,7 +242,7 @@ class RaftLog:
 
     def hand_out_snapshot(self, number: int) -> SnapshotMeta | None:
         """Returns the pending snapshot for the `Ready` with `number`. From then on, the host's log
-        starts after the snapshot. Must be called before `hand_out`."""
+        starts after the snapshot. Call it before `take_unstable`."""
         snapshot = self.snapshot
         if snapshot is not None:
             self.snapshot = None
@@ -251,7 +251,8 @@ class RaftLog:
         return snapshot
 
     def hand_out(self, number: int) -> tuple[Entry, ...]:
-        """Passes the unstable entries to the host, as part of the `Ready` with `number`."""
+        """Returns the entries that the host has yet to persist, and records them as in flight in
+        the `Ready` with `number`."""
         if not self._unstable:
             return ()
         entries = tuple(self._unstable)

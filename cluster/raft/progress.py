@@ -109,7 +109,8 @@ class Progress:
         return self._window_bytes
 
     def room(self) -> int:
-        """Returns how many payload bytes may be sent now. 0 or less means none."""
+        """Returns how many payload bytes flow control allows sending to the follower now. 0 or
+        less means none."""
         if self.state is not ProgressState.REPLICATE:
             is_probe_due = self.state is ProgressState.PROBE and self.owes_request
             return self.bytes_max if is_probe_due else 0
@@ -122,13 +123,15 @@ class Progress:
         return self.owes_request or (self.next <= last_index and self.room() > 0)
 
     def fits(self, size: int) -> bool:
-        """Returns whether a request of `size` bytes fits, assuming that `room()` is positive."""
+        """Returns whether a request of `size` bytes fits in the flow-control window, assuming
+        that `sendable_bytes()` is positive."""
         # A request larger than the whole window is sent when nothing else is in flight. Otherwise
         # it could never be sent.
         return not self._window or size <= self.bytes_max - self._window_bytes
 
     def sent(self, count: int, size: int, now: int) -> None:
-        """Records a request with `count` entries from `next` on, of `size` bytes, at tick `now`."""
+        """Records that an AppendRequest was sent at tick `now`, with `count` entries from index
+        `next` on and `size` bytes of payload."""
         self.owes_request = False
         if now != self._spoke_at:
             self._spoke_at = now
@@ -188,8 +191,11 @@ class Progress:
         return True
 
     def heartbeat_answered(self, last_index: int) -> None:
-        """Schedules a request that checks for lost messages, unless the follower is caught up or is
-        acknowledging the requests in flight."""
+        """After a heartbeat response, schedules an AppendRequest that checks for lost messages.
+
+        Does nothing if the follower has the log up to `last_index`, or is acknowledging the
+        requests in flight.
+        """
         is_moving, self._is_moving = self._is_moving, False
         if is_moving and self.state is ProgressState.REPLICATE:
             return

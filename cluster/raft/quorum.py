@@ -1,6 +1,6 @@
 """Majority arithmetic, independent of the rest of Raft.
 
-Every function takes an `Electorate` rather than a plain set. Joint consensus (dissertation 4.3)
+Every function takes `VoterSets` rather than a plain set. Joint consensus (dissertation 4.3)
 needs a majority of each of two sets, and only this module has to know that.
 """
 
@@ -29,7 +29,7 @@ class Electorate(Protocol):
 
 @unique
 class Tally(Enum):
-    """The state of an election."""
+    """The result of an election so far: still open, won or lost."""
 
     OPEN = "open"
     WON = "won"
@@ -39,7 +39,7 @@ class Tally(Enum):
 def agreed(electorate: Electorate, reached: Callable[[MemberId], int]) -> int:
     """Returns the highest value, such as a match index, that a majority has reached.
 
-    `reached` returns the value of one voter.
+    `value_of` returns the value of one voter.
     """
     value = _agreed(electorate.voters, reached)
     outgoing = electorate.outgoing
@@ -55,7 +55,8 @@ def is_majority(electorate: Electorate, present: Callable[[MemberId], bool]) -> 
 
 
 def tally(electorate: Electorate, votes: Mapping[MemberId, bool]) -> Tally:
-    """Returns the state of an election. Votes from outside the electorate are ignored."""
+    """Returns whether an election is won, lost or still open. `votes` says who granted or
+    refused a vote; those of non-voters are ignored."""
     incoming = _tally(electorate.voters, votes)
     outgoing = _tally(electorate.outgoing, votes) if electorate.outgoing else Tally.WON
     if Tally.LOST in (incoming, outgoing):

@@ -60,7 +60,8 @@ class Reads:
         self.waiting.append(context)
 
     def serve(self, context: int, commit: Index) -> None:
-        """Confirms a read at `commit` immediately, without asking any peer. Raises TooManyReads."""
+        """Adds a read that is already confirmed, as by a lease, with `commit` as its read index.
+        Raises TooManyReads."""
         if len(self.confirmed) >= self._count_max:
             raise TooManyReads(f"{self._count_max} reads wait to be handed out; that is the limit")
         self.confirmed.append(ReadState(context, commit))

@@ -45,11 +45,11 @@ class ElectionTimer:
         self.redraw()
 
     def restart(self) -> None:
-        """Restarts the timer with the same timeout."""
+        """Restarts the election timer with the same timeout."""
         self.elapsed = 0
 
     def redraw(self) -> None:
-        """Restarts the timer with a new random timeout."""
+        """Restarts the election timer with a new random timeout."""
         self.elapsed = 0
         # A sole voter has no leader to wait for.
         self.timeout = 1 if self.alone else self._random.randint(self._min, self._max)
@@ -196,8 +196,8 @@ class ReplicaState:
         )
 
     def hand_out_hard_state(self) -> tuple[HardState | None, bool]:
-        """Returns the hard state for the `Ready` with `number` (None if unchanged), and whether it
-        must be synced."""
+        """Returns the hard state for the `Ready` being assembled (None if unchanged since the
+        last), and whether it must be synced."""
         commit = self.log.commit
         must_sync = self._hard_state_number == self.number
         if not must_sync and self._handed_out_commit == commit:

@@ -12,7 +12,7 @@ _MODULUS: Final = 1 << 64
 
 
 class Contents:
-    """Counts key-value pairs and sums their hashes.
+    """An order-independent checksum of key-value pairs: their count and the sum of their hashes.
 
     The hash of a pair is the 64-bit XXH3 of `u32 key length | key | value`, little-endian. The hash
     of all pairs is their sum modulo 2^64. Versions and revisions are excluded, because a restore

@@ -148,7 +148,7 @@ def payload_bytes(head: bytes) -> int:
     """Returns the payload length in frame header `head`. Raises CodecError if it is too large."""
     length = int.from_bytes(head[:4], "little")
     if length > PAYLOAD_BYTES_MAX:
-        raise CodecError(f"a frame claims {length} bytes; no frame has so many")
+        raise CodecError(f"a frame claims {length} bytes, which exceeds the limit")
     return length
 
 

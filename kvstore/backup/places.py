@@ -1,4 +1,4 @@
-"""Handles the files and streams that backups and exports are written to and read from.
+"""Opens, syncs and renames the files and streams that backups and exports use.
 
 A new file is written under a temporary name, and renamed when it is complete. Devices, pipes and
 standard output count as streams, and are written directly.

@@ -76,8 +76,10 @@ class BackupReader:
         self._file.close()
 
     def chunks(self) -> Iterator[Chunk]:
-        """Yields all chunks in order, verifying each. The file as a whole is verified only after
-        the last chunk."""
+        """Yields the backup's records in verified chunks of (key, record) pairs, in file order.
+
+        The file as a whole is verified only after the last chunk.
+        """
         sections: list[SectionSummary] = []
         while True:
             at = self.position_bytes
@@ -88,10 +90,10 @@ class BackupReader:
                     self._check_footer(file_format.decode_footer(payload), sections, at, file_hash)
                     return
                 if kind is not FrameKind.SECTION_START or len(sections) == self.header.partitions:
-                    raise CodecError(f"a {kind.name} frame stands in the wrong place")
+                    raise CodecError(f"a {kind.name} frame is out of order")
                 start = file_format.decode_start(payload)
                 if start.partition != len(sections):
-                    raise CodecError(f"partition {start.partition} stands in the wrong place")
+                    raise CodecError(f"partition {start.partition} is out of order")
             except CodecError as problem:
                 raise self._damaged(at, str(problem)) from problem
             self._digest.update(frame)
@@ -107,11 +109,11 @@ class BackupReader:
                 kind, payload, frame = self._frame()
                 self._digest.update(frame)
                 if kind is not FrameKind.USERS:
-                    raise CodecError(f"a {kind.name} frame stands in the wrong place")
+                    raise CodecError(f"a {kind.name} frame is out of order")
                 if not payload:
                     return decode_access(bytes(data))
                 if len(data) + len(payload) > file_format.USERS_BYTES_MAX:
-                    raise CodecError("they are larger than any backup's")
+                    raise CodecError("they exceed the size limit")
                 data += payload
         except CodecError as problem:
             raise self._damaged(at, f"the users are unreadable: {problem}") from problem
@@ -128,7 +130,7 @@ class BackupReader:
                         raise CodecError("a section is not the one that was written")
                     return
                 if kind is not FrameKind.ROWS:
-                    raise CodecError(f"a {kind.name} frame stands in the wrong place")
+                    raise CodecError(f"a {kind.name} frame is out of order")
                 chunk = list(zip(*tally.add(payload), strict=True))
             except CodecError as problem:
                 raise self._damaged(at, str(problem)) from problem
@@ -142,13 +144,13 @@ class BackupReader:
         if len(sections) != self.header.partitions or footer != Footer(
             tuple(sections), records, at, file_hash
         ):
-            raise CodecError("the footer is of another file")
+            raise CodecError("the footer does not match the file's contents")
         if self._file.read(1):
             raise CodecError("there are bytes after the footer")
         self.footer = footer
 
     def _check_prologue(self, data: bytes) -> int:
-        """Returns the format of the file."""
+        """Validates the file's first bytes, and returns its format version."""
         try:
             version = file_format.decode_prologue(data)
         except CodecError as problem:

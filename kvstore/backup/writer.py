@@ -86,7 +86,7 @@ class BackupWriter:
         """Writes the header, and `users` if `header.has_users` is set. Call this once, before any
         other write."""
         if header.has_users != (users is not None):
-            raise InvariantViolation("a header does not say whether users follow")
+            raise InvariantViolation("`users` does not match `header.has_users`")
         self._put(file_format.encode_prologue(header.format_version))
         self._frame(FrameKind.HEADER, file_format.encode_header(header))
         if users is not None:
@@ -111,7 +111,7 @@ class BackupWriter:
         The caller must then restart at the first partition.
         """
         if self._snapshot is None:
-            raise InvariantViolation("a backup starts over that is no snapshot")
+            raise InvariantViolation("only a snapshot backup can start over")
         self._return_to(self._snapshot)
         self._open, self._sections = None, []
 
@@ -136,7 +136,7 @@ class BackupWriter:
         """Ends the data of the partition that is being written."""
         section, self._open = self._open, None
         if section is None:
-            raise InvariantViolation("a section ends that did not begin")
+            raise InvariantViolation("a section was ended without being begun")
         self._frame(FrameKind.SECTION_END, file_format.encode_end(end))
         start, mark = section
         self._sections.append(SectionSummary(mark.offset, start, end))

@@ -25,6 +25,6 @@ def read_client_file(names: Collection[str]) -> tuple[Path, dict[str, str]]:
     found = {name.replace("_", "-"): str(value) for name, value in read_settings(path).items()}
     if strangers := sorted(found.keys() - set(names)):
         raise ConfigurationError(
-            f"config file {path} has {strangers[0]}, which is none of {', '.join(names)}"
+            f"config file {path} has unknown option {strangers[0]}; valid: {', '.join(names)}"
         )
     return path, found

@@ -51,7 +51,10 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
         "Remove a drained node, or one that will not come back.",
     ),
     "rebalance": ("", "Show, pause and resume the rebalancing of partitions."),
-    "rebalance status": ("admin.nodes", "Show whether partitions move, and what waits."),
+    "rebalance status": (
+        "admin.nodes",
+        "Show whether partitions are moving, and what blocks moves.",
+    ),
     "rebalance pause": ("admin.nodes", "Pause rebalancing."),
     "rebalance resume": ("admin.nodes", "Resume rebalancing."),
     "user": ("", "Manage users and their tokens."),
@@ -146,7 +149,7 @@ SECTIONS: Final = {
 """The headings of `kvstore --help`, each with its commands."""
 
 NODE: Final = "serve"
-"""The command that takes node settings instead of the shared options."""
+"""The only command that takes node settings instead of client options such as --endpoints."""
 _ABOUT: Final = "A distributed key-value store: partitioned, replicated, durable, linearizable."
 _ALONE: Final = {
     "--version": "Print the version.",
@@ -197,7 +200,10 @@ _ELSEWHERE: Final = {
 
 
 def find(words: Sequence[str]) -> tuple[str, Sequence[str]]:
-    """Returns the command or group that `words` begin with, and the remaining words."""
+    """Splits a command line into the name of its command or group, and the remaining words.
+
+    Raises ConfigurationError for an unknown command.
+    """
     name, rest = "", words
     while rest and not rest[0].startswith("-") and is_group(name):
         deeper = f"{name} {rest[0]}".strip()
@@ -208,7 +214,7 @@ def find(words: Sequence[str]) -> tuple[str, Sequence[str]]:
 
 
 def is_group(name: str) -> bool:
-    """Returns whether `name` is a group of commands, as kvstore itself is."""
+    """Returns whether `name` only groups subcommands, as `local` does. "" is kvstore itself."""
     return not name or not COMMANDS[name][0]
 
 
@@ -261,7 +267,7 @@ def _parser_of_group(name: str) -> Parser:
 
 def _refuse(group: str, word: str) -> NoReturn:
     """Raises ConfigurationError for an unknown command, with a suggestion."""
-    from kvstore.spelling.misspelt import nearest  # noqa: PLC0415 - only now
+    from kvstore.spelling.misspelt import nearest  # noqa: PLC0415 - only for this error
 
     if not group:
         for here, words in _ELSEWHERE.items():

@@ -84,7 +84,10 @@ def candidates(before: Sequence[str], text: str) -> dict[str, str]:
 
 
 def answer(instruction: str, environment: Mapping[str, str]) -> int:
-    """Prints candidates for a shell's script. `instruction` is the value of _KVSTORE_COMPLETE."""
+    """Prints the tab completions that a shell's completion script requests. Returns the exit code.
+
+    `instruction` names the shell, as in "complete_bash". `environment` holds the command line.
+    """
     shell = instruction.removeprefix("complete_")
     if shell == "bash":
         words = _split(environment.get("COMP_WORDS", ""))
@@ -130,13 +133,13 @@ def _lines(shell: str, found: Mapping[str, str]) -> Iterator[str]:
 
 
 def show_script() -> int:
-    """Prints the script for the user's shell."""
+    """Prints the tab-completion script for the user's shell, and returns the exit code."""
     write_line(_SCRIPTS[_current_shell()])
     return ExitCode.DONE
 
 
 def install_script() -> int:
-    """Installs the script for the user's shell."""
+    """Installs the tab-completion script for the user's shell, and returns the exit code."""
     shell = _current_shell()
     if shell not in _FILES:
         raise ConfigurationError(
@@ -152,7 +155,7 @@ def install_script() -> int:
         if line not in before:
             with read_at_start.open("a", encoding="utf-8") as file:
                 file.write(f"\n{line}\n")
-    write_line(f"{path} completes kvstore in each {shell} that starts from now on")
+    write_line(f"installed {path}; tab completion works in new {shell} sessions")
     return ExitCode.DONE
 
 

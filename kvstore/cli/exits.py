@@ -102,13 +102,13 @@ def guarded(work: Callable[[], int]) -> int:
 
 
 def no_such_key(key: bytes) -> int:
-    """Reports a missing key, and returns the exit code."""
+    """Prints that `key` does not exist, and returns exit code 1."""
     say(f"there is no key {shortened(key)}")
     return ExitCode.NO
 
 
 def complain(message: str) -> None:
-    """Prints an error after all earlier output, and shortens it if it is very long."""
+    """Flushes standard output, and prints `message` on standard error, shortened if very long."""
     flush_or_discard()
     if len(message) > _MESSAGE_MAX:
         half = _MESSAGE_MAX // 2
@@ -118,7 +118,7 @@ def complain(message: str) -> None:
 
 
 def _lost(lost: OutputLost) -> ExitCode:
-    """Reports lost output, and returns the exit code."""
+    """Reports that standard output could not be written, and returns the exit code for that."""
     discard_output()
     if lost.done:
         complain(f"done, but the result could not be written to standard output: {lost}")

@@ -11,7 +11,7 @@ try:
     from kvstore.cli.fast.run import run_at_once
     from kvstore.cli.fast.short_call import NotDone
     from kvstore.cli.printing import prepare_streams
-except KeyboardInterrupt:  # Ctrl-C during imports exits as in `guarded`
+except KeyboardInterrupt:  # Ctrl-C during imports exits as in `run_reporting_errors`
     exec("")  # noqa: S102 - see there
     sys.exit(130)
 
@@ -23,7 +23,7 @@ def run_process() -> None:
     """
     code = main()
     if "kvstore.cli.run" not in sys.modules:
-        # A short command has flushed its output, and has no threads or open files. Shutting down
+        # The fast path has flushed its output, and has no threads or open files. Shutting down
         # the interpreter and OpenSSL would take a seventh of its time.
         os._exit(code)
     sys.exit(code)
@@ -47,11 +47,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _run(argv: Sequence[str]) -> int:
-    """Tries the fast path for short commands, and falls back to `run`, which loads the client."""
+    """Runs a command line and returns its exit code. Simple commands such as `get` first try the
+    fast path, which avoids importing the client."""
     try:
         return run_at_once(argv)
     except NotDone as problem:
         identity = problem.identity
-    from kvstore.cli.run import run  # noqa: PLC0415 - the rest takes long to load
+    from kvstore.cli.run import run  # noqa: PLC0415 - slow to import
 
     return run(argv, identity=identity)

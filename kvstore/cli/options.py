@@ -90,7 +90,7 @@ history.
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The shared options. A field is None if its option was not given."""
+    """The options that all commands share, such as --endpoints. None means not given."""
 
     endpoints: str | None = None
     timeout_s: float | None = None
@@ -104,7 +104,8 @@ class Options:
     token: str | None = field(default=None, repr=False)
     """The token to use if there is no `token_file`."""
     identity: bytes | None = field(default=None, repr=False)
-    """The client id under which the fast path may have written already (cli/fast/short_call.py)."""
+    """The client id of a write that the fast path (cli/fast) has sent without getting a result.
+    The full client retries under this id, so that the write is applied only once."""
 
     def over(self, below: Options) -> Options:
         """Returns these options, with unset fields taken from `below`."""
@@ -162,7 +163,11 @@ class Options:
             raise ConfigurationError(str(problem)) from problem
 
     def run(self, work: Callable[[AsyncClient], Awaitable[T]]) -> T:
-        """Runs `work` with the shell's client, or else with a new one on a new event loop."""
+        """Runs the async function `work` with a client, and returns its result.
+
+        Inside `kvstore shell` this reuses the shell's client and event loop; otherwise both are
+        new.
+        """
         try:
             if self.connection is not None:
                 return self.connection.run(self, work)
@@ -181,8 +186,9 @@ class Options:
     ) -> None:
         """Prints one result in the format of --output.
 
-        `plain` is the simple format: bytes for a raw value, text for a line. The fields in `more`
-        appear only in JSON. Keys and values are bytes.
+        `result` has the fields for JSON and tables, with keys and values as bytes. `plain` is what
+        the simple format prints: bytes for a raw value, text for a line. The fields in `json_only`
+        appear only in JSON.
         """
         if self.output is Output.JSON:
             said = {n: to_json(v) if isinstance(v, bytes) else v for n, v in result.items()}
@@ -300,7 +306,7 @@ def _advice(endpoints: str) -> str:
 
 
 def add_shared_options(parser: Parser) -> None:
-    """Adds the shared options, except those that the command defines itself."""
+    """Adds --endpoints and the other shared options, unless the command defines them itself."""
     shared = parser.add_argument_group("options of all commands")
     for name, settings in _SHARED.items():
         if not parser.has_option(name):
@@ -322,10 +328,9 @@ SHARED_DESTS: Final = tuple(map(_place, _SHARED))
 
 
 def options_from_environment(parser: Parser) -> Options:
-    """Returns the shared options from the environment, with the user's config file as a fallback.
-    Warns of misspelt variables.
+    """Reads the shared options from KVSTORE_* variables, falling back to the user's config file.
 
-    `parser` is any parser with the shared options.
+    Warns of misspelt variables. `parser` converts the values, and must have the shared options.
     """
     variables = {name: f"KVSTORE_{name[2:].upper().replace('-', '_')}" for name in _SHARED}
     known = {*variables.values(), _TOKEN, VARIABLE}
@@ -358,10 +363,10 @@ def write_rows(
     *,
     names: int = 1,
 ) -> None:
-    """Writes a table, or a line for each row: KIND CELL … column=cell column=cell …
+    """Prints `rows` as a table if `output` is TABLE, and otherwise as one line each.
 
-    The first `names` cells identify the row, and are printed without their column names. None is
-    printed as a dash.
+    A line has the word `kind`, then the first `names` cells, then the other cells as column=cell:
+    "node n1 leads=5". None is printed as a dash.
     """
     shown = (["-" if cell is None else str(cell) for cell in row] for row in rows)
     if output is Output.TABLE:

@@ -41,7 +41,7 @@ _FEW: Final = (None, "?")
 
 
 class Parser(argparse.ArgumentParser):
-    """Parses the words after a command's name.
+    """The argument parser of one command. It parses the words after the command's name.
 
     Options may appear anywhere, and take the next word as their value even if it begins with a
     dash. Negative numbers and all words after `--` are arguments. `nargs` can be None, "?", "+",
@@ -49,7 +49,8 @@ class Parser(argparse.ArgumentParser):
     """
 
     def __init__(self, name: str, text: str) -> None:
-        """`text` is the help: paragraphs, blocks with indented lines, and finally the examples."""
+        """Creates the parser of the command `name`. `text` is its help: paragraphs, blocks with
+        indented lines, and finally the examples."""
         about, _, examples = inspect.cleandoc(text).partition(_EXAMPLES)
         super().__init__(
             prog=f"kvstore {name}".strip(),
@@ -64,13 +65,16 @@ class Parser(argparse.ArgumentParser):
         """The advice for an unexpected extra argument, such as "--prefix {}"."""
 
     def switch(self, name: str, text: str) -> None:
-        """Adds an option without a value."""
+        """Adds the boolean flag `name`, such as --force, with the help `text`."""
         self.add_argument(name, action="store_true", help=text)
 
     def option(
         self, name: str, text: str, convert: Callable[[str], Any] = str, **more: Any
     ) -> argparse.Action:
-        """Adds an option with a value. `name` includes the placeholder, as in "--ttl TIME"."""
+        """Adds an option with the help `text`, whose value `convert` parses.
+
+        `name` includes the placeholder, as in "--ttl TIME".
+        """
         flag, metavar = name.split(" ")
         return self.add_argument(flag, metavar=metavar, type=convert, help=text, **more)
 
@@ -94,7 +98,10 @@ class Parser(argparse.ArgumentParser):
         return dict.fromkeys(map(str, found), "")
 
     def converted(self, name: str, text: str, source: str) -> Any:
-        """Converts `text` to a value of the option `name`. Errors name `source`."""
+        """Converts `text` to a value of the option `name`. Raises ConfigurationError.
+
+        `source` says where the text came from, such as an environment variable, for the error.
+        """
         return self._converted(self._option_string_actions[name], source, text)
 
     def read(self, words: Sequence[str]) -> argparse.Namespace:
@@ -124,7 +131,7 @@ class Parser(argparse.ArgumentParser):
         raise ConfigurationError(f"{message} (see {self.prog} --help)")
 
     def _apart(self, words: Sequence[str]) -> tuple[list[_Option], list[str]]:
-        """Separates options from arguments."""
+        """Splits `words` into options with their values, and positional arguments."""
         takes_rest = any(each.nargs == argparse.REMAINDER for each in self._actions)
         options: list[_Option] = []
         arguments: list[str] = []
@@ -171,7 +178,7 @@ class Parser(argparse.ArgumentParser):
         return rest.popleft()
 
     def _refuse(self, name: str) -> NoReturn:
-        from kvstore.spelling.misspelt import nearest  # noqa: PLC0415 - only now
+        from kvstore.spelling.misspelt import nearest  # noqa: PLC0415 - only for this error
 
         word = name.lstrip("-")
         names = [each[2:] for each in self.option_names()]
@@ -259,7 +266,7 @@ DURATION_S_MAX: Final = 100 * 366 * 86400.0
 
 
 def from_argument(text: str) -> bytes:
-    """Returns the bytes of an argument, even if they are not UTF-8."""
+    """Returns the original bytes of a command-line argument, even if they are not UTF-8."""
     return os.fsencode(text)
 
 
@@ -284,7 +291,11 @@ def number(least: float | None = 0, most: float | None = None) -> Callable[[str]
 def within(
     least: float | None, most: float | None, convert: Callable[[str], N], wanted: str
 ) -> Callable[[str], N]:
-    """Wraps `convert` in a check of inclusive bounds. `wanted` describes the valid values."""
+    """Returns an argument converter that applies `convert`, and checks the inclusive bounds.
+
+    For invalid text, the converter raises ValueError with `expected`, a description of the valid
+    values.
+    """
 
     def checked(text: str) -> N:
         with suppress(ValueError):

@@ -69,7 +69,7 @@ def write_json(record: Mapping[str, object]) -> None:
 
 
 def write_table(columns: Sequence[str], rows: Iterable[Sequence[object]], title: str = "") -> None:
-    """Draws a table on standard output. Keys and values are bytes."""
+    """Prints a table on standard output. Cells may be bytes; control characters are escaped."""
     from rich.box import SIMPLE_HEAD  # noqa: PLC0415 - only tables need it
     from rich.console import Console  # noqa: PLC0415
     from rich.table import Table  # noqa: PLC0415
@@ -95,9 +95,9 @@ def _as_cell(value: object) -> str:
 
 @contextmanager
 def reporting_change() -> Iterator[None]:
-    """Wraps the printing of a successful write.
+    """Encloses the code that prints the result of a successful write, and flushes the output.
 
-    If the output is lost, even to a closed pipe, the error says that the write was applied.
+    If printing fails, even on a closed pipe, the OutputLost error says that the write was applied.
     """
     try:
         yield
@@ -151,7 +151,7 @@ def prepare_streams() -> None:
             os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)
     codecs.register_error(_ERRORS, _escaped)
     if not sys.stdin:
-        sys.stdin = open(_INPUT, closefd=False)  # noqa: SIM115 - it stays
+        sys.stdin = open(_INPUT, closefd=False)  # noqa: SIM115 - stays open
     sys.stdout = _text(_Output(_OUTPUT, "wb", closefd=False), sys.stdout)
     sys.stderr = _text(_Errors(_ERROR, "wb", closefd=False), sys.stderr)
 
@@ -173,6 +173,8 @@ def flush_or_discard() -> None:
 
 
 class _Output(io.FileIO):
+    """Standard output. Turns write errors into OutputLost."""
+
     def write(self, data: ReadableBuffer, /) -> int:
         """Writes to standard output, waiting while a pipe is full. Raises OutputLost."""
         try:
@@ -210,7 +212,7 @@ def _text(raw: io.FileIO, before: TextIO | None) -> TextIO:
 
 
 def _escaped(problem: UnicodeError) -> tuple[str | bytes, int]:
-    """Replaces characters that the encoding does not have."""
+    """Replaces characters that the stream cannot encode with ASCII. A codec error handler."""
     if not isinstance(problem, UnicodeEncodeError):
         raise problem
     characters = problem.object[problem.start : problem.end]

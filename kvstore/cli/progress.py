@@ -13,7 +13,7 @@ from typing import Final
 from kvstore.cli.printing import say
 
 Advance = Callable[[int, int], None]
-"""A progress callback. It gets the position (in the units of the total) and the records done."""
+"""Called with the current position, in the units of the total, and the number of items done."""
 
 _BAR_AFTER_S: Final = 1.0
 _BAR_EVERY_S: Final = 0.1
@@ -25,7 +25,8 @@ _LINE_EVERY_S_MAX: Final = 60.0
 def progress(total: int | None, *, lines: str, unit: str = "records") -> Iterator[Advance]:
     """Shows a progress bar on a terminal, and occasional lines elsewhere. Quick work shows nothing.
 
-    `total` is None if unknown. `lines` names the activity, and `unit` what is counted.
+    Yields a callback that takes the position out of `total` (None if unknown), and the number of
+    items done. `label` names the activity, such as "importing", and `unit` names the items.
     """
     if not sys.stderr.isatty() or os.environ.get("TERM") == "dumb":
 
@@ -80,8 +81,9 @@ def telling() -> Iterator[Callable[[str], None]]:
 
 
 def printing_progress(lines: str) -> AbstractContextManager[Advance]:
-    """Shows progress for a command that prints results, but only if they go to a file. Elsewhere
-    the results are visible, and would be mixed with the progress.
+    """Shows progress like `progress`, but only if standard output is redirected to a file.
+
+    Otherwise the command's results are visible, and would be mixed with the progress.
     """
     with suppress(OSError):
         if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):

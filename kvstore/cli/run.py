@@ -14,8 +14,9 @@ from kvstore.cli.printing import OutputLost, write_line
 def run(argv: Sequence[str], below: Options | None = None, *, identity: bytes | None = None) -> int:
     """Runs the command in `argv` and returns its exit code; raises what the command raises.
 
-    `below` supplies the shared options that `argv` lacks; by default they come from the
-    environment. `identity` is the client id under which the fast path may have written already.
+    `defaults` supplies the shared options that `argv` lacks; if None, the environment does.
+    `client_id` is set if the fast path has already sent the command's write. Retrying under the
+    same id applies the write only once.
     """
     top = parser_of("")
     before = top.read(argv or ["--help"])

@@ -65,7 +65,10 @@ def _shell(options: Options, typed: Namespace) -> int:
 
 
 def _run_lines(shell: _Shell, is_strict: bool, keep_history: bool) -> int:
-    """Runs all lines of standard input, and returns the shell's exit code."""
+    """Runs each line of standard input as a command, and returns the shell's exit code.
+
+    With `is_strict`, stops at the first command that fails.
+    """
     is_interactive = sys.stdin.isatty()
     with ExitStack() as stack:
         if is_interactive:
@@ -85,7 +88,7 @@ def _run_lines(shell: _Shell, is_strict: bool, keep_history: bool) -> int:
             except KeyboardInterrupt:  # just before or after the command
                 code = ExitCode.INTERRUPTED
             if code == ExitCode.INTERRUPTED and is_interactive:
-                say("interrupted; what was under way may or may not have been done")
+                say("interrupted; the command may or may not have taken effect")
             if code in ends_with or (is_strict and code != ExitCode.DONE):
                 return code
     return ExitCode.DONE
@@ -106,7 +109,7 @@ class _Shell:
             case [] | ["quit" | "exit"] as ending:
                 self.is_ended = bool(ending)
             case ["quit" | "exit", *_]:
-                raise ConfigurationError("exit and quit take nothing beside them")
+                raise ConfigurationError("exit and quit take no arguments")
             case ["help"] | ["help", "help" | "timing" | "exit" | "quit"]:
                 for name, what in {**inside(), **BUILT_IN}.items():
                     if what and name not in OUTSIDE_ONLY:
@@ -172,7 +175,7 @@ def _typed_line() -> str | None:
 
 @contextmanager
 def line_editing(keep_history: bool) -> Iterator[None]:
-    """Gives `input` editing, completion and history, if Python has readline."""
+    """Enables line editing, completion and history for `input()`, if readline is available."""
     try:
         import readline  # noqa: PLC0415 - it sets up the terminal
     except ImportError:
@@ -212,7 +215,7 @@ def completions(before: list[str], text: str) -> list[str]:
 @contextmanager
 def _history(readline: Any) -> Iterator[None]:
     """Loads the history, and saves it at the end."""
-    from kvstore.local.state import default_folder  # noqa: PLC0415 - for people only
+    from kvstore.local.state import default_folder  # noqa: PLC0415 - interactive use only
 
     try:
         path = default_folder().parent / "history"

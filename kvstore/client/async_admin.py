@@ -173,6 +173,7 @@ class AsyncAdmin(ClientView[V]):
 
 
 def _groups(partitions: Sequence[int] | None, count: int) -> list[GroupId]:
+    """Returns the Raft groups of `partitions`; for None, of all `count` and the meta group."""
     if partitions is None:
         return [META_GROUP, *(group_of(PartitionId(number)) for number in range(count))]
     for number in partitions:

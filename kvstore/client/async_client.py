@@ -111,6 +111,10 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         return self._sharing(codec, codec.value_of)
 
     def _sharing(self, codec: Codec[T] | None, value_of: Callable[..., T]) -> AsyncClient[T]:
+        """Returns a client with another codec that shares this one's connections.
+
+        `value_of` extracts and decodes the value of a stored record.
+        """
         view: AsyncClient[Any] = copy(self)
         view._codec, view._value_of = codec, value_of
         return view
@@ -555,7 +559,7 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         """
         if prefix is None and start is None and end is None:
             raise InvalidArgument(
-                "delete_range needs prefix, start or end; start=b'' is for all keys there are"
+                "delete_range needs prefix, start or end; to delete all keys, pass start=b''"
             )
         wanted = asked_range(self._prefix, prefix, start, end)
         return await delete_keys(

@@ -104,6 +104,7 @@ class AsyncReader(ClientView[V]):
         return client
 
     def _set_up(self, core: Core, near_cache_bytes: int, traces: ClientTraces | None) -> None:
+        """Initializes the client around the shared `core`, with an optional cache and tracing."""
         super().__init__(core)
         self._near_cache: NearCache | None = None
         if near_cache_bytes != 0:
@@ -137,7 +138,7 @@ class AsyncReader(ClientView[V]):
         return f"<{type(self).__name__} of {self._core}{prefix}>"
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("an AsyncClient holds connections and cannot be pickled; make one there")
+        raise TypeError("an AsyncClient cannot be pickled; create one in each process instead")
 
     async def __aenter__(self) -> Self:
         return self
@@ -210,6 +211,7 @@ class AsyncReader(ClientView[V]):
     async def _read(
         self, key: bytes | str, consistency: Level, timeout_s: float | None
     ) -> bytes | None:
+        """Returns the encoded record of `key` or None, from the near cache if possible."""
         full = self._full(key)
         if consistency is not _LINEARIZABLE:
             near = self._near_cache
@@ -225,6 +227,10 @@ class AsyncReader(ClientView[V]):
     async def _read_at(
         self, key: bytes, kind: type[Section], bound: Bound, timeout_s: float | None
     ) -> tuple[bytes | None, Receipt]:
+        """Reads the prefixed `key` from a node. Returns its encoded record or None, and a receipt.
+
+        `kind` selects the consistency level, and `bound` is the freshness that the read requires.
+        """
         calls = self._key_calls
         dispatcher, deadline_s = calls.begun(timeout_s) or await calls.begin(timeout_s)
         dispatcher.routing.limits.check_key(key)
@@ -441,7 +447,7 @@ class AsyncReader(ClientView[V]):
         if not found.view:
             raise InvalidArgument("the cursor does not belong to a pinned consistent scan")
         if found.cluster_id != cluster_id:
-            raise InvalidArgument(f"the cursor is of cluster {found.cluster_id}, not {cluster_id}")
+            raise InvalidArgument(f"the cursor is for cluster {found.cluster_id}, not {cluster_id}")
         closing = close_views(dispatcher, found.view, dispatcher.partitions)
         await asyncio.gather(*closing, return_exceptions=True)
 

@@ -50,7 +50,7 @@ def _variable(name: str) -> str:
 
 
 def _arguments(given: Mapping[str, str], label: Callable[[str], str]) -> dict[str, Any]:
-    """Converts the settings in `given`. `label` names a setting in error messages."""
+    """Converts textual `settings` to constructor arguments. `label` names a setting in errors."""
     arguments: dict[str, Any] = {
         name: given[name] for name in ("endpoints", "token") if name in given
     }

@@ -126,7 +126,10 @@ class ReceiptFuture(Future[T]):
 
 
 def hand_out(futures: Iterable[Future[Any]], receipt: Receipt) -> None:
-    """Appends `receipt` to the list of each pending ReceiptFuture; a shared list gets it once."""
+    """Gives `receipt` to the callers that wait for `futures` and asked which node served them.
+
+    Callers that share a list of receipts get it only once.
+    """
     for future in futures:
         if isinstance(future, ReceiptFuture) and not future.done():
             receipts = future.receipts
@@ -139,5 +142,5 @@ def checked_receipts(receipts: object) -> list[Receipt] | None:
     if receipts is None or isinstance(receipts, list):
         return receipts
     raise InvalidArgument(
-        f"receipts must be a list, which is added to, or None, not {type(receipts).__name__}"
+        f"receipts must be a list to append to, or None, not {type(receipts).__name__}"
     )

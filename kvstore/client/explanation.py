@@ -39,6 +39,7 @@ async def explain(
 
 
 def _held(holder: Holder) -> dict[str, object]:
+    """Returns the JSON object for the transaction that has locked the key."""
     since_s = holder.since_ms / 1000
     return {"transaction": holder.name.hex(), "since_s": since_s, "home": holder.primary}
 
@@ -79,6 +80,7 @@ def explain_key(
 
 
 def _replica(node: NodeStatus, group: GroupStatus) -> dict[str, Any]:
+    """Returns the JSON object for the replica of `group` on `node`."""
     name = node.node_id
     leads = name == group.leader
     return {
@@ -102,6 +104,7 @@ class Read(NamedTuple):
 
 
 def _linearizable(group: GroupStatus, up: int) -> Read:
+    """Explains how a linearizable read would be served while `up` replicas respond."""
     leader, members = group.leader, len(group.replicas)
     needed = members // 2 + 1
     if leader is None:
@@ -121,6 +124,7 @@ def _linearizable(group: GroupStatus, up: int) -> Read:
 
 
 def _session(group: GroupStatus, up: dict[str, int | None], min_index: int | None) -> Read:
+    """Explains how a session read would be served. `up` has each live replica's applied index."""
     if not up:
         return Read((), False, "no replica answered")
     if not min_index:
@@ -140,6 +144,7 @@ def _session(group: GroupStatus, up: dict[str, int | None], min_index: int | Non
 
 
 def _stale(group: GroupStatus, up: tuple[str, ...], max_staleness_s: float | None) -> Read:
+    """Explains how a stale read would be served by the replicas that are `up`."""
     bound = "--max-staleness" if max_staleness_s is None else f"{max_staleness_s:g} s"
     if not up:
         return Read((), False, "no replica answered")

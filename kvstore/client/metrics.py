@@ -74,6 +74,7 @@ class ClientMetrics:
         return lambda address: _MeasuredChannel(open_channel(address), self)
 
     def _answered(self, call: str, took_s: float, response: object) -> None:
+        """Records the duration of a successful call, and counts the rejections in its response."""
         if call not in self.durations:
             self.durations[call] = Histogram()
         self.durations[call].observe(took_s)

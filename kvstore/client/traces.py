@@ -96,6 +96,7 @@ class ClientTraces:
         )
 
     def _current(self) -> CallerSpan | None:
+        """Returns the caller's current span, or None if it is not sampled."""
         span = self._api.get_current_span()
         context = span.get_span_context()
         return _Caller(span, context) if context.trace_flags.sampled and context.is_valid else None
@@ -118,7 +119,7 @@ class ClientTraces:
         return call
 
     def _begin(self, name: str, first: object = None) -> Any:
-        """Starts the span of call `name` with first argument `first`. Returns None if unsampled."""
+        """Starts the span for a call of the method `name`. Returns None if it is not sampled."""
         above = self._api.get_current_span().get_span_context()
         if above.is_valid and not above.trace_flags.sampled:
             return None  # the parent span is not sampled

@@ -13,15 +13,15 @@ from kvstore.operations.arguments import as_bytes
 
 
 class ClientView(Generic[V]):
-    """A key prefix and a codec on top of a Core (the shared client state).
+    """The base class of clients: a key prefix and a value codec on top of shared connections.
 
-    Many can share one Core.
+    The clients that `prefixed` and `with_codec` return share one ClientCore.
     """
 
     def __init__(self, core: Core) -> None:
         self._core = core
         self._key_calls: KeyCalls = core
-        """Starts single-key operations, which `Client` runs in the calling thread."""
+        """Starts single-key operations. `Client` replaces it to run them in the calling thread."""
         self._prefix = b""
         """Prepended to every key. Set by `prefixed`."""
         self._exact: type | None = bytes
@@ -63,7 +63,10 @@ async def connected(client: ClientView[Any], timeout_s: float) -> Begun:
 
 
 def started_dispatcher(client: ClientView[Any]) -> Dispatcher | None:
-    """Returns the dispatcher of `client` if it takes operations now, for a node that queues
-    forwarded calls there. None until the client has the cluster map, and once it is closed."""
+    """Returns the dispatcher (operation queues) of `client`, or None if it is not ready.
+
+    It is ready from the first cluster map until the client is closed. A node uses it to queue the
+    calls that it forwards.
+    """
     dispatcher = client._core.dispatcher
     return dispatcher if dispatcher is not None and dispatcher.is_started else None

@@ -30,7 +30,8 @@ ROWS_BYTES_MAX: Final = VALUE_BYTES_MAX_CEILING + KEY_BYTES_MAX + HEADER_BYTES +
 
 @dataclass(frozen=True, slots=True)
 class SectionStart:
-    """Identifies the point in a partition's history at which its data was read."""
+    """The header of one partition's data in a backup: the log index and revision at which the
+    data was read."""
 
     partition: PartitionId
     applied_index: Index
@@ -42,7 +43,7 @@ class SectionStart:
 
 @dataclass(frozen=True, slots=True)
 class SectionEnd:
-    """The record count and checksum of a partition's data."""
+    """The trailer of one partition's data in a backup: its record count and checksum."""
 
     partition: PartitionId
     records: int
@@ -65,7 +66,7 @@ def decode_rows(data: bytes) -> tuple[list[bytes], list[bytes]]:
     before = b""
     for key in keys:
         if key <= before:
-            raise CodecError(f"key {key!r} stands after {before!r}")
+            raise CodecError(f"key {key!r} is out of order after {before!r}")
         before = key
     for record in records:
         if len(record) < HEADER_BYTES or record[0] != RECORD_FORMAT:
@@ -74,13 +75,13 @@ def decode_rows(data: bytes) -> tuple[list[bytes], list[bytes]]:
 
 
 class SectionTally:
-    """Verifies the chunks of one partition as they arrive, and computes their count and
-    checksum."""
+    """Verifies the backup chunks of one partition as they arrive, and computes the record count
+    and checksum for its trailer."""
 
     __slots__ = ("_digest", "_last_key", "_partition", "_partitions", "records")
 
     def __init__(self, partition: PartitionId, partitions: int) -> None:
-        """`partitions` is the number of partitions in the cluster."""
+        """Starts verifying the chunks of `partition`, in a cluster of `partitions` partitions."""
         self._partition = partition
         self._partitions = partitions
         self._last_key = b""
@@ -91,7 +92,7 @@ class SectionTally:
         """Verifies the next chunk and returns its keys and records. Raises CodecError."""
         keys, records = decode_rows(rows)
         if keys and keys[0] <= self._last_key:
-            raise CodecError(f"key {keys[0]!r} stands after {self._last_key!r}")
+            raise CodecError(f"key {keys[0]!r} is out of order after {self._last_key!r}")
         for key in keys:
             if partition_for(key, self._partitions) != self._partition:
                 raise CodecError(f"key {key!r} does not belong to partition {self._partition}")
@@ -102,5 +103,5 @@ class SectionTally:
         return keys, records
 
     def end(self) -> SectionEnd:
-        """Returns the summary of all chunks added so far."""
+        """Returns the record count and checksum of all chunks added so far."""
         return SectionEnd(self._partition, self.records, self._digest.intdigest())

@@ -85,15 +85,15 @@ def decode_optional_list(
 
 
 def string_at(data: bytes, offset: int, place: int) -> tuple[bytes, int]:
-    """Returns string number `place` of the list at `offset`, and the list's end offset. The list
-    must have no absent strings."""
+    """Returns string number `index` of the encoded list at `offset`, and the list's end offset.
+    The list must have no absent strings."""
     lengths, start = _lengths(data, offset)
     begin = start + sum(lengths[:place])
     return data[begin : begin + lengths[place]], start + sum(lengths)
 
 
 def length_at(data: bytes, offset: int, place: int) -> int:
-    """Returns the length of string number `place` of the list at `offset`, or ABSENT."""
+    """Returns the length of string number `index` of the encoded list at `offset`, or ABSENT."""
     return int(_U32.unpack_from(data, offset + 4 + 4 * place)[0])
 
 
@@ -115,12 +115,12 @@ def _check_end(data: bytes, end: int) -> None:
 
 
 def encode_places(places: Sequence[int]) -> bytes:
-    """Encodes unsigned 32-bit integers back to back, without a count."""
+    """Encodes `positions` as consecutive unsigned 32-bit integers, without a count."""
     return u32s(len(places)).pack(*places)
 
 
 def decode_places(data: bytes) -> tuple[int, ...]:
-    """Decodes a sequence of unsigned 32-bit integers. Raises CodecError."""
+    """Decodes consecutive unsigned 32-bit integers. Raises CodecError."""
     if len(data) % _U32.size:
-        raise CodecError(f"{len(data)} bytes are no numbers of 32 bits")
+        raise CodecError(f"{len(data)} bytes are not a list of 32-bit numbers")
     return u32s(len(data) // _U32.size).unpack(data)

@@ -208,7 +208,7 @@ def decode_change(data: bytes) -> Mutation:
     try:
         return _decode(data)
     except (error, ValueError) as problem:
-        raise CodecError(f"a change of {len(data)} bytes makes no sense: {problem}") from problem
+        raise CodecError(f"a change of {len(data)} bytes is malformed: {problem}") from problem
 
 
 def _decode(data: bytes) -> Mutation:
@@ -338,7 +338,7 @@ def _integer_in(value: bytes) -> int | None:
 
 
 def encode_answer(answer: ChangeAnswer) -> bytes:
-    """Encodes `answer` as an operation's detailed result (an *extra* in codec/results.py)."""
+    """Encodes the result of a `Mutation`, to be returned with the results of its command."""
     record = answer.record
     head = _ANSWER.pack(answer.status, answer.number, record is not None)
     return head if record is None else head + record
@@ -350,7 +350,7 @@ def decode_answer(data: bytes) -> ChangeAnswer:
         number, value, has_record = _ANSWER.unpack_from(data)
         status = ChangeStatus(number)
     except (error, ValueError) as problem:
-        raise CodecError(f"an answer of {len(data)} bytes makes no sense: {problem}") from problem
+        raise CodecError(f"a result of {len(data)} bytes is malformed: {problem}") from problem
     if has_record not in (0, 1) or (not has_record and len(data) != _ANSWER.size):
         raise CodecError("an answer is followed by more bytes")
     return ChangeAnswer(status, value, data[_ANSWER.size :] if has_record else None)

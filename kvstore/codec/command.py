@@ -92,7 +92,8 @@ class OperationKind(IntEnum):
 
 
 class Origin(Enum):
-    """Where an operation comes from."""
+    """Who may put a kind of operation into a command: a client, a two-phase commit, or the
+    leader."""
 
     CLIENT = auto()
     STEP = auto()
@@ -103,7 +104,8 @@ class Origin(Enum):
 
 
 class Keys(Enum):
-    """Which keys an operation uses."""
+    """Which keys a kind of operation reads or writes: none, its own, or those of its
+    transaction."""
 
     NONE = auto()
     """No keys: the operation's key is empty, or only identifies the partition."""
@@ -113,7 +115,10 @@ class Keys(Enum):
 
 
 class Right(Enum):
-    """The permission that a user needs (service/auth/key_checks.py). Apply never checks it."""
+    """The permission that a user needs for a kind of operation.
+
+    It is checked on arrival (service/auth/key_checks.py), never when the command is applied.
+    """
 
     NOBODY = auto()
     READ = auto()
@@ -130,7 +135,7 @@ class Right(Enum):
 
 
 class Clock(Enum):
-    """When an operation needs the leader's clock, which makes its command *timed*."""
+    """When a kind of operation needs the leader to stamp its command with the current time."""
 
     NEVER = auto()
     BY_ARGUMENT = auto()
@@ -223,7 +228,10 @@ class RequestId:
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Command:
-    """A decoded command. Operation i applies `kinds[i]` to `keys[i]` with `arguments[i]`."""
+    """The decoded payload of a log entry: a batch of writes to one partition.
+
+    Operation i applies `kinds[i]` to `keys[i]` with `arguments[i]`.
+    """
 
     kinds: bytes
     keys: list[bytes]
@@ -304,8 +312,8 @@ def kinds_of(command: bytes) -> bytes:
 
 
 def looks_at_keys(command: bytes) -> bool:
-    """Returns whether the effect or result of the valid `command` depends on what its keys hold
-    now."""
+    """Returns whether applying the valid encoded `command` must read its keys: whether it has
+    any operation other than a plain put."""
     return bool(kinds_of(command).translate(None, BLIND_KINDS))
 
 

@@ -29,12 +29,13 @@ class Floors(NamedTuple):
 
 
 def encode_floors(floors: Floors) -> bytes:
-    """Encodes `floors` as the argument of an operation."""
+    """Encodes the lower bounds for revisions and fencing tokens as a RAISE_FLOORS argument."""
     return _FLOORS.pack(floors.revision, floors.token)
 
 
 def decode_floors(data: bytes) -> Floors:
-    """Decodes the argument of an operation that a leader has proposed. Raises CodecError."""
+    """Decodes a RAISE_FLOORS argument: the lower bounds for revisions and fencing tokens. Raises
+    CodecError."""
     if len(data) != _FLOORS.size:
         raise CodecError(f"floors have {len(data)} bytes, not {_FLOORS.size}")
     revision, token = _FLOORS.unpack(data)

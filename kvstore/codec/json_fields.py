@@ -34,7 +34,7 @@ def _unrepeated(pairs: list[tuple[str, object]]) -> dict[str, object]:
     if len(fields) != len(pairs):
         names = [name for name, _ in pairs]
         twice = next(name for name in names if names.count(name) > 1)
-        raise CodecError(f"field {twice!r} stands there twice")
+        raise CodecError(f"field {twice!r} appears twice")
     return fields
 
 

@@ -34,7 +34,8 @@ def merged(ranges: Iterable[KeyRange]) -> list[KeyRange]:
 
 
 def are_within(ranges: Iterable[KeyRange], wide: Sequence[KeyRange]) -> bool:
-    """Returns whether `wide`, a result of `merged`, covers all of the non-empty `ranges`."""
+    """Returns whether each of the non-empty `ranges` lies within `covering`, which must be
+    sorted and merged (`merge_ranges`)."""
     for start, end in ranges:
         place = bisect_right(wide, start, key=_START) - 1
         if place < 0:
@@ -53,7 +54,7 @@ def common_prefix_length(one: bytes, other: bytes) -> int:
 
 
 class KeyRangeSet:
-    """The keys in any of the given ranges. One binary search checks a key or a whole range."""
+    """A set of keys, defined by ranges. One binary search checks a key or a whole range."""
 
     __slots__ = ("_ranges", "_starts", "are_all")
 

@@ -272,7 +272,7 @@ def _by_number(fields: JsonFields, name: str) -> dict[Any, Any]:
     for item in fields.nested_list(name):
         number = item.number(key)
         if number in found:
-            raise CodecError(f"{item.path}.{key} {number} stands there twice")
+            raise CodecError(f"{item.path}.{key} {number} appears twice")
         found[number] = read(item, value)
         item.end()
     return found

@@ -23,12 +23,14 @@ U64_MAX: Final = (1 << 64) - 1
 
 
 def encode_level_read(bound: int, keys: Sequence[bytes]) -> bytes:
-    """Encodes a read. `bound` is the minimum applied index, or the maximum age in milliseconds."""
+    """Encodes a session or stale read of `keys`. `bound` is the minimum applied index for a
+    session read, or the maximum age in milliseconds for a stale read."""
     return _U64.pack(bound) + encode_list(keys)
 
 
 def decode_level_read(body: bytes) -> tuple[int, list[bytes]]:
-    """Decodes a read into its bound and its keys, at least one. Raises CodecError."""
+    """Decodes a session or stale read. Returns its bound (minimum applied index, or maximum age
+    in milliseconds) and its keys, at least one. Raises CodecError."""
     keys, end = decode_list(body, _U64.size, SECTION_OPERATIONS_MAX)
     if end != len(body) or not keys:
         raise CodecError("a read is a bound and a list of one key or more, and nothing else")

@@ -64,7 +64,8 @@ class Results:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """The result of a command that was not applied this time."""
+    """The result of a command that was not applied, because of the state of its client's
+    exactly-once session."""
 
     outcome: CommandOutcome
     index: int
@@ -113,7 +114,7 @@ def decode_results(data: bytes) -> Results | Refusal:
     except (error, IndexError, ValueError) as problem:
         if isinstance(problem, CodecError):
             raise
-        raise CodecError(f"results of {len(data)} bytes make no sense: {problem}") from problem
+        raise CodecError(f"results of {len(data)} bytes are malformed: {problem}") from problem
     position = _HEAD.size + 8 * count
     extras: list[bytes | None] | None = None
     if flags:

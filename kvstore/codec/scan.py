@@ -125,7 +125,9 @@ def decode_scan(data: bytes) -> Scan:
     if len(bounds) != 2 or bounds[0] is None or position != len(data) or flags & ~known:
         raise CodecError("a scan has a start, an end and known flags")
     if action > ViewAction.CLOSE or (is_wide and not (flags & ~_KEYS_ONLY or action or view)):
-        raise CodecError(f"a scan of format {WIDE_SCAN_FORMAT} does what format 1 cannot say")
+        raise CodecError(
+            f"a scan of format {WIDE_SCAN_FORMAT} needs a valid option that format 1 lacks"
+        )
     return Scan(
         bounds[0],
         bounds[1],
@@ -158,7 +160,7 @@ def decode_page(data: bytes) -> Page:
     _format, more, *of_view = header.unpack_from(data)
     revision, count = of_view or (0, 0)
     if is_wide and not (revision or count):
-        raise CodecError(f"a page of format {WIDE_SCAN_FORMAT} says what format 1 cannot say")
+        raise CodecError(f"a page of format {WIDE_SCAN_FORMAT} needs a revision or a count")
     keys, position = decode_list(data, header.size)
     records, position = decode_list(data, position)
     if position != len(data) or (records and len(records) != len(keys)):

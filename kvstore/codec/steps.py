@@ -57,7 +57,8 @@ _NOBODY: Final = bytes(ID_BYTES)
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Prepare:
-    """Locks a transaction's keys in one partition and holds its writes, until it is decided."""
+    """The first step of a two-phase commit: locks a transaction's keys in one partition, and
+    stores its writes until the transaction is decided."""
 
     id: bytes
     timeout_ms: int
@@ -233,27 +234,27 @@ class TxnStatus:
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """Describes the transaction that holds a key, for diagnostics."""
+    """Describes the prepared transaction that has locked a key, for diagnostics."""
 
     name: bytes
-    """The transaction's public name (`shown_name`), which cannot be used to end the transaction."""
+    """The transaction's public name (`public_txn_name`), which cannot be used to end it."""
     since_ms: int
     primary: int
-    """The primary partition. Not a key, since the reader may lack access to its
-    keys."""
+    """The number of the partition that decides the transaction. Not a key of that partition, since
+    the reader may lack access to its keys."""
 
 
 def encode_holder(holder: Holder) -> bytes:
-    """Encodes `holder` as the result of a read."""
+    """Encodes the description of the transaction that has locked a key, as the result of a read."""
     return _HOLDER.pack(holder.name, max(0, holder.since_ms), holder.primary)
 
 
 def decode_holder(data: bytes) -> Holder:
-    """Decodes the description of a key's holder. Raises CodecError."""
+    """Decodes the description of the transaction that has locked a key. Raises CodecError."""
     try:
         return Holder(*_HOLDER.unpack(data))
     except error as problem:
-        raise CodecError(f"a holder of {len(data)} bytes is none") from problem
+        raise CodecError(f"a holder of {len(data)} bytes is malformed") from problem
 
 
 def encode_prepare(step: Prepare) -> bytes:
@@ -296,7 +297,7 @@ def decode_resolve(data: bytes) -> Resolve:
 
 
 def encode_abort(name: bytes) -> bytes:
-    """Encodes the argument of an ABORT operation for the transaction with id `name`."""
+    """Encodes the argument of an ABORT operation for transaction `txn_id`."""
     return _ABORT.pack(STEP_FORMAT, name)
 
 
@@ -307,7 +308,8 @@ def decode_abort(data: bytes) -> bytes:
 
 
 def encode_forget(name: bytes, index: int) -> bytes:
-    """Encodes the argument of a FORGET operation for the transaction with id `name`."""
+    """Encodes the argument of a FORGET operation, which deletes the stored outcome of
+    transaction `txn_id` that was decided at log `index`."""
     return _FORGET.pack(STEP_FORMAT, name, index)
 
 
@@ -348,7 +350,8 @@ def is_timed_operation(kind: int, argument: bytes) -> bool:
 
 
 def encode_step_answer(answer: StepAnswer) -> bytes:
-    """Encodes `answer` as an operation's detailed result (an *extra* in codec/results.py)."""
+    """Encodes the result of a two-phase commit step, to be returned with the results of its
+    command."""
     return _ANSWER.pack(answer.status, answer.number, answer.writes, answer.id) + answer.rest
 
 
@@ -358,7 +361,7 @@ def decode_step_answer(data: bytes) -> StepAnswer:
         status, number, writes, name = _ANSWER.unpack_from(data)
         return StepAnswer(StepStatus(status), number, writes, name, data[_ANSWER.size :])
     except (error, ValueError) as problem:
-        raise CodecError(f"an answer of {len(data)} bytes makes no sense: {problem}") from problem
+        raise CodecError(f"a result of {len(data)} bytes is malformed: {problem}") from problem
 
 
 def encode_txn_status(txn_status: TxnStatus) -> bytes:
@@ -377,7 +380,7 @@ def decode_txn_status(data: bytes) -> TxnStatus:
             raise CodecError("a status is followed by more bytes")
         return TxnStatus(TxnStatusKind(kind), index, writes, intents, keys)
     except (error, ValueError) as problem:
-        raise CodecError(f"a status of {len(data)} bytes makes no sense: {problem}") from problem
+        raise CodecError(f"a status of {len(data)} bytes is malformed: {problem}") from problem
 
 
 def _unpacked(form: Struct, data: bytes, *, whole: bool = False) -> tuple[Any, ...]:
@@ -385,22 +388,22 @@ def _unpacked(form: Struct, data: bytes, *, whole: bool = False) -> tuple[Any, .
     try:
         number, *fields = form.unpack(data) if whole else form.unpack_from(data)
     except error as problem:
-        raise CodecError(f"a step of {len(data)} bytes makes no sense: {problem}") from problem
+        raise CodecError(f"a step of {len(data)} bytes is malformed: {problem}") from problem
     if number != STEP_FORMAT:
         raise CodecError(f"steps of format {number} are not known here")
     return tuple(fields)
 
 
 def _places(data: bytes, at: int, count: int) -> tuple[Sequence[int], list[bytes], int]:
-    """Decodes which prepares a transaction consists of, and returns them with the end offset.
+    """Decodes the `count` prepared partitions of a transaction, starting at offset `at`.
 
-    Each of the `count` prepares has a number, and a key that locates its partition.
+    Returns the log index of each prepare, a key that locates each partition, and the end offset.
     """
     if at + 8 * count > len(data):
-        raise CodecError(f"{count} holds do not fit in {len(data)} bytes")
+        raise CodecError(f"{count} intents do not fit in {len(data)} bytes")
     keys, end = decode_list(data, at + 8 * count, count)
     if len(keys) != count:
-        raise CodecError(f"{len(keys)} keys go with {count} holds")
+        raise CodecError(f"{len(keys)} keys do not match {count} intents")
     return u64s(count).unpack_from(data, at), keys, end
 
 

@@ -101,7 +101,7 @@ def decode_cursor(text: str) -> Cursor:
     body = _unseal(text, "cursor", CURSOR_CHARACTERS_MAX)
     number, flags = _HEADER.unpack_from(body)
     if number == WATCH_CURSOR_FORMAT:
-        raise CodecError("it is of a watch; only `watch` goes on there")
+        raise CodecError("it is a watch cursor, which only `watch` accepts")
     if number not in (CURSOR_FORMAT, PINNED_CURSOR_FORMAT):
         raise CodecError(f"it is of format {number}, which this version does not know")
     fields, position = decode_optional_list(body, _HEADER.size)
@@ -135,7 +135,7 @@ def decode_watch_cursor(text: str) -> WatchCursor:
     body = _unseal(text, "cursor", CURSOR_CHARACTERS_MAX)
     number, flags = _HEADER.unpack_from(body)
     if number in (CURSOR_FORMAT, PINNED_CURSOR_FORMAT):
-        raise CodecError("it is of a scan; only `scan` goes on there")
+        raise CodecError("it is a scan cursor, which only `scan` accepts")
     if number != WATCH_CURSOR_FORMAT or flags:
         raise CodecError(f"it is of format {number}, {flags}, which this version does not know")
     fields, position = decode_optional_list(body, _HEADER.size)
@@ -151,7 +151,8 @@ def decode_watch_cursor(text: str) -> WatchCursor:
 
 
 def encode_session_token(cluster_id: str, indexes: Mapping[int, int]) -> str:
-    """Encodes the log index of each partition. `cluster_id` may be empty if `indexes` is empty."""
+    """Encodes a session token: the log index that a client has seen in each partition.
+    `cluster_id` may be empty if `indexes` is empty."""
     name = cluster_id.encode()
     header = _HEADER.pack(TOKEN_FORMAT, len(name))
     return _seal(header + name + _U32.pack(len(indexes)) + _pairs(indexes))
@@ -191,7 +192,8 @@ def _seal(body: bytes) -> str:
 
 
 def _unseal(text: str, kind: str, characters_max: int) -> bytes:
-    """Verifies `text` and returns its body, which has at least a header. Raises CodecError."""
+    """Decodes the base64 `text`, verifies its checksum, and returns its body, which has at least
+    a header. Raises a CodecError that calls the text a `kind`, such as "cursor"."""
     if len(text) > characters_max:
         raise CodecError(f"it has {len(text)} characters; the limit is {characters_max}")
     try:
@@ -200,7 +202,7 @@ def _unseal(text: str, kind: str, characters_max: int) -> bytes:
     except (UnicodeEncodeError, binascii.Error) as problem:
         raise CodecError(f"it is damaged, or no {kind} at all: it is not base64") from problem
     if base64.urlsafe_b64encode(data).rstrip(b"=") != encoded:
-        raise CodecError("it is damaged: the last character says what it cannot")
+        raise CodecError("it is damaged: its last character is invalid")
     body, checksum = data[: -_U32.size], data[-_U32.size :]
     if len(body) < _HEADER.size or _U32.unpack(checksum) != (google_crc32c.value(body),):
         raise CodecError(f"it is damaged, or no {kind} at all: its checksum does not match")

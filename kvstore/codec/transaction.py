@@ -61,7 +61,7 @@ _KINDS: Final = bytes(
 
 @unique
 class Subject(IntEnum):
-    """The part of a record that is compared."""
+    """The part of a key's record that a transaction's comparison tests."""
 
     VALUE = 1
     VERSION = 2
@@ -71,7 +71,7 @@ class Subject(IntEnum):
 
 @unique
 class Relation(IntEnum):
-    """The relation that has to hold between subject and operand."""
+    """The operator of a transaction's comparison."""
 
     EQUAL = 1
     NOT_EQUAL = 2
@@ -135,7 +135,7 @@ class Comparison:
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Operations:
-    """The operations of one branch, as parallel lists."""
+    """The operations of a transaction's `then` or `otherwise` branch, as parallel lists."""
 
     kinds: bytes = b""
     keys: Sequence[bytes] = ()
@@ -193,7 +193,7 @@ class Transaction:
 
 @dataclass(frozen=True, slots=True)
 class TransactionAnswer:
-    """The result of a transaction."""
+    """The result of a single-partition transaction: which branch ran, and its encoded results."""
 
     branch: Branch
     position: int
@@ -246,7 +246,7 @@ def decode_transaction(data: bytes) -> Transaction:
     except (error, ValueError) as problem:
         if isinstance(problem, CodecError):
             raise
-        raise CodecError(f"a transaction of {len(data)} bytes makes no sense: {problem}") from None
+        raise CodecError(f"a transaction of {len(data)} bytes is malformed: {problem}") from None
 
 
 def _decode(data: bytes) -> Transaction:
@@ -297,7 +297,9 @@ def _decode_comparison(data: bytes, at: int) -> tuple[Comparison, int]:
         raise CodecError("a comparison is cut short")
     comparison = Comparison(key, Subject(subject), Relation(relation), operand)
     if comparison.subject is not Subject.VALUE and len(operand) != _U64.size:
-        raise CodecError(f"a {comparison.subject.name.lower()} of {len(operand)} bytes is none")
+        raise CodecError(
+            f"a {comparison.subject.name.lower()} of {len(operand)} bytes is malformed"
+        )
     return comparison, at
 
 
@@ -326,21 +328,22 @@ def _check_count(count: int) -> None:
 
 
 def encode_transaction_answer(answer: TransactionAnswer) -> bytes:
-    """Encodes `answer` as an operation's detailed result (an *extra* in codec/results.py)."""
+    """Encodes a transaction's result, to be returned with the results of its command."""
     return _ANSWER.pack(answer.branch, answer.position) + answer.body
 
 
 _FAILED: Final = bytes((Branch.FAILED,))
 _TO_REPEAT: Final = {bytes((each,)): each for each in (ChangeStatus.BUSY, ChangeStatus.HELD)}
 MAY_REPEAT: Final = frozenset((_FAILED, *_TO_REPEAT))
-"""The possible first bytes of a detailed result for which `why_repeat` can return a reason."""
+"""The possible first bytes of a detailed result for which `retry_reason` is not None."""
 
 
 def why_repeat(kind: int, extra: bytes) -> ChangeStatus | None:
     """Returns why an operation did nothing and should be retried, or None if no retry is needed.
 
-    The reason is BUSY (its command had already rewritten or returned too many bytes) or HELD (a
-    transaction has locked its key). Does not apply to two-phase commit steps (codec/steps.py).
+    `extra` is the operation's encoded result. The reason is BUSY (its command had already rewritten
+    or returned too many bytes) or HELD (a transaction has locked its key). Does not apply to
+    two-phase commit steps (codec/steps.py).
     """
     if kind == OperationKind.TRANSACTION:
         if extra[:1] != _FAILED:
@@ -355,4 +358,4 @@ def decode_transaction_answer(data: bytes) -> TransactionAnswer:
         branch, position = _ANSWER.unpack_from(data)
         return TransactionAnswer(Branch(branch), position, data[_ANSWER.size :])
     except (error, ValueError) as problem:
-        raise CodecError(f"an answer of {len(data)} bytes makes no sense: {problem}") from problem
+        raise CodecError(f"a result of {len(data)} bytes is malformed: {problem}") from problem

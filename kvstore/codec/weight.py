@@ -36,13 +36,15 @@ _PART_BYTES_MIN: Final = 8
 
 
 def weight_max(kinds: bytes) -> int:
-    """Returns the limit on the weight of a command with operations of these `kinds`."""
+    """Returns the limit on the weight (the number of operations and comparisons, including those
+    inside transactions) of a command with operations of these `kinds`."""
     is_complex = len(kinds.translate(None, _COMPLEX)) < len(kinds)
     return COMPLEX_WEIGHT_MAX if is_complex else SECTION_OPERATIONS_MAX
 
 
 def weight_of(kind: int, argument: bytes) -> int:
-    """Returns the weight of one operation. Raises CodecError."""
+    """Returns the weight of one operation, a measure of the work to apply it: 1, plus the
+    comparisons, range checks and operations of its transaction. Raises CodecError."""
     transaction = transaction_in(kind, argument)
     if transaction is None:
         return 1
@@ -51,7 +53,8 @@ def weight_of(kind: int, argument: bytes) -> int:
 
 
 def weight_bound(kinds: bytes, arguments: Sequence[bytes]) -> int:
-    """Returns an upper bound for the weight of some operations, without decoding them."""
+    """Returns an upper bound for the total weight (`weight_of`) of the operations, estimated
+    from their sizes without decoding them."""
     if len(kinds.translate(None, TRANSACTION_KINDS)) == len(kinds):
         return len(kinds)
     pairs = zip(kinds, arguments, strict=True)

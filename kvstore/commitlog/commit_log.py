@@ -55,8 +55,8 @@ class CommitLogFailed(KVStoreError):
 class CommitLog:
     """An append-only log, stored in segment files.
 
-    Only one thread at a time may call `append` and `prepare`. Another thread may concurrently use
-    `release`, `read` and the properties.
+    Only one thread at a time may call `append` and `preallocate`. Another thread may concurrently
+    use `release`, `read` and the properties.
     """
 
     def __init__(self, files: FileSystem, folder: str, options: CommitLogOptions) -> None:
@@ -167,7 +167,10 @@ class CommitLog:
         return self._store.last
 
     def latest(self, group: int, kind: int) -> bytes | None:
-        """Returns the payload of the latest record of `group` and a sticky `kind`, or None."""
+        """Returns the payload of the latest record of `group` and `kind`, or None if there is none.
+
+        `kind` must be sticky: one of the kinds whose latest record every segment repeats.
+        """
         record = self._sticky.get((group, kind))
         return None if record is None else record.payload
 
@@ -183,7 +186,7 @@ class CommitLog:
         """
         if self._failure is not None:
             raise CommitLogFailed(
-                "the commit log takes no more: an earlier write failed"
+                "the commit log accepts no more writes: an earlier write failed"
             ) from self._failure
         size = self._measure(records)
         try:
@@ -214,7 +217,7 @@ class CommitLog:
             raise CorruptionError(f"{path}: no such segment; byte {position.offset} was asked for")
         length = position.length
         if not 0 <= length <= header.payload_bytes_max:
-            raise InvalidArgument(f"a record of {length} bytes is none of {path}")
+            raise InvalidArgument(f"a record of {length} bytes cannot be in {path}")
         return self._readers.read(header, position)
 
     def release(self, before: int) -> None:
@@ -318,6 +321,8 @@ class CommitLog:
         return self._writer
 
     def _keep(self, record: LogRecord) -> None:
+        """Remembers `record` for repetition in each new segment, if its kind is sticky. An empty
+        payload clears the remembered record instead."""
         if record.kind not in self._options.sticky_kinds:
             return
         if record.payload:

@@ -183,7 +183,7 @@ def decode_segment_header(data: bytes, path: str, segment: int) -> SegmentHeader
             f"{path}: the header at byte 0 is of segment {stored_segment}: the file was renamed"
         )
     if not (1 <= oldest <= segment and payload_bytes_max <= PAYLOAD_BYTES_CEILING):
-        raise CorruptionError(f"{path}: the segment header at byte 0 makes no sense")
+        raise CorruptionError(f"{path}: the segment header at byte 0 is invalid")
     # Unknown flags are safe to ignore: an incompatible change would raise the format version.
     is_recycled = bool(flags & _RECYCLED)
     return SegmentHeader(segment, oldest, first_batch, salt, payload_bytes_max, is_recycled)
@@ -197,7 +197,10 @@ def frame_bytes(length: int) -> int:
 def encode_batch(
     header: SegmentHeader, offset: int, batch: int, records: Sequence[LogRecord]
 ) -> tuple[list[bytes], list[LogPosition], int]:
-    """Encodes `records` as one batch at `offset`. Returns its parts, positions and end offset."""
+    """Encodes `records` as batch number `batch`, to be written at `offset` of a segment.
+
+    Returns the buffers to write, the position of each record, and the end offset.
+    """
     seed = header.seed
     segment = header.segment
     parts: list[bytes] = []
@@ -229,7 +232,8 @@ def encode_batch(
 
 
 def encode_seal(header: SegmentHeader, offset: int, next_batch: int) -> bytes:
-    """Encodes the seal that ends a segment at `offset`. The next segment starts at `next_batch`."""
+    """Encodes the end-of-segment frame (seal) at `offset`, which says that the next segment
+    starts with batch number `next_batch`."""
     covered = _FRAME_COVERED.pack(offset, _EMPTY_CRC, 0, 0, next_batch, 0, _SEAL, 0, 0)
     return _U32.pack(_crc32c_extend(header.seed, covered)) + covered[8:]
 

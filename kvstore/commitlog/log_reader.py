@@ -55,7 +55,8 @@ class Walk:
 
 @dataclass(frozen=True, slots=True)
 class Tail:
-    """A description of the bytes after the last complete batch."""
+    """What a segment contains after its last complete batch: zeros, a torn write, or evidence of
+    corruption."""
 
     proof: int | None
     """The offset of a frame that proves that the missing batch was synced, if there is one."""
@@ -113,7 +114,7 @@ class SegmentReader:
         return Walk(end, offset, expected, count, last_begins, is_sealed)
 
     def tail(self, walk: Walk) -> Tail:
-        """Examines everything after the last complete batch.
+        """Examines the bytes after the last complete batch, to tell a torn write from corruption.
 
         Lengths there cannot be trusted, so every multiple of 8 is considered as a frame start.
         """

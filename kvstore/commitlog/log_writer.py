@@ -96,7 +96,8 @@ class SegmentWriter:
         self._file.sync()
 
     def cut(self) -> None:
-        """Truncates the segment after its last batch, leaving only zeroed space for a seal."""
+        """Truncates the segment after its last batch, leaving only zeroed space for the
+        end-of-segment frame. No further batch fits."""
         self._file.truncate(self.end)
         self.size = min(self.size, self.end + _SEAL_BYTES)
         self._file.truncate(self.size)
@@ -115,7 +116,8 @@ class SegmentWriter:
 
 
 def segment_capacity(checkpoint: Sequence[LogRecord], batch_bytes: int) -> int:
-    """Returns the size of a segment that holds `checkpoint` and a batch of `batch_bytes`."""
+    """Returns the file size that a segment needs for `checkpoint` (the records repeated at its
+    start) and a batch of `batch_bytes`."""
     size = sum([frame_bytes(len(record.payload)) for record in checkpoint])
     size += SEGMENT_HEADER_BYTES + batch_bytes + _SEAL_BYTES
     return size + -size % ALIGNMENT
@@ -136,7 +138,12 @@ def make_spare(files: FileSystem, path: str, size: int) -> Spare:
 def fill_spare(
     files: FileSystem, spare: Spare, header: SegmentHeader, checkpoint: Sequence[LogRecord]
 ) -> SegmentWriter:
-    """Writes and syncs the segment header and checkpoint in `spare`. Raises OSError."""
+    """Writes and syncs the start of a new segment in the preallocated file `spare`, and returns its
+    writer.
+
+    The start is `header`, followed by `checkpoint`: the records that every segment repeats. Raises
+    OSError.
+    """
     first = header.first_batch
     parts, _positions, end = encode_batch(header, SEGMENT_HEADER_BYTES, first, checkpoint)
     file = files.open(spare.path)

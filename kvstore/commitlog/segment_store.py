@@ -43,7 +43,7 @@ class Size(Enum):
     PLAIN = auto()
     """The configured size, or larger if the batch needs it."""
     SHORT = auto()
-    """Space for the batch and a little more. Used when a PLAIN segment does not fit."""
+    """Space for the batch and a little more. Used when a REGULAR segment does not fit."""
     LEAST = auto()
     """As small as possible, and exempt from the disk usage limit. Used to drop released
     segments."""
@@ -149,8 +149,8 @@ class SegmentStore:
         return writer
 
     def prepare(self) -> None:
-        """Ensures that a spare exists, if the disk usage limit allows one. Raises ResourceExhausted
-        if the disk is full, or OSError if it fails."""
+        """Preallocates a spare file for the next segment, unless there is one or the disk usage
+        limit forbids it. Raises ResourceExhausted if the disk is full, or OSError if it fails."""
         if self._wants_spare():
             self._add_spare(self._reserve(self._plain_bytes))
 
@@ -175,7 +175,7 @@ class SegmentStore:
     # Startup
 
     def adopt(self, recovered: Recovered) -> None:
-        """Takes over the segments that recovery found."""
+        """Initializes the segment list and disk usage from the segments that recovery found."""
         self.headers = recovered.headers
         self._sizes = recovered.sizes
         self.bytes_on_disk = sum(recovered.sizes.values())
@@ -186,8 +186,8 @@ class SegmentStore:
         self._sizes[segment] = size
 
     def tidy(self) -> None:
-        """Adopts or removes existing spares, and cleans up the leftover files of dropped segments.
-        Raises OSError."""
+        """Reuses or removes the spare files and dropped segments that an earlier run left
+        behind. Raises OSError."""
         names = self._files.list(self._folder)
         for name in filter(is_spare_name, names):
             path = self.path(name)

@@ -49,7 +49,7 @@ class LogFinding:
 
 @dataclass(frozen=True, slots=True)
 class SurveyedSegment:
-    """The survey of one segment, with sizes and offsets in bytes."""
+    """What an offline inspection found in one segment, with sizes and offsets in bytes."""
 
     segment: int
     file: str
@@ -66,7 +66,7 @@ class SurveyedSegment:
 
 @dataclass(slots=True)
 class LogSurvey:
-    """The survey of a whole log."""
+    """What an offline inspection found in a commit log: its segments, disk usage and problems."""
 
     segments: list[SurveyedSegment] = field(default_factory=list)
     """The segments in order, including any that are missing or no longer needed."""
@@ -76,7 +76,8 @@ class LogSurvey:
 
 
 class LogSurveyor:
-    """Surveys the log in one directory, and can then read individual records."""
+    """Inspects a commit log without changing it, even past damage, and can then read individual
+    records."""
 
     def __init__(self, files: FileSystem, folder: str) -> None:
         self._files = files
@@ -162,7 +163,7 @@ class LogSurveyor:
         return ""
 
     def _miss(self, first: int, last: int, witness: int) -> None:
-        """Records that segments `first` to `last` are missing."""
+        """Records that segments `first` to `last` are missing, as segment `witness` proves."""
         which = "the file is" if first == last else f"this file and all to {segment_name(last)} are"
         problem = f"{which} missing, though segment {witness} says that the log has more"
         self._find(first, 0, problem, is_damage=True)

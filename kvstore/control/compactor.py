@@ -78,18 +78,20 @@ class CompactionPolicy:
 
     def __post_init__(self) -> None:
         if self.kept_segments < 0 or self.retry_ticks < 1:
-            raise ValueError(f"{self} keeps less than nothing or never waits")
+            raise ValueError(f"{self} needs kept_segments >= 0 and retry_ticks >= 1")
 
     def lowest_kept(self, active: int) -> int:
-        """Returns the lowest segment kept for followers that lag slightly."""
+        """Returns the lowest segment that is always kept, for followers that lag slightly.
+        `active` is the segment being written."""
         return active - self.kept_segments
 
     def lowest_waited_for(
         self, active: int, snapshot_bytes: int = 0, *, is_short: bool = False
     ) -> int:
-        """Returns the lowest segment kept for far-behind followers, unless space `is_short`.
+        """Returns the lowest segment that a leader keeps for followers that are far behind.
 
-        `snapshot_bytes` is the size of the snapshot from which one of them has to catch up.
+        `active` is the segment being written, and `snapshot_bytes` the size of the snapshot from
+        which one of those followers has to catch up. If `is_space_low`, no extra segments are kept.
         """
         if is_short:
             return self.lowest_kept(active)
@@ -97,7 +99,8 @@ class CompactionPolicy:
         return active - max(self.lagging_segments, self.kept_segments) - for_snapshot
 
     def lowest_unhurried(self, active: int) -> int:
-        """Returns the lowest segment that a snapshot may hold back while it yields to clients."""
+        """Returns the lowest segment that is kept for a snapshot transfer while the transfer is
+        throttled in favor of clients. A transfer that needs an older segment is expedited."""
         return active - max(self.lagging_segments // 2, self.kept_segments)
 
     def is_due(self, *, active: int, released: int, last_active: int, waited_ticks: int) -> bool:
@@ -125,10 +128,10 @@ def compact_through(
 ) -> Index:
     """Returns the index through which one group's log can be compacted.
 
-    The state is durable up to `durable`. `last_old` is the last entry before the kept segments, and
-    `last_lost` the last entry before the segments that a leader keeps for lagging followers. On a
-    leader, the log keeps the entries that each of `peers` lacks, or the entries after that peer's
-    snapshot, unless they begin before `last_lost`.
+    The state is durable up to `durable`. `before_kept` is the last entry before the segments that
+    are always kept, and `before_lagging` the last entry before those that a leader keeps for
+    lagging followers. On a leader, the log keeps the entries that each of `peers` lacks, or the
+    entries after that peer's snapshot, unless they begin before `before_lagging`.
     """
     through = min(durable, last_old)
     for peer in peers:
@@ -161,10 +164,10 @@ class Compactor:
         flush_worker: Worker,
         unclaimed: Callable[[], int | None],
     ) -> None:
-        """`flush` flushes the engine.
+        """Creates a compactor for the groups of `host`.
 
-        `unclaimed` returns the first segment with entries of groups that the host does not run, or
-        None if there are none.
+        `flush` flushes the engine. `unclaimed` returns the first segment with entries of groups
+        that the host does not run, or None if there are none.
         """
         self._host = host
         self._policy = policy
@@ -250,7 +253,8 @@ class Compactor:
         pipeline.flush()
 
     def _plan(self, replica: Replica, durable: Index) -> Index:
-        """Returns how far to compact the log of `replica`, and hurries the snapshots in the way."""
+        """Returns the index through which to compact the log of `replica`, whose state is
+        flushed up to `durable`. Expedites the snapshot transfers that hold back too much log."""
         policy, active, sender = self._policy, self._last_active, self._host.sender
         group, log, peers = replica.group, replica.log, replica.core.status().peers
         last_old = log.last_before(policy.lowest_kept(active))

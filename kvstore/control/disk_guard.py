@@ -60,7 +60,11 @@ class DiskGuard:
         free_bytes: Callable[[], int],
         hasten: Callable[[], None],
     ) -> None:
-        """`free_bytes` runs in the log thread. `hasten` requests an early compaction."""
+        """Creates a guard for the disk of `host`.
+
+        `free_bytes` measures the free space, and runs in the log thread. `expedite_compaction`
+        requests an early compaction.
+        """
         self._hasten = hasten
         self._host = host
         self._log = log
@@ -89,7 +93,10 @@ class DiskGuard:
         return self._watch.state is DiskState.STUCK
 
     def tick(self) -> None:
-        """Checks the disk, and acts on its state. Call this after the host's tick."""
+        """Checks the disk. While it is full or stuck, tells the peers so and gives up leadership.
+
+        Call this after the host's tick.
+        """
         host = self._host
         if host.is_stopped:
             return
@@ -132,7 +139,8 @@ class DiskGuard:
         self._host.space.measured(free_bytes, log_has_room=log_has_room)
 
     def _note_changes(self) -> None:
-        """Logs state changes, and refuses waiting writes when space runs out."""
+        """Logs changes of the disk's space and health, and refuses waiting writes when space
+        runs out."""
         (had, was), now = self._were, (self._host.space.space, self._watch.state)
         self._were = now
         space, state = now

@@ -48,7 +48,7 @@ _TASKS_MAX: Final = 256
 
 
 _NOT_NOW: Final = SectionResult(
-    Status.UNAVAILABLE, detail="a transaction has written the key, which cannot be done here now"
+    Status.UNAVAILABLE, detail="a committed transaction on the key cannot be applied here now"
 )
 
 
@@ -59,7 +59,10 @@ class IntentResolver:
     """
 
     def __init__(self, host: Host, client: AsyncClient, tick_ms: int) -> None:
-        """`client` sends the requests to other partitions, wherever they are led."""
+        """Creates a resolver for the partitions that `host` leads.
+
+        `client` sends the requests to other partitions, wherever they are led.
+        """
         self._host = host
         self._client = client
         self._tick_ms = tick_ms
@@ -72,7 +75,8 @@ class IntentResolver:
         host.intent_reads.ask = self.ask
 
     async def close(self) -> None:
-        """Cancels all running checks, and starts no more for reads."""
+        """Cancels all running status checks and cleanups, and stops reads from starting new
+        checks."""
         self._host.intent_reads.ask = None
         tasks = [*self._asked.values(), *self._forgetting.values()]
         for task in tasks:
@@ -116,6 +120,8 @@ class IntentResolver:
             self._host.fail(problem)
 
     async def _end(self, replica: Replica, intent: Intent) -> None:
+        """Checks the status of the transaction of `intent`, and serves or refuses the reads that
+        wait for it. Repeats the check while further reads have arrived meanwhile."""
         intent_reads, place = self._host.intent_reads, (replica.group, intent.step.id)
         requests = intent_reads.take(*place)
         while True:

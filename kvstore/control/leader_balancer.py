@@ -21,7 +21,12 @@ from kvstore.replica.replica import Replica
 
 
 class LeaderBalancer:
-    """Starts elections and leadership transfers, as cluster/partition/placement.py decides."""
+    """Transfers the leadership of this node's groups to their preferred leaders, or to other nodes
+    before a shutdown.
+
+    Also proposes the first cluster map, and starts elections early after a start.
+    cluster/partition/placement.py chooses the transfers.
+    """
 
     def __init__(self, host: Host, me: ReplicaId, bootstrap: Callable[[], ClusterMap]) -> None:
         self._host = host
@@ -50,7 +55,8 @@ class LeaderBalancer:
         self._hand_over()
 
     def tick(self) -> None:
-        """Drains, bootstraps or balances, as needed. Call this after the host's tick."""
+        """Transfers leadership away if draining. Otherwise proposes the first cluster map if
+        there is none, or periodically balances the leaders. Call this after the host's tick."""
         if self._draining:
             if self._host.ticks % self._host.config.heartbeat_ticks == 0:
                 self._hand_over()

@@ -27,7 +27,11 @@ class MembershipReconciler:
     def __init__(
         self, host: Host, may_follow: Callable[[Replica], bool] = lambda _replica: True
     ) -> None:
-        """`may_follow` returns whether the local cluster map is fresh enough to act on."""
+        """Creates a reconciler for the groups that `host` leads.
+
+        `is_map_fresh` returns whether this node's cluster map is fresh enough for a given leader to
+        act on.
+        """
         self._host = host
         self._may_follow = may_follow
         # The previous change has usually taken effect by then.
@@ -79,10 +83,10 @@ class MembershipReconciler:
 
 
 def heard_lags(host: Host, replica: Replica) -> dict[MemberId, int]:
-    """Returns by how many entries each reachable member lags behind the leader `replica` (itself:
-    0).
+    """Returns by how many entries each reachable member lags behind the leader `replica`.
 
-    Omits peers that need a snapshot: they may lack all the data, however small their lag.
+    The leader itself is included, with 0. Omits peers that need a snapshot: they may lack all the
+    data, however small their lag.
     """
     status = replica.core.status()
     return {replica.me: 0} | {

@@ -27,7 +27,10 @@ class Moves:
     """Checks that a leader's cluster map is fresh, and reports finished moves to the meta group."""
 
     def __init__(self, host: Host, tell: Callable[[EndMove], None]) -> None:
-        """`tell` reports the end of a move to the meta group. A lost report is repeated."""
+        """Creates a tracker for the moves of the partitions that `host` leads.
+
+        `report_end` reports a finished move to the meta group. A lost report is repeated.
+        """
         self._host = host
         self._tell = tell
         self._period_ticks = 2 * host.config.heartbeat_ticks
@@ -36,7 +39,9 @@ class Moves:
         first commit."""
 
     def may_follow(self, replica: Replica) -> bool:
-        """Whether the leader `replica` may change its group to match this node's cluster map."""
+        """Returns whether this node's cluster map is fresh enough for the leader `replica` to
+        change its group's members by it: at least as new as the first commit of the leader's
+        term."""
         cluster_map, core = self._host.meta.map, replica.core
         if cluster_map is None:
             return False

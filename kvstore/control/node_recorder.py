@@ -33,12 +33,17 @@ class NodeRecorder:
     """Proposes the meta commands that update the cluster map from the nodes' handshakes."""
 
     def __init__(self, host: Host, met: Mapping[ReplicaId, Introduction]) -> None:
-        """`met` holds the handshakes of this node and of the peers that have connected to it."""
+        """Creates a recorder that acts while `host` leads the meta group.
+
+        `handshakes` has what this node, and each peer that has connected to it, reported about
+        itself.
+        """
         self._host = host
         self._met = met
 
     def tick(self) -> None:
-        """Proposes any missing updates. Call this after the host's tick."""
+        """Proposes the incarnations, feature level or addresses that the cluster map lacks, if
+        this node leads the meta group. Call this after the host's tick."""
         if self._host.ticks % self._host.config.heartbeat_ticks:
             return
         cluster_map = applied_map(self._host)

@@ -71,7 +71,7 @@ class Planning:
         self._ticks_per_s = ticks_per_s
         self._pause_s = _BUSY_PAUSE_S
         self._read = 0
-        """The value of `Reports.count` when the last plan was made."""
+        """The value of `ReportPoller.count` when the last plan was made."""
         self._seen: object = None
         """The map's epoch and the silent nodes at the last poll. A change triggers a new poll."""
         self._asked_at = 0
@@ -87,7 +87,8 @@ class Planning:
         return cluster_map is not None and cluster_map.epoch == self._settled_epoch
 
     def tick(self) -> None:
-        """Plans after each poll, and polls when due. Call this after the host's tick."""
+        """On the meta group's leader, polls the nodes when due, and plans and proposes partition
+        moves after each poll. Call this after the host's tick."""
         host, cluster_map = self._host, self._host.meta.map
         if host.ticks % host.config.heartbeat_ticks:
             return

@@ -40,7 +40,10 @@ class ReplicaGC:
     """Closes the replicas of groups that this node has left, and deletes their data."""
 
     def __init__(self, host: Host, engine: Engine, on_gone: Callable[[GroupId], None]) -> None:
-        """`on_gone` is called for each group once its data is completely deleted."""
+        """Creates a collector for the replicas of `host`, whose data is in `engine`.
+
+        `on_deleted` is called for each group once its data is completely deleted.
+        """
         self._host = host
         self._engine = engine
         self._steps = host.installer.steps
@@ -60,7 +63,8 @@ class ReplicaGC:
         return group in self._under_way
 
     def begin(self, replica: Replica) -> None:
-        """Closes `replica`, and records in the log that this node has left its group."""
+        """Starts deleting `replica`: closes it, and records in the log that this node has left
+        its group. The data is deleted once that record is persisted."""
         group = replica.group
         self._under_way[group] = replica.log
         self._host.remove_replica(replica)

@@ -14,13 +14,19 @@ _TIMEOUT_S: Final = 10.0
 
 
 async def change(client: AsyncClient, name: str, node_id: str) -> str:
-    """Runs the action `name` and returns a confirmation. Raises the client's errors."""
+    """Runs an admin action from the dashboard, and returns a confirmation for the page to show.
+
+    `name` is "spread" (leaders), "pause" or "resume" (rebalancing), or "drain" or "undrain" (the
+    node `node_id`). Raises InvalidArgument for any other name, and the client's errors.
+    """
     if name == "spread":
         found = await client.spread_leaders(timeout_s=_TIMEOUT_S)
         left = len(found.unsettled)
-        return f"{left} leaders have not moved yet; they will" if left else "Leaders are spread"
+        return (
+            f"{left} leaders have not moved yet; they will soon" if left else "Leaders are spread"
+        )
     if name not in (*_OF_NODES, *_OF_ALL):
-        raise InvalidArgument(f"there is no change {name[:50]!r}")
+        raise InvalidArgument(f"unknown action {name[:50]!r}")
     of = node_id if name in _OF_NODES else ""
     await client.reshape(cast("ShapeChange", name), of, timeout_s=_TIMEOUT_S)
     return {

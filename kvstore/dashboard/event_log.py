@@ -18,7 +18,7 @@ _News = tuple[Mood, str]
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One entry of the event log."""
+    """One entry of the dashboard's event log, such as "n2 has restarted"."""
 
     at_s: float
     """When the event was observed, by this machine's clock."""
@@ -37,7 +37,7 @@ class EventLog:
         self._leaders: dict[GroupId, NodeId] = {}
         """The last known leader of each partition."""
         self._led: Event | None = None
-        """The last event about leaders. `_changes` counts the leader changes that it covers."""
+        """The last event about leaders. `_leader_changes` counts the changes that it covers."""
         self._changes = 0
         self._are_moving = False
 
@@ -132,4 +132,4 @@ def _shape(before: Shape | None, now: Shape | None) -> Iterator[_News]:
             change = "is draining" if own.is_draining else "gets its share of the data again"
             yield Mood.NOTICE, f"{name} {change}"
     if before.is_paused != now.is_paused:
-        yield Mood.NOTICE, f"Balance {'is paused' if now.is_paused else 'goes on'}"
+        yield Mood.NOTICE, f"Rebalancing {'is paused' if now.is_paused else 'has resumed'}"

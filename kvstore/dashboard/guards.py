@@ -22,8 +22,10 @@ SECRET_HEADER = "x-kvstore-secret"  # noqa: S105 - a name
 
 
 def stranger(request: HttpRequest, name: str) -> Response | None:
-    """Returns a refusal for a request from another site, or None. `name` is the host of
-    --listen."""
+    """Returns an error response for a cross-site or DNS-rebinding request, and None otherwise.
+
+    `listen_host` is the host of --listen: the only DNS name besides localhost that is accepted.
+    """
     host = request.headers.get("host", "")
     if not _is_here(_host_of(host), name):
         return refusal(

@@ -19,7 +19,7 @@ KINDS: Final = ("read", "write", "scan")
 
 @dataclass(frozen=True, slots=True)
 class Pace:
-    """The rate and server-side latency of operations. Latencies are None if there were none."""
+    """The rate and server-side latency of operations. Without operations, latencies are None."""
 
     per_s: float = 0.0
     p50_ms: float | None = None
@@ -28,10 +28,10 @@ class Pace:
 
 @dataclass(frozen=True, slots=True)
 class NodeMoment:
-    """The activity of one node between two polls."""
+    """One node's operation rates, latencies and resource use between two polls of its metrics."""
 
     paces: Mapping[str, Pace]
-    """The rate and latency of each kind of operation (KINDS)."""
+    """The rate and latency of each kind of operation (read, write, scan)."""
     refused_per_s: Mapping[str, float]
     """The rate of failed per-partition requests by reason, omitting zeros."""
     cpu: float
@@ -43,12 +43,15 @@ class NodeMoment:
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """The activity between two polls, of the nodes that responded to both without restarting."""
+    """A cluster's operation rates and latencies between two polls of its metrics.
+
+    Covers only the nodes that responded to both polls, and did not restart in between.
+    """
 
     at_s: float
     """The end of the interval, by this machine's clock."""
     paces: Mapping[str, Pace]
-    """The rate and latency of each kind of operation (KINDS)."""
+    """The rate and latency of each kind of operation (read, write, scan)."""
     nodes: Mapping[NodeId, NodeMoment]
     took_s: float = 0.0
     """The length of the interval."""
@@ -68,7 +71,10 @@ class Answers:
 
 
 def moment_between(before: Answers, now: Answers, at_s: float) -> Moment:
-    """Returns the activity between two polls. `at_s` is the time of the later one."""
+    """Computes rates and latencies from two samples of the nodes' metrics.
+
+    `at_s` is the wall-clock time of the later sample.
+    """
     took_s = max(now.monotonic_s - before.monotonic_s, 1e-3)
     together = {kind: Histogram() for kind in KINDS}
     nodes: dict[NodeId, NodeMoment] = {}

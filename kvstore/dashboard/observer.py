@@ -23,7 +23,7 @@ _TIMEOUT_S: Final = 1.5
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """What is known of the cluster after a poll."""
+    """The result of one poll of a cluster: its status and hot keys, or why they are missing."""
 
     at_s: float
     """The time of the poll, by this machine's clock."""
@@ -59,7 +59,7 @@ class Observer:
         self._answers: Answers | None = None
 
     async def look(self) -> View:
-        """Polls all nodes.
+        """Fetches the status, metrics and hot keys of all nodes, and stores and returns the result.
 
         Does not raise if they fail to respond: the result says what is missing.
         """

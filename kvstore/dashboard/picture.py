@@ -26,7 +26,10 @@ _KEY_BYTES_SHOWN: Final = 200
 
 
 def picture_of(view: View, moments: Sequence[Moment], events: Iterable[Event]) -> dict[str, Any]:
-    """Returns everything that changes from poll to poll, except the data for the charts."""
+    """Builds the JSON for the dashboard's page: health, events, nodes, partitions and hot spots.
+
+    `intervals` is the recent activity, oldest first. The charts' data come from `chart_rows`.
+    """
     status = view.status
     picture: dict[str, Any] = {
         "at_s": view.at_s,

@@ -34,7 +34,7 @@ class Poller:
         self._wanted: Final = asyncio.Event()
 
     def ask(self) -> None:
-        """Notes that a page is open, and polls at once if the poller was idle."""
+        """Records that a dashboard page is open, and triggers a poll if the poller was idle."""
         self._asked_s = time.monotonic()
         self._wanted.set()
 
@@ -49,8 +49,10 @@ class Poller:
                 await self._until_asked()
 
     async def _view(self) -> View:
-        """Polls once, and again to confirm bad news. Nodes are queried concurrently, so a partition
-        that is changing its leader may seem to have none, and a busy node may respond late.
+        """Polls the cluster, and polls again if its health seems worse than at the previous poll.
+
+        One poll can mislead: nodes are queried concurrently, so a partition that is changing its
+        leader may seem to have none, and a busy node may respond late.
         """
         view = await self.observer.look()
         mood = _mood_in(view)

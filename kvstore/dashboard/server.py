@@ -51,7 +51,7 @@ class Dashboard:
         """The cached hot keys by measure, with the number of the poll that they belong to."""
 
     async def answer(self, request: HttpRequest) -> Response:
-        """Returns the response to one request."""
+        """Checks the origin of an HTTP request, routes it, and returns the response."""
         if request.repeats_header:  # the security checks must see one value per header
             return refusal(HTTPStatus.BAD_REQUEST, "malformed HTTP request")
         refused = stranger(request, self._name)
@@ -61,7 +61,7 @@ class Dashboard:
             return await self._get(request)
         if (request.method, request.path) == ("POST", "/change"):
             return unentitled(request, self._secret) or await self._change(request)
-        return refusal(HTTPStatus.METHOD_NOT_ALLOWED, "this cannot be done here")
+        return refusal(HTTPStatus.METHOD_NOT_ALLOWED, "method not allowed")
 
     async def _get(self, request: HttpRequest) -> Response:
         match request.path:
@@ -101,7 +101,7 @@ class Dashboard:
         """Returns the hottest keys by a measure. All pages share one response per poll."""
         observer, number = self._poller.observer, self._poller.number
         if by not in get_args(HotBy):
-            return refusal(HTTPStatus.BAD_REQUEST, "by is neither reads, writes nor bytes")
+            return refusal(HTTPStatus.BAD_REQUEST, "by must be reads, writes or bytes")
         if observer.view is not None and by == observer.hot_by:
             return _hot_response(observer.view.hot_keys, observer.view.hot_keys_problem)
         if by not in self._hot or self._hot[by][0] != number:
@@ -124,7 +124,7 @@ class Dashboard:
             asked = json.loads(request.body)
             name, node = str(asked["change"]), str(asked.get("node", ""))
         except (ValueError, KeyError, TypeError, AttributeError):
-            return refusal(HTTPStatus.BAD_REQUEST, "this is no change")
+            return refusal(HTTPStatus.BAD_REQUEST, "malformed change request")
         try:
             return json_response({"done": await change(self._client, name, node)})
         except KVStoreError as problem:
@@ -161,7 +161,7 @@ async def serving(
 
 
 async def _bound(site: Site, host: str, port: int, tries: int) -> asyncio.Server:
-    """Listens on the first free port among `tries` consecutive ports."""
+    """Listens on the first free port among `attempts` consecutive ports."""
     for each in range(port, port + tries):
         try:
             return await site.listen(host, each)

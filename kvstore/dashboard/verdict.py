@@ -119,7 +119,7 @@ def count(number: int, one: str, many: str) -> str:
 def _silence(status: ClusterStatus | None, problem: str | None) -> Verdict:
     if status is None:
         _, _, asked = (problem or "").partition("; asked: ")
-        why = f"Asked: {asked}" if asked else problem or "They are asked now."
+        why = f"Asked: {asked}" if asked else problem or "Contacting the nodes."
         return Verdict(Mood.UNKNOWN, "No node has answered yet", (why,))
     nodes = len(status.nodes)
     sentence = "The node does not answer" if nodes == 1 else f"None of the {nodes} nodes answers"

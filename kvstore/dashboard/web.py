@@ -39,7 +39,7 @@ def refusal(status: HTTPStatus, why: str) -> Response:
 
 
 def site_of(answer: Callable[[HttpRequest], Awaitable[Response]]) -> Site:
-    """Returns the dashboard's HTTP server, which passes each request to `answer`."""
+    """Returns the dashboard's HTTP server, which passes each request to `handler`."""
     return Site(
         answer=answer,
         refusal=refusal,

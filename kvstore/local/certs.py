@@ -24,11 +24,11 @@ def is_secure(state: ClusterState) -> bool:
 
 
 def secure(folder: Path, state: ClusterState, nodes: Iterable[LocalNode]) -> None:
-    """Creates and configures certificates for `nodes`.
+    """Creates TLS certificates for `nodes` in the cluster's `folder`, and sets them in `state`.
 
     The first call also creates a CA and the admin's certificate.
     """
-    from kvstore.security.certificates import create  # noqa: PLC0415 - loads much
+    from kvstore.security.certificates import create  # noqa: PLC0415 - slow to load
 
     certs, new = folder / FOLDER, list(nodes)
     create(certs, [node.node_id for node in new], () if is_secure(state) else [ADMIN])

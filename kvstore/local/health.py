@@ -16,10 +16,13 @@ _CHECK: Final = "/grpc.health.v1.Health/Check"
 
 
 class HealthProbe:
-    """Runs health checks, and reuses its connections until the end of the `with` block."""
+    """Sends gRPC health checks, and reuses its connections until the end of the `with` block."""
 
     def __init__(self, tls: Tls | None = None) -> None:
-        """Without `tls` the connections are not encrypted. Raises ConfigurationError."""
+        """Creates a probe that connects with `tls`, or else in plaintext.
+
+        Raises ConfigurationError if the TLS files are unusable.
+        """
         self._tls = None if tls is None else Credentials(tls)
         self._background = Background()
         self._links: dict[str, ClientLink] = {}

@@ -43,7 +43,7 @@ def check_port(node: LocalNode) -> None:
     port = int(node.address.rpartition(":")[2])
     if not is_free(HOST, port):
         raise ConfigurationError(
-            f"port {port}, where {node.node_id} would listen, is in use: end what listens there, "
+            f"port {port}, where {node.node_id} would listen, is in use: stop what uses it, "
             "or choose another --base-port"
         )
 
@@ -82,7 +82,7 @@ def read_log(folder: Path, node_id: str, lines: int | None = None) -> str:
 
 def check_settings(folder: Path, state: ClusterState) -> None:
     """Raises ConfigurationError if any node would reject its settings."""
-    from kvstore.node.settings.settings_sources import load_settings  # noqa: PLC0415 - loads much, for a new cluster only
+    from kvstore.node.settings.settings_sources import load_settings  # noqa: PLC0415 - slow to load
 
     for node in state.nodes.values():
         own = {**state.shape.settings, **node.settings}

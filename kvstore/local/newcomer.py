@@ -30,7 +30,7 @@ def newcomer(state: ClusterState, node_id: str | None, settings: Mapping[str, ob
     if len(state.nodes) >= NODES_MAX:
         raise ConfigurationError(f"a local cluster has at most {NODES_MAX} nodes")
     if node_id in state.nodes:
-        raise ConfigurationError(f"there is a node {node_id} already: name another, or none")
+        raise ConfigurationError(f"node {node_id} already exists: choose another name, or none")
     ports = sorted(_port(node) for node in state.nodes.values())
     port = 1 + ports[-1]
     # Continue a run of consecutive ports. A single randomly chosen port is not such a run.

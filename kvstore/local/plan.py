@@ -74,7 +74,10 @@ NODES_MAX: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class LaunchPlan:
-    """The requested configuration. None means the stored value, or a new cluster's default."""
+    """The configuration that the user requested for a local cluster.
+
+    None means the value stored with an existing cluster, or the default for a new one.
+    """
 
     nodes: int | None = None
     partitions: int | None = None
@@ -94,7 +97,10 @@ class LaunchPlan:
             raise ConfigurationError(f"nodes is {self.nodes}; the limit is 1 to {NODES_MAX}")
 
     def make(self) -> ClusterState:
-        """Returns a new cluster's state. Raises ConfigurationError if ports are unavailable."""
+        """Chooses the names and ports of a new cluster's nodes, and returns its initial state.
+
+        Raises ConfigurationError if ports are unavailable, or `node_settings` has an unknown node.
+        """
         count = self.nodes or 3
         shape = Shape(
             partitions=16 if self.partitions is None else self.partitions,

@@ -86,7 +86,7 @@ def spawn(argv: Sequence[str], environment: Mapping[str, str], log: Path) -> Pro
     row = _look_up(pid)
     if row is None:
         # Unexpected: even an exited child stays in the table until it is reaped.
-        raise ProcessLookupError(f"process {pid} was started and is not to be found")
+        raise ProcessLookupError(f"process {pid} was started but cannot be found")
     return ProcessIdentity(pid, row.started)
 
 

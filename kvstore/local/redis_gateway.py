@@ -43,15 +43,19 @@ class GatewayStatus(NamedTuple):
 def start_gateway(
     cluster_folder: Path, flags: list[str], port: int | None, timeout_s: float
 ) -> str:
-    """Starts a gateway unless one is running, waits until it replies, and returns its URL."""
+    """Starts the Redis gateway unless it is running, waits until it replies, and returns its URL.
+
+    `flags` go to `kvstore redis`, and `port` defaults to a free port. Raises ConfigurationError if
+    the port is in use, and Unavailable if the gateway does not start within `timeout_s`.
+    """
     folder = cluster_folder / GATEWAY_FOLDER
     running = _running(folder)
     if running is None:
         port = port or free_ports(HOST, 1)[0]
         if not is_free(HOST, port):
             raise ConfigurationError(
-                f"port {port}, where the Redis gateway would listen, is in use: end what listens "
-                "there, or choose another --redis-port"
+                f"port {port}, where the Redis gateway would listen, is in use: stop what uses "
+                "it, or choose another --redis-port"
             )
         running = _launch(folder, flags, port), port
     process, port = running
@@ -65,7 +69,7 @@ def start_gateway(
 
 
 def stop_gateway(cluster_folder: Path, how: signal.Signals) -> None:
-    """Signals the gateway, if it is running, and waits until it has exited."""
+    """Signals the Redis gateway if it is running, and waits for its exit; kills it on timeout."""
     if (running := _running(cluster_folder / GATEWAY_FOLDER)) is not None:
         for number in (how, signal.SIGKILL):
             send_signal(running[0], number)

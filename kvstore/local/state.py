@@ -53,7 +53,7 @@ class Place:
 
 @dataclass(slots=True)
 class LocalNode:
-    """One node. `process` is its most recent process, which may have exited."""
+    """The stored record of one node of a local cluster. Its latest `process` may have exited."""
 
     node_id: str
     address: str
@@ -73,7 +73,7 @@ class LocalNode:
 
 @dataclass(slots=True)
 class ClusterState:
-    """The contents of cluster.json."""
+    """The configuration and nodes of a local cluster, as stored in its file cluster.json."""
 
     shape: Shape
     nodes: dict[str, LocalNode]
@@ -99,7 +99,7 @@ def has_cluster(folder: Path) -> bool:
 
 
 def read_state(folder: Path) -> ClusterState:
-    """Reads the state in `folder`. Raises ConfigurationError if it is missing or unreadable."""
+    """Reads cluster.json in `folder`. Raises ConfigurationError if it is missing or unreadable."""
     path = folder / STATE_FILE
     try:
         found = json.loads(path.read_text())
@@ -120,7 +120,7 @@ def read_state(folder: Path) -> ClusterState:
 
 
 def write_state(folder: Path, state: ClusterState) -> None:
-    """Atomically replaces the state in `folder`."""
+    """Atomically writes `state` to cluster.json in `folder`."""
     found = {
         "format": _FORMAT,
         "shape": asdict(state.shape),

@@ -76,6 +76,7 @@ def _runs(node: LocalNode) -> bool:
 
 
 def _check_going(folder: Path, node: LocalNode) -> None:
+    """Raises Unavailable if the node is paused or down; if down, with the end of its log."""
     match node.state:
         case ProcessState.DOWN:
             last = read_log(folder, node.node_id, _LOG_LINES_SHOWN).rstrip()

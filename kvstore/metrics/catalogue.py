@@ -65,7 +65,7 @@ def _silent_nodes(sources: MetricSources) -> int:
 
 
 def _short_of_replicas(sources: MetricSources) -> int:
-    """Counts the partitions led by this node that have a voter on a silent node."""
+    """Counts the partitions led by this node that have a voter on an unreachable node."""
     host = sources.view.host
     silent = set(filter(host.admission.is_silent, host.contacts.peers))
     if not silent:

@@ -15,7 +15,7 @@ from kvstore.metrics.sources import MetricSources
 from kvstore.net.http1 import Response
 from kvstore.service.catch_up import STARTING, outage_reason
 
-_PATHS: Final = "there are /metrics, /healthz, /readyz and /caughtupz\n"
+_PATHS: Final = "the paths are /metrics, /healthz, /readyz and /caughtupz\n"
 
 
 class Endpoint(HttpPort):
@@ -30,7 +30,7 @@ class Endpoint(HttpPort):
         """Why the running node has not caught up; empty once it has."""
 
     async def page(self, path: str) -> Response:
-        """Returns the metrics or the result of a probe."""
+        """Returns the response for `path`: the metrics, the result of a health probe, or 404."""
         node = self.node
         match path:
             case "/healthz":

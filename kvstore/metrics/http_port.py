@@ -22,7 +22,8 @@ _log: Final = structlog.get_logger("kvstore.node")
 
 
 class HttpPort(ABC):
-    """Serves the pages that a subclass defines. Use it with `async with`."""
+    """The base class of the HTTP servers for metrics and health probes. Subclasses implement
+    `page`. Use it with `async with`."""
 
     def __init__(self, listen: str) -> None:
         """Binds `listen` ("host:port"). Raises ConfigurationError on failure."""
@@ -31,7 +32,7 @@ class HttpPort(ABC):
 
     @abstractmethod
     async def page(self, path: str) -> Response:
-        """Returns the `response` to a GET of `path`."""
+        """Returns the response to a GET of `path`."""
 
     async def __aenter__(self) -> Self:
         site = Site(
@@ -56,7 +57,8 @@ class HttpPort(ABC):
 
 
 def probe(success: str, problem: str) -> Response:
-    """Returns the response to a health probe, which fails if there is a `problem`."""
+    """Returns the response to a health probe: 503 with the text `problem` if that is not empty, or
+    else 200 with the text `success`."""
     status = HTTPStatus.SERVICE_UNAVAILABLE if problem else HTTPStatus.OK
     return response(status, f"{problem or success}\n")
 

@@ -22,7 +22,7 @@ _AGAIN_S: Final = 0.1
 
 @dataclass(slots=True)
 class Comparison:
-    """The result of a comparison."""
+    """The result of comparing a mirror's source and target: which keys differ, and how."""
 
     keys: int = 0
     """How many keys the source had."""
@@ -40,7 +40,11 @@ async def compare(
     settle_s: float,
     progress: Callable[[int], None] = lambda _keys: None,
 ) -> Comparison:
-    """Compares values, and whether keys have a TTL. Differences get `settle_s` to disappear."""
+    """Compares the keys with `prefix` in two clusters: their values, and whether they have a TTL.
+
+    Keys that differ are read again for up to `settle_s`, in case the mirror is only lagging.
+    `progress` is called with the number of source keys compared so far.
+    """
     await require_distinct(source, target)
     result = Comparison()
     async with aclosing(_pairs(source, target, prefix)) as pairs:

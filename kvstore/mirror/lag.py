@@ -10,7 +10,11 @@ SAMPLES_MAX: Final = 256
 
 
 class Lag:
-    """Compares samples of the source's revisions with the revisions that the target has."""
+    """Measures how many seconds a mirror's target is behind its source.
+
+    It keeps timestamped samples of the source's revisions. The lag is the age of the newest sample
+    that the target has reached.
+    """
 
     def __init__(self) -> None:
         self._ahead: deque[tuple[float, Mapping[int, int]]] = deque()
@@ -20,14 +24,14 @@ class Lag:
         """The time of the latest sample that the target has reached."""
 
     def note_source(self, at_s: float, revisions: Mapping[int, int]) -> None:
-        """Records the source's `revisions`, from reads that began at `at_s`."""
+        """Records the source's revision of each partition, from reads that began at `at_s`."""
         if len(self._ahead) == SAMPLES_MAX:
             self._ahead = deque(list(self._ahead)[::2])
         self._ahead.append((at_s, revisions))
         self._advance()
 
     def note_target(self, revisions: Mapping[int, int]) -> None:
-        """Records that the target has all changes up to `revisions`."""
+        """Records that the target has applied each source partition up to its given revision."""
         self._applied = revisions
         self._advance()
 

@@ -55,7 +55,7 @@ _ABSENT: Final = 0.0
 
 @unique
 class Phase(StrEnum):
-    """What a mirror is doing."""
+    """The current phase of a mirror that copies one cluster to another."""
 
     COPYING = "copying"
     SWEEPING = "removing stale keys"
@@ -119,7 +119,7 @@ class Mirror:
         self._state = await self._target.take_over(fresh, overwrite=overwrite)
 
     async def run(self) -> NoReturn:
-        """Mirrors until cancelled, and waits out any outage of either cluster.
+        """Copies changes until cancelled, and waits out any outage of either cluster.
 
         Raises Fenced if another mirror takes over, InvalidArgument if the source is recovered,
         ClusterReplaced, and errors of permissions or limits.

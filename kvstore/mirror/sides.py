@@ -25,7 +25,7 @@ def is_state_key(key: bytes) -> bool:
 
 @contextmanager
 def naming(side: Literal["source", "target"]) -> Iterator[None]:
-    """Adds the name of the cluster to the message of a client error."""
+    """Prefixes the message of any client error raised in the block with "source" or "target"."""
     try:
         yield
     except KVStoreError as problem:

@@ -58,7 +58,10 @@ class State:
 
 
 class Target:
-    """Writes to the keys with one prefix, until another mirror claims them."""
+    """A mirror's exclusive write access to the keys with one prefix in the target cluster.
+
+    Every write carries a fencing token, so writes fail once another mirror takes over the prefix.
+    """
 
     def __init__(self, client: AsyncClient, prefix: bytes) -> None:
         self._client = client
@@ -70,10 +73,11 @@ class Target:
         """The revision of the state key, as last read or written; 0 if it was absent."""
 
     async def take_over(self, fresh: State, *, overwrite: bool) -> State:
-        """Claims the target from any earlier mirror, and returns the state to continue from.
+        """Fences out any earlier mirror of this prefix, and returns the state to continue from.
 
-        Unless `overwrite` is set, raises InvalidArgument if the target has keys of another origin,
-        or from before a recovery of the source.
+        That is the earlier mirror's progress, or `fresh` if there is none or `overwrite` is set.
+        Without `overwrite`, raises InvalidArgument if the target has keys of another origin, or
+        from before a recovery of the source.
         """
         while True:
             with naming("target"):
@@ -86,7 +90,8 @@ class Target:
             return state
 
     async def reclaim(self, state: State) -> None:
-        """Claims the target again after a failure. Raises Fenced if another mirror has it now."""
+        """Saves `state` and gets a new fencing token, so that delayed writes from before a failure
+        are rejected. Raises Fenced if another mirror has taken over the target."""
         while True:
             with naming("target"):
                 found = await self._load()
@@ -136,7 +141,7 @@ class Target:
         if found is None:
             async for key in self._client.scan_keys(prefix=self._prefix, limit=1):
                 raise InvalidArgument(
-                    f"it has key {key[:100]!r}, and is no mirror with this prefix; {_OVERWRITE}"
+                    f"it has key {key[:100]!r}, and is not a mirror of this prefix; {_OVERWRITE}"
                 )
             return fresh
         if found.source != fresh.source:
@@ -153,7 +158,9 @@ class Target:
             return None
         state = _decode(record.value)
         if state is None:
-            raise InvalidArgument(f"key {self._key!r} is no state of this release; {_OVERWRITE}")
+            raise InvalidArgument(
+                f"key {self._key!r} is not a mirror state of this release; {_OVERWRITE}"
+            )
         return state
 
     async def _put(self, state: State, if_revision: int | None) -> int:

@@ -41,7 +41,8 @@ class Response:
 
 @dataclass(slots=True, kw_only=True)
 class Site:
-    """Serves HTTP within the given limits. Close its servers with `closing.close_server`."""
+    """A minimal HTTP/1 server that passes each request to `respond`, with limits on header size,
+    connections and time. Close its listeners with `closing.close_server`."""
 
     answer: Callable[[HttpRequest], Awaitable[Response]]
     refusal: Callable[[HTTPStatus, str], Response]
@@ -98,6 +99,8 @@ class Site:
 
 
 class _Refused(Exception):
+    """A request exceeds a size limit, and gets the HTTP error `status`."""
+
     def __init__(self, status: HTTPStatus, reason: str) -> None:
         super().__init__(reason)
         self.status = status

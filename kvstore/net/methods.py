@@ -24,7 +24,8 @@ def python_name(method: str) -> str:
 
 
 class Method(Generic[Q, R]):
-    """The RPC that takes a `request` and returns a `response`, or a stream of them."""
+    """Describes one RPC (path, message types, extra headers), found by its `request` and `response`
+    types."""
 
     __slots__ = ("headers", "is_slow", "name", "path", "request", "response")
 

@@ -50,7 +50,7 @@ class Code(IntEnum):
 
 
 class CallFailed(Exception):
-    """A call ended without a response."""
+    """A gRPC call ended with an error status: a code, a message (`details`) and trailers."""
 
     def __init__(self, code: Code, details: str, trailers: Mapping[str, str] = NO_TRAILERS) -> None:
         super().__init__(f"{code.name}: {details}")

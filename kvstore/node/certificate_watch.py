@@ -27,28 +27,35 @@ _log = structlog.get_logger("kvstore.node")
 
 
 class CertificateWatch:
-    """Lets a node load only usable certificates, and reports on the certificates in use."""
+    """Reloads a node's TLS files when they change, rejects unusable certificates, and warns before
+    a certificate expires.
+    """
 
     def __init__(self, files: Tls, version_min: VersionMin, node_id: str) -> None:
-        """Raises ConfigurationError if the files are not usable."""
+        """Loads the TLS `files` of node `node_id`. Raises ConfigurationError if they are not
+        usable.
+        """
         self._files = files
         self._node_id = node_id
         self._name: str | None = None
         """The node name in the certificate in use."""
         self._expiries: list[Expiry] = []
         self._told: dict[Expiry, int] = {}
-        """The last expiry notice logged for each certificate, as an index into _NOTICE_DAYS."""
+        """For each certificate, how many of the thresholds in _NOTICE_DAYS have been logged."""
         self._looks_bad = 0
         self.credentials: Final = Credentials(files, version_min, self._admit)
         self._seen = self.credentials.loads
 
     def _admit(self, calling: ssl.SSLContext, serving: ssl.SSLContext) -> None:
-        """Raises ConfigurationError unless other nodes and clients would accept the new files."""
+        """Validates newly loaded TLS files, and records their node name and expiry times.
+
+        Raises ConfigurationError if other nodes or clients would reject them.
+        """
         cert = self._files.cert
         name = None if cert is None else node_in(cert)
         if cert is None or name is None:
             raise ConfigurationError(
-                f"{cert} is no certificate of a node, so the others would refuse it: it lacks"
+                f"{cert} is not a node certificate, so other nodes would refuse it: it lacks"
                 " a name of the form kvstore://node/NAME (kvstore certs create --nodes writes it)"
             )
         if self._name is not None and name not in (self._name, self._node_id):
@@ -82,6 +89,7 @@ class CertificateWatch:
         self._tell_expiries()
 
     def _tell_expiries(self) -> None:
+        """Logs one notice each time a certificate passes a threshold in `_NOTICE_DAYS`."""
         for expiry in self._expiries:
             days = (expiry.at_s - time.time()) / _DAY_S
             due = sum(days <= limit for limit in _NOTICE_DAYS)
@@ -91,8 +99,9 @@ class CertificateWatch:
                 say("a certificate expires", file=expiry.file, reason=_sentence(expiry))
 
     def expiries(self) -> dict[str, float]:
-        """Returns when the node's certificate ("node") and the earliest of its CAs ("ca")
-        expire."""
+        """Returns the Unix times at which the node's certificate (key "node") and the earliest of
+        its CA certificates (key "ca") expire.
+        """
         latest_first = sorted(self._expiries, key=lambda each: -each.at_s)
         return {"ca" if each.ca else "node": each.at_s for each in latest_first}
 
@@ -120,6 +129,6 @@ def _sentence(expiry: Expiry) -> str:
     day = time.strftime("%Y-%m-%d", time.gmtime(expiry.at_s))
     left_s = expiry.at_s - time.time()
     if left_s <= 0:
-        return f"{which} in {expiry.file} has expired on {day}: replace it"
+        return f"{which} in {expiry.file} expired on {day}: replace it"
     left = f"{left_s // _DAY_S:.0f} days" if left_s >= 2 * _DAY_S else f"{left_s // 3600:.0f} hours"
     return f"{which} in {expiry.file} expires in {left}, on {day}: replace it"

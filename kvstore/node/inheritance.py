@@ -40,7 +40,10 @@ class StricterPeer(KVStoreError):
 
 
 class Inheritance:
-    """Determines the TLS and authentication requirements for one start of a node."""
+    """Determines whether a starting node must require TLS and authentication.
+
+    What the flags leave unset is inherited from the node's last start and from its peers.
+    """
 
     def __init__(self, settings: NodeSettings, seams: Seams) -> None:
         self._settings = settings
@@ -57,23 +60,28 @@ class Inheritance:
 
     @property
     def requirements(self) -> Requirements:
-        """The node's requirements, as far as they are known. Raises ConfigurationError."""
+        """The node's TLS and authentication requirements, given the responses so far. Raises
+        ConfigurationError if the node cannot meet them.
+        """
         return inherited(self._given, self._identity.requirements, self._answers)
 
     @property
     def _depends_on_peers(self) -> bool:
+        """Whether a peer's response could still make this node's requirements stricter."""
         is_given = self._given.tls and self._given.auth
         return self._seams.has_real_peers and not is_given and self.requirements.auth == "off"
 
     async def ask_known_nodes(self) -> None:
-        """Asks the nodes named in the settings and the data directory for their requirements.
-        Raises ConfigurationError."""
+        """Fetches the TLS and authentication requirements of the nodes named in the settings and
+        the data directory. Raises ConfigurationError if this node cannot meet them.
+        """
         members = (self._identity.members or {}).values()
         await self._ask((*self._settings.other_addresses, *self._identity.peers, *members))
 
     async def ask_new_peers(self, addresses: Iterable[str]) -> None:
-        """Asks the nodes of a newly joined cluster for their requirements, until one node responds.
-        Raises ConfigurationError."""
+        """Fetches the TLS and authentication requirements of a newly joined cluster, retrying until
+        one node responds. Raises ConfigurationError if this node cannot meet them.
+        """
         addresses = list(addresses)
         await self._ask(addresses)
         while self._depends_on_peers and not self._answers:
@@ -81,7 +89,8 @@ class Inheritance:
             await self._ask(addresses)
 
     def check_unrecorded(self, host: Host) -> None:
-        """Raises ConfigurationError rather than guess whether authentication was on.
+        """Raises ConfigurationError if the data contain users but nothing says whether
+        authentication was on.
 
         Release 0.2.0 did not record a node's requirements. If no peer responds either, the users in
         the data are the only hint. A node without certificates only logs a warning.
@@ -105,8 +114,9 @@ class Inheritance:
         me: ReplicaId,
         fail: Callable[[BaseException], None],
     ) -> None:
-        """Polls the current `peers` until all have responded. Calls `fail` if a peer has stricter
-        requirements."""
+        """Polls the current `peers` for their TLS and authentication requirements until all have
+        responded. Calls `fail` with StricterPeer if a peer's are stricter than this node's.
+        """
         silent = peers().keys() - {me}
         try:
             while self._depends_on_peers:
@@ -121,8 +131,9 @@ class Inheritance:
             fail(StricterPeer(str(problem)))
 
     async def _ask(self, addresses: Iterable[str]) -> None:
-        """Collects the peers' requirements. Raises ConfigurationError if this node cannot meet
-        them."""
+        """Fetches the TLS and authentication requirements of the nodes at `addresses` that have not
+        responded yet. Raises ConfigurationError if this node cannot meet them.
+        """
         known = {self._settings.advertised_address, *self._answers}
         if self._depends_on_peers:
             unasked = sorted(set(addresses) - known)
@@ -147,8 +158,8 @@ class Inheritance:
 
 
 def _has_users(host: Host) -> bool:
-    """Checks for users in the applied state and in the meta group's log: after a crash, they may be
-    in the log only.
+    """Returns whether there are users in the applied state, or changes to users in the meta group's
+    log. After a crash, they may be in the log only.
     """
     log = host.replicas[META_GROUP].log
     first, end = Index(host.meta.applied_index + 1), Index(log.last_index() + 1)

@@ -29,7 +29,7 @@ async def join_cluster(settings: NodeSettings, directory: DataDirectory, seams: 
     endpoints, own = settings.other_addresses, settings.advertised_address
     if not endpoints:
         raise ConfigurationError(
-            f"join names only {own}, where this node itself is: name a node of the cluster"
+            f"join names only {own}, this node's own address: name a node of the cluster"
         )
     newcomer = Newcomer(
         directory.node_id, directory.incarnation, own, settings.zone, settings.weight

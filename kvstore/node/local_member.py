@@ -44,11 +44,11 @@ class LocalMember:
     def begins_with(
         self, founders: Collection[ReplicaId], me: MemberId | None = None
     ) -> frozenset[MemberId]:
-        """Returns the voters with which this node's member `me` of a group starts.
+        """Returns the voters with which this node starts its replica of a Raft group.
 
-        If it is one of the group's `founders`, they are the voters. A member that joined later gets
-        an empty set, and learns the voters from its leader (Raft dissertation 4.2.1). `me` is None
-        for the meta group.
+        `me` is the node's member id in that group, or None for the meta group. If the member is one
+        of the group's `founders`, they are the voters. A member that joined later gets an empty
+        set, and learns the voters from its leader (Raft dissertation 4.2.1).
         """
         voters = frozenset(member_of(founder, 0) for founder in founders)
         return voters if (me or self.me) in voters else frozenset()
@@ -92,9 +92,9 @@ async def find_local_member(
     me = directory.replica_id or named
     if me != named:
         raise ConfigurationError(
-            f"the data directory {settings.data_dir} is of replica {me}, and initial-nodes makes"
-            f" this node replica {named}: start it with the initial-nodes that it was first started"
-            " with"
+            f"the data directory {settings.data_dir} belongs to replica {me}, but initial-nodes"
+            f" makes this node replica {named}: start it with the initial-nodes that it was first"
+            " started with"
         )
     return LocalMember(me, founders, initial, has_data)
 
@@ -102,7 +102,7 @@ async def find_local_member(
 def record_cluster(
     settings: NodeSettings, directory: DataDirectory, cluster_map: ClusterMap
 ) -> None:
-    """Records the cluster's feature level and the peers' addresses outside the engine.
+    """Saves the cluster's feature level and the peers' addresses in the IDENTITY file.
 
     The node needs both to start even if its map is damaged, since the nodes in the settings may all
     have moved or left.
@@ -114,17 +114,23 @@ def record_cluster(
 
 
 def incarnation_ended(reason: str, directory: DataDirectory, folder: Path) -> IncarnationEnded:
-    """Returns the error for a node whose data in `folder` have another id than its peers know."""
+    """Returns the error, with advice, for a node whose peers have recorded a different random id
+    (incarnation) for the data in `folder`.
+    """
     if directory.cluster_id is None:
         advice = f"this node's data in {folder} were lost. Start it with --rejoin"
         advice += " to replace them"
     else:
-        advice = f"the data in {folder} are of no more use. Empty it, and start with --rejoin"
+        advice = f"the data in {folder} are no longer usable. Empty it, and start with --rejoin"
         advice += " to replace them, or with --join if the node was removed"
     return IncarnationEnded(f"{reason}: {advice}")
 
 
 async def _replace_damaged(settings: NodeSettings, directory: DataDirectory, seams: Seams) -> None:
+    """Rejoins the cluster with empty data if the data directory is marked as damaged.
+
+    Raises ConfigurationError if the limit of rebuilds is reached, or the cluster refuses.
+    """
     damage = directory.damage
     if damage is None:
         return
@@ -152,6 +158,11 @@ async def _begin_incarnation(
     query: RejoinQuery,
     reason: str,
 ) -> None:
+    """Requests a new replica id from the cluster, and records it in the data directory.
+
+    `reason` says why the old data are unusable, for the ConfigurationError that is raised if the
+    cluster refuses.
+    """
     known = dict.fromkeys((*settings.other_addresses, *directory.peers))
     endpoints = [address for address in known if address != settings.advertised_address]
     try:

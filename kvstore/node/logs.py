@@ -12,7 +12,7 @@ from kvstore.security.redaction import redacted
 
 
 class Forgiving:
-    """A stream that drops what it cannot write.
+    """Wraps a text stream, and ignores the I/O errors of writing to it.
 
     The log may be a file on the very disk that is full, and the node must keep running.
     """
@@ -32,7 +32,9 @@ class Forgiving:
 
 
 def _safe_line(_logger: object, _level: str, line: Any) -> str:
-    """Redacts tokens and escapes control characters, since callers choose parts of a line."""
+    """Redacts tokens and escapes control characters in a log line, which may contain text from
+    clients.
+    """
     text = redacted(line)
     if text.isprintable():
         return text

@@ -16,7 +16,7 @@ def check_node_needs() -> None:
         )
     if _is_missing("rocksdict"):
         raise ConfigurationError(
-            "nodes need rocksdict, which kvstore brings along only for Linux and macOS on x86-64"
+            "nodes need rocksdict, which kvstore installs only on Linux and macOS on x86-64"
             " and ARM64: install it (pip install rocksdict), or run nodes on such a machine"
         )
 

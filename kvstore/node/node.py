@@ -159,7 +159,11 @@ class Node:
         self._async_cleanup.push_async_callback(self._server.stop, None)
 
     async def _find_local_member(self) -> LocalMember:
-        """Returns the node's membership. While it waits to rejoin, the node tells callers so."""
+        """Returns the node's replica id and peers, first joining or rejoining the cluster if
+        needed.
+
+        While it waits to rejoin, the node refuses all RPCs with a message that says so.
+        """
         settings, directory, seams = self._settings, self._directory, self._seams
         if not (seams.has_real_peers and must_rejoin(settings, directory)):
             return await find_local_member(settings, directory, seams)
@@ -182,8 +186,8 @@ class Node:
         self._directory.record_protection(own_us)
 
     def _take_part(self) -> None:
-        """Builds the peer links, the host and its background jobs; the node then takes part in
-        Raft.
+        """Builds the peer links, the host (which runs all replicas) and its background jobs. From
+        then on, the node takes part in Raft.
         """
         self._log_worker = self._seams.start_log_worker()
         self._cleanup.callback(self._log_worker.close)
@@ -233,8 +237,9 @@ class Node:
             self._on_map()
 
     def _inherit(self, inheritance: Inheritance) -> None:
-        """Determines and records the node's TLS and authentication requirements. Raises
-        ConfigurationError."""
+        """Adopts and records the node's TLS and authentication requirements, and keeps comparing
+        them with the peers'. Raises ConfigurationError if they are unknown or cannot be met.
+        """
         try:
             inheritance.check_unrecorded(self.host)
         except ConfigurationError:
@@ -252,7 +257,7 @@ class Node:
             self._cleanup.callback(self._loop.create_task(self._older_peers.run()).cancel)
 
     async def _serve(self) -> None:
-        """Starts the services and the ticks; the node then serves requests."""
+        """Starts the gRPC services and the tick timer. From then on, the node serves requests."""
         named = self._settings.model_dump(include={"zone", "weight"}, exclude_unset=True)
         self._view = NodeView(
             host=self.host,
@@ -397,7 +402,9 @@ class Node:
         self.host.fail(incarnation_ended(reason, self._directory, self._settings.data_dir))
 
     def _on_map(self) -> None:
-        """Follows a new cluster map, and opens the replicas that it assigns to this node."""
+        """Applies a new cluster map: updates the peers and the IDENTITY file, and opens the
+        replicas that the map assigns to this node.
+        """
         cluster_map = self.host.meta.map
         if cluster_map is None:
             return
@@ -427,6 +434,9 @@ class Node:
                 _log.warning("a setting is ignored", reason=reason)
 
     def _on_failure(self, problem: BaseException) -> None:
+        """Completes `failed` with the host's fatal error. If the error is corruption, first marks
+        the data as damaged.
+        """
         if isinstance(problem, MemoryLost):
             problem = CorruptionError(str(problem))
         if isinstance(problem, CorruptionError):

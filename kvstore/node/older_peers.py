@@ -34,8 +34,10 @@ async def requires_users(seams: Seams, address: str) -> bool | None:
 
 
 class OlderPeers:
-    """Warns of 0.2.0 peers that run without authentication, since they do not inherit
-    that setting."""
+    """Finds and warns of peers of release 0.2.0 that run without authentication.
+
+    Unlike newer nodes, they do not inherit `--auth` from the cluster.
+    """
 
     def __init__(self, seams: Seams, peers: Peers) -> None:
         self._seams = seams
@@ -63,7 +65,7 @@ class OlderPeers:
         ]
 
     def _older(self) -> dict[ReplicaId, tuple[int, str]]:
-        """Returns the process id and the address of each older peer."""
+        """Returns the random process id and the address of each peer of release 0.2.0."""
         met = self._peers.met
         if all(said.level >= VERSIONED_RULES for said in met.values()):
             return {}

@@ -29,9 +29,9 @@ _log = structlog.get_logger("kvstore.node")
 
 
 class Peers:
-    """Keeps the address book, handshakes, failure detector and links to peers consistent.
+    """Tracks the other nodes: their addresses, handshakes and liveness, and the links to them.
 
-    No link opens before the first call of `follow`.
+    No link opens before the first call of `refresh_addresses`.
     """
 
     def __init__(
@@ -78,7 +78,7 @@ class Peers:
 
     @property
     def met(self) -> Mapping[ReplicaId, Introduction]:
-        """The handshakes of this node and of the peers that it has met."""
+        """The latest handshake of each peer that has connected, and this node's own."""
         return self._introductions.met
 
     def service(
@@ -86,8 +86,11 @@ class Peers:
         on_meet: Callable[[ReplicaId], None],
         receive: Callable[[ReplicaId, list[GroupMessage]], None],
     ) -> PeerService:
-        """Returns the service for incoming peer streams. It calls `on_meet` for each one
-        accepted."""
+        """Returns the gRPC service for incoming peer streams.
+
+        The service calls `on_handshake` for each stream that it accepts, and passes the stream's
+        messages to `receive`.
+        """
 
         def meet(peer: ReplicaId, said: Introduction) -> None:
             self._introductions.meet(peer, said)
@@ -142,7 +145,9 @@ class Peers:
         self._link()
 
     def follow_groups(self, host: Host) -> None:
-        """Adds the leaders and members of the host's groups to the neighbors."""
+        """Recomputes the peers that this node monitors (its neighbors) from the leaders and members
+        of its Raft groups.
+        """
         voters: set[ReplicaId] = set()
         members: set[ReplicaId] = set()
         for group, replica in host.replicas.items():
@@ -186,7 +191,7 @@ class Peers:
 
 
 class GroupWatch:
-    """Periodically passes the membership of the host's groups to `Peers`."""
+    """Periodically updates which peers this node monitors, as its Raft groups change members."""
 
     def __init__(self, host: Host, peers: Peers) -> None:
         self._host = host
@@ -194,7 +199,9 @@ class GroupWatch:
         self._rounds = -1
 
     def tick(self) -> None:
-        """Updates the neighbors if due. Call this after the host's tick."""
+        """Updates the monitored peers, at most once per election timeout. Call this after the
+        host's tick.
+        """
         host = self._host
         is_due = self._rounds < 0 or host.ticks % host.config.election_ticks_min == 0
         if is_due and host.rounds != self._rounds:  # groups change only during rounds
@@ -212,7 +219,7 @@ class KeptIncarnations:
     def __init__(
         self, flush: Callable[[], None], flush_worker: Worker, fail: Callable[[BaseException], None]
     ) -> None:
-        """`flush` flushes the engine, and `fail` fails the host."""
+        """`flush` flushes the engine and runs on `flush_worker`. `fail` reports a fatal error."""
         self._flush = flush
         self._flush_worker = flush_worker
         self._fail = fail

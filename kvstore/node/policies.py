@@ -53,7 +53,7 @@ def compaction_policy(settings: NodeSettings) -> CompactionPolicy:
 
 
 def scrub_policy(settings: NodeSettings) -> ScrubPolicy:
-    """Returns how fast and how often replicas are compared."""
+    """Returns how fast and how often scrubs compare the data of a partition's replicas."""
     ticks_per_s = 1000 / settings.tick_ms
     return ScrubPolicy(
         interval_ticks=max(1, round(settings.scrub_interval_s * ticks_per_s)),

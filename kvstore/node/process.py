@@ -110,7 +110,7 @@ async def serve(
 ) -> int:
     """Runs a node until SIGTERM, SIGINT or a fatal error, and returns the exit code.
 
-    Without the certificate `watch`, connections are not encrypted. Without `spans`, tracing is off.
+    Without `certificates`, connections are not encrypted. Without `spans`, tracing is off.
     """
     loop = asyncio.get_running_loop()
     asked = asyncio.Event()
@@ -151,6 +151,9 @@ async def serve(
 
 
 async def _start(settings: NodeSettings, seams: Seams) -> Node:
+    """Starts a node, after deciding whether it founds, joins or rejoins its cluster. Then makes its
+    data directory private, and confirms its address.
+    """
     if settings.auto_join:
         settings = await resolve_auto_join(settings, seams)
     elif not settings.rejoin and not has_cluster(settings, seams.files):
@@ -178,7 +181,7 @@ async def _live(
     asked: asyncio.Task[Literal[True]],
     endpoint: Endpoint | None,
 ) -> int | None:
-    """Runs the node once, until it fails or is `asked` to stop, and returns the exit code.
+    """Runs the node until it fails or `stop_requested` completes, and returns the exit code.
 
     Returns None if the node should restart: its data were marked as damaged, its engine must be
     reopened, it must adopt stricter TLS or authentication requirements, or a recovery has frozen
@@ -227,7 +230,9 @@ async def _live(
 def _reporting(
     node: Node, seams: Seams, endpoint: Endpoint | None, notifier: Notifier
 ) -> Iterator[None]:
-    """Shows the state of the running `node` on the HTTP port and to systemd, if they exist."""
+    """Reports whether `node` has caught up, on the monitoring `endpoint` and to systemd, for the
+    duration of the `with` block. Either may be absent.
+    """
 
     def report(lag_reason: str) -> None:
         notifier.report(lag_reason)
@@ -280,7 +285,10 @@ def _spans(settings: NodeSettings, clock: Clock) -> ExportedSpans | None:
 
 
 def _watch(settings: NodeSettings) -> CertificateWatch | None:
-    """Returns the watch on the node's certificates; None without TLS. Raises ConfigurationError."""
+    """Loads the node's certificates and returns their monitor, or None without TLS.
+
+    Raises ConfigurationError if the files are not usable.
+    """
     files = settings.tls_files
     if files is not None:
         from kvstore.node.certificate_watch import CertificateWatch  # noqa: PLC0415 - loads much

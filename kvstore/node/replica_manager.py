@@ -31,7 +31,7 @@ from kvstore.storage.engine.engine import Engine
 
 
 class ReplicaManager:
-    """Keeps the host's replicas in line with what the cluster map assigns to this node."""
+    """Opens and closes this node's partition replicas to match the cluster map."""
 
     def __init__(
         self, host: Host, local_member: LocalMember, maker: ReplicaMaker, engine: Engine
@@ -121,8 +121,9 @@ class ReplicaManager:
                 yield group, member
 
     def _is_clean(self, group: GroupId) -> bool:
-        """Returns whether the data of an earlier membership are gone. If not, resumes deleting
-        them."""
+        """Returns whether the data from this node's earlier membership in `group` are deleted. If
+        not, resumes deleting them.
+        """
         if group not in self._clean and not self._replica_gc.is_under_way(group):
             if has_state(self._engine, group):
                 self._replica_gc.go_on(group)

@@ -1,4 +1,4 @@
-"""The interfaces (seams) through which a node reaches the outside world.
+"""The interfaces through which a node reaches the outside world.
 
 `process.py` supplies the real implementations and the simulation supplies its own, so both run the
 same node code.
@@ -44,15 +44,15 @@ class Server(Protocol):
 
 
 class PeerLinks(Protocol):
-    """A Transport that is closed with the node."""
+    """The connections over which a node sends Raft messages to its peers."""
 
     def send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
         """Implements `Transport.send`: sends `messages` to the peer `to`, best effort."""
         ...
 
     def follow(self, ways: Mapping[ReplicaId, Sequence[str]]) -> None:
-        """Links to exactly these peers from now on, each at the first of its addresses that works.
-        A link whose first address is unchanged is left alone.
+        """Keeps links to exactly these peers from now on, each at the first of its addresses that
+        works. A link whose first address is unchanged is left alone.
         """
         ...
 
@@ -71,7 +71,7 @@ class OpenPeerLinks(Protocol):
         on_refused: Callable[[str], None],
         random: Random,
     ) -> PeerLinks:
-        """Returns the links, none of which opens before `follow`.
+        """Returns the links, none of which opens before the first call of `set_peers`.
 
         `introduce` returns this node's handshake for a peer. `on_refused` gets the reason when a
         peer rejects this node permanently.

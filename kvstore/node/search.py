@@ -39,7 +39,7 @@ class AddressSearch:
     def __init__(
         self, host: Host, peers: Peers, named: Sequence[str], open_channel: OpenChannel
     ) -> None:
-        """`named` has the addresses of other nodes from the settings."""
+        """`configured_addresses` are the addresses of other nodes that the settings name."""
         self._host = host
         self._peers = peers
         self._named = named
@@ -83,6 +83,7 @@ class AddressSearch:
         }
 
     async def _ask_for_silent(self, cluster_id: str, silent: Mapping[ReplicaId, str]) -> None:
+        """Asks the reachable peers whether they know newer addresses for the `silent` nodes."""
         others = [
             address
             for replica, address in self._peers.addresses().items()
@@ -100,6 +101,9 @@ class AddressSearch:
         return [each for each in answers if each and each.map.cluster_id == cluster_id]
 
     async def _ask_for_all(self, cluster_id: str) -> None:
+        """Asks every known address for the nodes' current addresses and the meta group's voters.
+        Warns periodically if no node responds.
+        """
         known_at = dict.fromkeys((*self._peers.tried(), *self._named))
         tried = [address for address in known_at if address != self._peers.own_address]
         known = await self._maps(cluster_id, tried)

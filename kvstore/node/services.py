@@ -50,7 +50,7 @@ class Services:
         directory: DataDirectory,
         cleanup: AsyncExitStack,
     ) -> None:
-        """Registers everything that needs closing with `cleanup`."""
+        """Builds the services, and registers everything that needs closing with `cleanup`."""
         self._settings = settings
         self._seams = seams
         self._open_channel = self._with_local_way(seams.open_channel)

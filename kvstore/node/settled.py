@@ -29,7 +29,9 @@ node is slow."""
 
 
 def passed_over(settings: NodeSettings, cluster_map: ClusterMap) -> Iterator[str]:
-    """Yields a sentence for each explicit setting that differs from the cluster's value."""
+    """Yields a warning for each explicit setting that is ignored because the cluster map has
+    another value.
+    """
     settled = cluster_map.settings
     for name, value in (
         ("partitions", settled.partitions),
@@ -52,8 +54,8 @@ def passed_over(settings: NodeSettings, cluster_map: ClusterMap) -> Iterator[str
                 yield f"initial-nodes names {name}, and the cluster has no such node"
         elif node.address != address and not cluster_map.level and count > 1:
             yield (
-                f"initial-nodes gives {name} the address {address}, and the cluster goes on to"
-                f" reach it at {node.address}"
+                f"initial-nodes gives {name} the address {address}, and the cluster still"
+                f" reaches it at {node.address}"
             )
     for node in cluster_map.nodes:
         if node.node_id not in settings.initial_nodes and not cluster_map.level:
@@ -69,10 +71,10 @@ async def has_moved(
     uptime_s: Callable[[], float],
     open_channel: OpenChannel,
 ) -> bool:
-    """Returns whether this node has moved from `known`, the address that its peers have for it.
+    """Returns whether this node has moved from `known_address`, which its peers have for it.
 
-    `known` may still reach this node, through an alias, a proxy or a forwarded port. Raises
-    ConfigurationError if `known` reaches another process with a copy of the data, recognized by a
+    That address may still reach this node, through an alias, a proxy or a forwarded port. Raises
+    ConfigurationError if it reaches another process with a copy of the data, recognized by a
     different uptime. Also raises if the node has moved but the cluster's feature level does not
     allow address changes, unless this is the only node.
     """
@@ -132,7 +134,7 @@ async def check_alone(
 
 
 def _is_of(found: admin_pb2.StatusResponse, me: ReplicaId, cluster_map: ClusterMap | None) -> bool:
-    """Returns whether the status `found` comes from replica `me` of this cluster."""
+    """Returns whether `status` comes from replica `me` of this cluster."""
     is_known = cluster_map is not None and found.cluster_id == cluster_map.cluster_id
     return is_known and found.replica_id == me
 
@@ -144,7 +146,7 @@ def _check_process(
     earliest_s: float,
     latest_s: float,
 ) -> None:
-    """Raises ConfigurationError unless the status `found` comes from this process, whose uptime was
+    """Raises ConfigurationError unless `status` comes from this process, whose uptime was
     between `earliest_s` and `latest_s` during the call.
     """
     if not earliest_s <= found.uptime_s <= latest_s:

@@ -32,7 +32,9 @@ _log = structlog.get_logger("kvstore.node")
 
 
 class ExportedSpans:
-    """Implements `Spans` (replica/traces.py) with an OpenTelemetry tracer."""
+    """Exports a node's trace spans through OpenTelemetry. Implements `Spans`
+    (replica/traces.py).
+    """
 
     def __init__(self, provider: Any, node_id: str, monotonic_s: Callable[[], float]) -> None:
         """`provider` is a TracerProvider of OpenTelemetry's SDK."""
@@ -47,7 +49,9 @@ class ExportedSpans:
         self._offset_ns = 0
 
     def begin(self, under: bytes, name: str, began_s: float, group: GroupId) -> OpenSpan | None:
-        """Starts a span under the context `under`. Returns None if the span is not recorded."""
+        """Starts a span for a request to `group`, as a child of the given trace context (trace id
+        and span id). Returns None if the span is not recorded.
+        """
         kind = self._api.SpanKind.SERVER if name != "commit" else self._api.SpanKind.INTERNAL
         span = self._start(under, name, began_s, kind)
         if not span.is_recording():
@@ -56,7 +60,7 @@ class ExportedSpans:
         return _Open(span, self._ns)
 
     def add(self, under: bytes, name: str, began_s: float, ended_s: float) -> None:
-        """Records a finished span under the context `under`."""
+        """Records a finished span as a child of the given trace context (trace id and span id)."""
         span = self._start(under, name, began_s, self._api.SpanKind.INTERNAL)
         span.end(self._ns(ended_s))
 
@@ -96,7 +100,7 @@ class ExportedSpans:
 
 
 class _Open:
-    """Implements `OpenSpan` with an OpenTelemetry span."""
+    """An OpenTelemetry span that has started and not yet ended. Implements `OpenSpan`."""
 
     def __init__(self, span: Any, ns: Callable[[float], int]) -> None:
         self._span = span
@@ -115,7 +119,9 @@ class _Open:
 
 
 class _Seldom(logging.Handler):
-    """Forwards OpenTelemetry's log at most once a minute, since every batch may fail."""
+    """Forwards OpenTelemetry's warnings to the node's log, at most one a minute, since the export
+    of every batch may fail.
+    """
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
@@ -198,6 +204,6 @@ def open_spans(node_id: str, monotonic_s: Callable[[], float]) -> ExportedSpans 
         provider = TracerProvider(resource=Resource.create(named), shutdown_on_exit=False)
         exporter = BatchSpanProcessor(OTLPSpanExporter(timeout=export_timeout_s(os.environ)))
     except ValueError as problem:
-        raise ConfigurationError(f"a variable OTEL_… is wrong: {problem}") from problem
+        raise ConfigurationError(f"an OTEL_* variable is invalid: {problem}") from problem
     provider.add_span_processor(exporter)
     return ExportedSpans(provider, node_id, monotonic_s)

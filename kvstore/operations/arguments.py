@@ -44,7 +44,8 @@ def checked_flag(name: str, value: object) -> bool:
 
 
 def checked_whole(name: str, value: object, least: int, most: int) -> int:
-    """Returns `value` as an int from `least` to `most`, or raises InvalidArgument."""
+    """Returns `value` as an int from `minimum` to `maximum`. Otherwise raises an InvalidArgument
+    that calls the argument `name`."""
     number = as_whole(value)
     if number is None:
         raise InvalidArgument(f"{name} must be an int, not {type(value).__name__}")

@@ -89,7 +89,8 @@ class Write(ABC, Generic[R]):
 
     @abstractmethod
     def _result(self, revision: int, answer: ChangeAnswer | None) -> R:
-        """Returns the caller's result. `answer` is None for a put or delete without options."""
+        """Converts the partition's `result` to the value that the caller gets. `result` is None
+        for a put or delete without options."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,9 +119,7 @@ class Put(Write[int | PutResult]):
         if checked_flag("if_absent", self.if_absent) and (
             self.if_revision is not None or self.if_value is not None
         ):
-            raise InvalidArgument(
-                "if_absent goes with neither if_revision nor if_value: an absent key has none"
-            )
+            raise InvalidArgument("if_absent cannot be combined with if_revision or if_value")
         return Mutation(
             Action.PUT,
             as_bytes("value", self.value),
@@ -201,7 +200,7 @@ class Append(Write[int]):
     """The new time to live. None keeps the current expiry."""
 
     def _change(self, fence: Fence | None) -> Mutation:
-        # `encoded` fills in the maximum value size once the cluster's limits are known.
+        # `encode_mutation` fills in the maximum value size once the cluster's limits are known.
         operand = append_operand(0, as_bytes("suffix", self.suffix))
         return Mutation(Action.APPEND, operand, ttl_ms=checked_ttl_ms(self.ttl), fence=fence)
 
@@ -243,7 +242,8 @@ def checked(operation: Write[Any], fence: object = None) -> Mutation:
 
 
 def encoded(key: bytes, change: Mutation, limits: Limits) -> tuple[OperationKind, bytes]:
-    """Returns the wire kind and argument of `change`. Raises InvalidArgument beyond a limit."""
+    """Encodes `change` of `key`, and returns the operation kind and argument to send. Raises
+    InvalidArgument if one of the size `limits` is exceeded."""
     limits.check_key(key)
     operand = change.operand
     if change.action is Action.PUT:
@@ -309,12 +309,15 @@ def _previous(answer: ChangeAnswer) -> Record | None:
 
 
 def unreadable(key: bytes, problem: CodecError) -> OutcomeUnknown:
-    """Returns the error for a response that cannot be decoded."""
-    return OutcomeUnknown(f"the answer for key {key!r} cannot be read, the write may be: {problem}")
+    """Returns the OutcomeUnknown error for a write to `key` whose response cannot be decoded."""
+    return OutcomeUnknown(
+        f"the response for key {key!r} cannot be read; the write may have been applied: {problem}"
+    )
 
 
 def refusal(what: str, answer: ChangeAnswer) -> KVStoreError:
-    """Returns the error for a rejected write. `what` names its key in the message."""
+    """Returns the exception for a write that its partition rejected with `result`. `what` names
+    the key or operation in the message."""
     number = answer.number
     match answer.status:
         case ChangeStatus.CONDITION_FAILED | ChangeStatus.ABSENT:

@@ -198,7 +198,7 @@ def transaction_result(
         operations = then if succeeded else otherwise
         results = decode_results(answer.body)
         if not isinstance(results, Results) or len(results.revisions) != len(operations):
-            raise CodecError(f"{len(operations)} operations have other results")
+            raise CodecError(f"the results do not match the {len(operations)} operations")
         extras = results.extras or [None] * len(operations)
         triples = zip(operations, results.revisions, extras, strict=True)
         return TransactionResult(succeeded, [_result(*each) for each in triples])
@@ -211,15 +211,15 @@ def results_by_place(
 ) -> list[OperationResult]:
     """Merges the results from several partitions into the order of `operations`. Puts give None.
 
-    Each item of `answers` has the positions of a partition's operations, their encoded results, and
-    the final revision of that partition's last write. That revision is 0 if unknown, and None if
-    the results are already final.
+    Each item of `responses` has the positions of a partition's operations, their encoded results,
+    and the final revision of that partition's last write. That revision is 0 if unknown, and None
+    if the results are already final.
     """
     found: list[OperationResult] = [None] * len(operations)
     for places, body, last_revision in answers:
         results = decode_results(body)
         if not isinstance(results, Results) or len(results.revisions) != len(places):
-            raise CodecError(f"{len(places)} operations have other results")
+            raise CodecError(f"the results do not match the {len(places)} operations")
         extras = results.extras or [None] * len(places)
         written = [each for each in results.revisions if each]
         for place, revision, extra in zip(places, results.revisions, extras, strict=True):
@@ -233,10 +233,11 @@ def results_by_place(
 
 
 def _renumbered(record: Record, provisional: Sequence[int], last_revision: int) -> Record:
-    """Returns `record` with its final revisions.
+    """Returns `record` with its `provisional` revisions replaced by the final ones.
 
     A prepare assigns provisional revisions, because other keys of the partition may be written
-    before the transaction is resolved.
+    before the transaction is resolved. `last_revision` is the final revision of the transaction's
+    last write in that partition, or 0 if unknown.
     """
 
     def final(revision: int) -> int:

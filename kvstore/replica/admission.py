@@ -81,6 +81,7 @@ class Admission:
     def enter(self, peer: str, requests: int, size: int) -> str | None:
         """Admits a batch of requests from the connection `peer`, or returns why it is refused.
 
+        Returns None on success. `requests` is the number of requests, and `size` their total bytes.
         A batch is always admitted if nothing else is in flight.
         """
         limits = self.limits
@@ -107,7 +108,7 @@ class Admission:
         return None
 
     def leave(self, peer: str, requests: int, size: int) -> None:
-        """Releases the capacity that `enter` reserved for a batch."""
+        """Releases the capacity that `admit` reserved for a batch."""
         share = self._shares[peer]
         share.requests -= requests
         share.bytes -= size
@@ -118,8 +119,8 @@ class Admission:
         self._left += requests
 
     def is_greedy(self, replica: Replica) -> bool:
-        """Whether the partition of `replica` has more requests in flight than the node has free
-        slots.
+        """Whether the partition of `replica` exceeds its share of the node's capacity: it has more
+        requests in flight than the node has free slots.
 
         This happens when a partition loses its majority, since its requests then wait to expire.
         """
@@ -156,7 +157,10 @@ class Admission:
                 )
 
     def refusal(self, replica: Replica | None) -> SectionResult:
-        """Returns the refusal for a replica that is missing or not leading, with a leader hint."""
+        """Returns the error response for a request that reached a node that is not the leader.
+
+        It names the leader if a live one is known. `replica` is None if this node has no replica.
+        """
         if replica is None:
             return GONE
         leader = replica.leader
@@ -200,7 +204,7 @@ class Admission:
         )
 
     def out_of_space(self, replica: Replica) -> SectionResult:
-        """Returns the refusal for a write that too many voters cannot store."""
+        """Returns the error response for a write that no majority has the disk space to store."""
         voters = replica.voters
         full = sum(not self._contacts.takes_entries(replica_of(voter)) for voter in voters)
         return SectionResult(

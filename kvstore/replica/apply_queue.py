@@ -64,7 +64,7 @@ class ApplyQueue:
         on_map: Callable[[], None],
         schedule_round: Callable[[], None],
     ) -> None:
-        """`applied` is called with a replica's last applied entry. `on_map` is called after the
+        """`on_applied` is called with a replica's last applied entry. `on_map` is called after the
         cluster map has changed."""
         self._replicas = replicas
         self._apply_round = apply_round
@@ -196,7 +196,7 @@ class ApplyQueue:
         return groups
 
     def _is_time(self, write_under_way: int | None) -> bool:
-        """Whether to apply delayed entries now that there are too many.
+        """Whether to apply the entries that a follower has delayed, now that they exceed the limit.
 
         Applying would slow down the log write in progress, so the entries wait for that one write.
         """
@@ -277,4 +277,4 @@ class ApplyQueue:
 
 
 class EngineRefused(Exception):
-    """The engine is full or stalled, and nothing was applied."""
+    """Raised when committed entries cannot be applied because the engine is full or stalled."""

@@ -30,8 +30,8 @@ from kvstore.storage.engine.engine import Engine
 from kvstore.system.environment import GroupMessage, PeerMessage, Transport, Worker
 
 LEAVING_TICKS: Final = 10
-"""The delay between `leave` and the exit, so that the last messages reach the peers and operators
-can query the reason.
+"""The delay between `fail_after_delay` and the exit, so that the last messages reach the peers and
+operators can query the reason.
 """
 
 
@@ -116,7 +116,7 @@ class Participation:
             self._leaving = (LEAVING_TICKS, problem)
 
     def tick(self) -> None:
-        """Counts down after `leave`, and reports the problem when the delay is over."""
+        """Counts down the delay of `fail_after_delay`, and reports the failure when it is over."""
         if self._leaving is None:
             return
         ticks, problem = self._leaving
@@ -214,9 +214,9 @@ class Scheduler:
         return self._is_scheduled
 
     def take(self) -> dict[GroupId, Replica]:
-        """Returns and clears the set of replicas with work.
+        """Returns and clears the set of replicas that have pending work.
 
-        A later `touch` counts for the next iteration of the host's main loop.
+        A later `mark_dirty` applies to the next iteration of the host's main loop.
         """
         dirty, self._dirty = self._dirty, {}
         return dirty
@@ -252,8 +252,10 @@ class Scheduler:
                 self.awake[replica.group] = replica
 
     def tick(self, now_us: int | None) -> None:
-        """Ticks each awake group, and stops ticking quiescent groups. `now_us` is the
-        lease clock."""
+        """Ticks the Raft core of each active group, and stops ticking groups that have gone idle.
+
+        `now_us` is the time on the clock for leader leases; None if leases are off.
+        """
         for group, replica in list(self.awake.items()):
             replica.core.tick(now_us)
             if replica.core.has_ready:
@@ -272,7 +274,7 @@ class PeerOutbox:
         self._outgoing: dict[ReplicaId, list[GroupMessage]] = {}
         self._spoke_to: set[ReplicaId] = set()
         self.messages_sent = 0
-        """Excludes keep-alive messages (`greet`)."""
+        """The number of messages sent, excluding keep-alives."""
 
     def add(self, group: GroupId, message: PeerMessage) -> None:
         """Queues a message during a round (an iteration of the host's main loop).
@@ -287,7 +289,7 @@ class PeerOutbox:
             outgoing.append((group, message))
 
     def say(self, group: GroupId, message: PeerMessage) -> None:
-        """Queues a message from outside the host's main loop, and wakes that loop to send it."""
+        """Queues a message for a peer, and wakes the host's main loop to send it."""
         self.add(group, message)
         self._scheduler.schedule()
 

@@ -1,4 +1,4 @@
-"""Recognizes commands that store no new values. A node that is short of space accepts them."""
+"""Recognizes commands that only delete, which a node accepts even when short of disk space."""
 
 from __future__ import annotations
 

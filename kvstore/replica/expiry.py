@@ -73,7 +73,7 @@ class _Reign:
     """The log index of each proposed expiry that is not yet applied, to avoid proposing
     it twice."""
     entries: deque[tuple[Index, Sequence[Due]]] = field(default_factory=deque)
-    """The contents of `places`, grouped by entry, in log order."""
+    """The contents of `proposed_at`, grouped by entry, in log order."""
     last_of_tick: Index = Index(0)
     """The index of the last entry that `tick` proposed."""
 
@@ -100,7 +100,8 @@ class KeyExpirer(Part):
         """The position of the replica that goes first in the next tick, modulo their number."""
 
     def _reign(self, replica: Replica) -> _Reign:
-        """Returns the `_Reign` of the leader `replica`, with its clock advanced to now."""
+        """Returns the expiry state of the leader `replica` for its current Raft term, with the
+        partition's clock advanced to now."""
         stands_at_ms = 0 if replica.state is None else replica.state.clock_ms
         now_ms, term = int(self._monotonic_s() * 1000), replica.core.term
         reign = self._reigns.get(replica.group)
@@ -112,7 +113,7 @@ class KeyExpirer(Part):
         return reign
 
     def clock_ms(self, replica: Replica) -> int:
-        """Returns the current partition clock of `replica`, which must be the leader."""
+        """Returns the time by which the partition measures TTLs. `replica` must be the leader."""
         return self._reign(replica).clock_ms
 
     def _end(self, replica: Replica, due: Sequence[Due], clock_ms: int) -> Index:
@@ -132,7 +133,7 @@ class KeyExpirer(Part):
         if replica.state is not None:
             held = replica.state.intents
             self._reservations.note_expiries(replica.state, [key for key, _ in due])
-        # An entry in flight does not expire a held key, and the intent may be released right after.
+        # An entry in flight does not expire a locked key, and the lock may be released right after.
         fresh = [each for each in dict.fromkeys(due) if each not in places or each[0] in held]
         if due and not fresh:
             return max([places[each] for each in due])
@@ -155,8 +156,8 @@ class KeyExpirer(Part):
     # Client requests
 
     def prepared(self, replica: Replica, command: bytes) -> bytes:
-        """Returns `command` for proposing next, with the partition's clock added if it needs the
-        time.
+        """Returns `command` ready to be proposed: stamped with the partition's clock if it needs
+        the time.
 
         If the command depends on keys whose TTL has passed, first proposes their expiry. Raises
         ProposalRefused.
@@ -180,7 +181,7 @@ class KeyExpirer(Part):
         due: list[Due] = []
         for start in range(0, len(keys), _LOOKED_UP_AT_ONCE):
             some = keys[start : start + _LOOKED_UP_AT_ONCE]
-            # Include held keys: an entry in flight may release their intent before this command.
+            # Include locked keys: an entry in flight may release their intent before this command.
             due += _due(some, state.get_many(some), clock_ms, ())
         if due:
             self._end(replica, due, clock_ms)
@@ -215,7 +216,8 @@ class KeyExpirer(Part):
         records: list[bytes | None],
         over_ms: int,
     ) -> list[bytes | None] | None:
-        """Returns the `records` that `request` has read, with None for those expired at `over_ms`.
+        """Returns the `records` that `request` has read, with None for each that has expired by the
+        partition time `expiry_clock_ms`.
 
         If keys have expired and this leader can log that, it proposes their expiry and returns None
         instead. The request then waits until that entry is applied, and reads again.
@@ -273,7 +275,7 @@ def _due(
 ) -> list[Due]:
     """Returns the keys whose records have expired at `clock_ms`, each with its expiry time.
 
-    Skips keys that a transaction has locked (`held`). `records` may be shorter than `keys`.
+    Skips keys that a transaction has locked (`locked`). `records` may be shorter than `keys`.
     """
     return [
         (keys[at], record_expiry_ms(record))

@@ -24,8 +24,9 @@ def resolves_ahead(state: PartitionState, data: bytes) -> list[bytes]:
     """Returns extra commands to propose before the valid command `data`, if it would apply too many
     prepared writes at once.
 
-    They take over the work of its first *resolve* operations, each of which applies a prepared
-    transaction's writes. Usually there are none.
+    The extra commands repeat the first *resolve* operations of `data`, each of which applies a
+    prepared transaction's writes, so that the work is spread over several log entries. The list is
+    usually empty.
     """
     if kinds_of(data).count(_RESOLVE) < 2:
         return []

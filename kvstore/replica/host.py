@@ -66,7 +66,7 @@ from kvstore.system.environment import GroupMessage, Transport
 
 
 class Host:
-    """Runs all replicas of a node, and takes their requests, peer messages and ticks.
+    """Runs all Raft replicas of a node, and feeds them client requests, peer messages and ticks.
 
     An exception inside the host stops the node.
     """
@@ -185,7 +185,7 @@ class Host:
             part.drop(group)
 
     def receive(self, sender: ReplicaId, messages: Iterable[GroupMessage]) -> None:
-        """Handles a batch of messages from `sender`.
+        """Passes each message from the peer `sender` to the Raft core or host part it is for.
 
         Drops messages for unknown groups. Raft resends them, and by then the cluster map that
         assigns the group to this node may have arrived.
@@ -245,7 +245,10 @@ class Host:
             )
 
     def meet(self, peer: ReplicaId) -> None:
-        """Handles a new connection from `peer`, which has restarted or was unreachable."""
+        """Reacts to a new connection from `peer`, which has restarted or was unreachable.
+
+        Fails the snapshot transfers to it, and wakes the idle groups that it must hear from.
+        """
         with self.guard:
             self.sender.forget_peer(peer)
             self._scheduler.on_met(peer)
@@ -366,7 +369,7 @@ class Host:
         return index
 
     def clock_ms(self, replica: Replica) -> int:
-        """Returns the current partition clock of `replica`, which must be the leader."""
+        """Returns the time by which the partition measures TTLs. `replica` must be the leader."""
         return self._rounds.expirer.clock_ms(replica)
 
     def change_members(self, group: GroupId, change: MembershipChange) -> None:
@@ -378,8 +381,8 @@ class Host:
             self._scheduler.touch(replica)  # refused or not, a quiet group was woken
 
     def hasten_election(self, group: GroupId) -> None:
-        """Lets this node campaign in the group at the next tick, if other voters would
-        vote for it."""
+        """Skips the election timeout: this node campaigns in `group` at the next tick, provided
+        that the other voters would vote for it."""
         replica = self.replicas[group]
         replica.core.wake(self.config.election_ticks_max)
         self._scheduler.touch(replica)

@@ -6,9 +6,10 @@ from kvstore.cluster.ids import GroupId
 
 
 class Part:
-    """A part of the host. It overrides the notifications that it needs.
+    """Base class for the components of the host, the object that runs all replicas of a node.
 
-    The host notifies its parts in the order of `Rounds.parts`.
+    A subclass overrides the lifecycle hooks that it needs. The host calls them in the order of
+    `Rounds.parts`.
     """
 
     def tick(self) -> None:

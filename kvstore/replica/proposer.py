@@ -122,7 +122,10 @@ class Proposer(Part):
         return with_rules(self._reservations.admitted(replica.state, command))
 
     def ask(self, replica: Replica, now_us: int | None) -> None:
-        """Requests one read index for all waiting reads. `now_us` is the lease clock."""
+        """Requests one Raft read index for all waiting reads of `replica`.
+
+        `now_us` is the time on the clock for leader leases; None if leases are off.
+        """
         replica.ask_waiting_reads(self._next_context, now_us)
         self._next_context += 1
         self._checks.begin(replica)
@@ -136,8 +139,10 @@ class Proposer(Part):
             self._admission.expire_in(request, self._open_write_ticks)
 
     def _led(self, group: GroupId, request: WriteRequest | ReadRequest) -> Replica | None:
-        """Returns the replica of `group` if it can take `request`; otherwise refuses
-        the request."""
+        """Returns the local replica of `group` if it is the leader and has capacity for `request`.
+
+        Otherwise refuses the request, and returns None.
+        """
         replica = self._replicas.get(group)
         if self._participation.is_over:
             request.settle(STOPPED)

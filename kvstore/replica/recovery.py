@@ -79,8 +79,8 @@ class RecoveredLogs:
 
     @property
     def groups(self) -> list[GroupId]:
-        """The groups with records that `take` has not returned, including groups this node has
-        left."""
+        """The recovered groups that no replica has claimed yet (with `take`), including groups that
+        this node has left."""
         return sorted(self._logs.keys() | self._hard_states.keys() | self._member_epochs.keys())
 
     def member_epoch(self, group: GroupId, me: ReplicaId) -> MemberEpoch | None:
@@ -109,8 +109,8 @@ class RecoveredLogs:
 
     @property
     def first_segment(self) -> int | None:
-        """The first segment with an entry of a group that `take` has not returned; None if there is
-        none."""
+        """The oldest commit log segment with an entry of a group that no replica has claimed yet
+        (with `take`); None if there is none."""
         firsts = [log.first_segment for log in self._logs.values()]
         return min((first for first in firsts if first is not None), default=None)
 
@@ -134,10 +134,11 @@ class ReplicaMaker:
     """The session limit per partition. It must be the same on all nodes, and never change."""
 
     def make(self, group: GroupId, me: MemberId, voters: frozenset[MemberId]) -> Replica:
-        """Returns the member `me` of `group`, recovered or new. `voters` are the initial voters.
+        """Creates this node's replica of `group`, from its persisted log and state if it has any.
 
-        Raises CorruptionError if the state is quarantined or ahead of its log, or if the log has
-        been compacted past the applied index.
+        `me` is its member id, and `voters` are the group's initial voters. Raises CorruptionError
+        if the state is quarantined or ahead of its log, or if the log has been compacted past the
+        applied index.
         """
         check_not_quarantined(self.engine, group)
         log, hard_state = self.recovered.take(group)

@@ -125,7 +125,7 @@ class Replica:
     def propose_waiting(self, prepared: Callable[[Replica, bytes], bytes]) -> None:
         """Proposes the waiting writes in order, until the core refuses one.
 
-        `prepared` returns the final form of a command, and may raise ProposalRefused.
+        `prepare` returns the final form of a command, and may raise ProposalRefused.
         """
         waiting = self.waiting_writes
         while waiting:
@@ -155,7 +155,7 @@ class Replica:
             self._asked_count += len(reads)
 
     def take_confirmed(self) -> None:
-        """Moves the reads that the core has confirmed to `confirmed_reads`."""
+        """Moves the reads whose read index the Raft core has confirmed to `confirmed_reads`."""
         if self._asked_reads:
             for state in self.core.take_read_states():
                 self._confirm(state)
@@ -178,13 +178,13 @@ class Replica:
         return [request for _term, request in self._proposed.values()]
 
     def refuse_writes(self, answer: SectionResult) -> None:
-        """Refuses the writes that were not proposed."""
+        """Fails the queued writes, which have not been proposed yet, with `response`."""
         writes = list(self.waiting_writes)
         self.waiting_writes.clear()
         self._refuse(writes, answer)
 
     def refuse_waiting(self, answer: SectionResult) -> None:
-        """Refuses waiting writes, and reads that are not confirmed."""
+        """Fails the unproposed writes and the unconfirmed reads with `response`."""
         self.refuse_writes(answer)
         reads = self.waiting_reads
         self.waiting_reads = []
@@ -241,12 +241,12 @@ class Replica:
         return readable
 
     def wait_for(self, index: Index, request: ReadRequest) -> None:
-        """Requeues a confirmed read until `index` is applied."""
+        """Defers a read for which leadership is already confirmed until `index` is applied."""
         self.confirmed_reads.append((index, [request]))
 
     @property
     def has_readable(self) -> bool:
-        """Whether a confirmed read has its read index applied."""
+        """Whether a linearizable read can be served now, because its read index is applied."""
         confirmed = self.confirmed_reads
         return bool(confirmed) and confirmed[0][0] <= self.core.applied
 

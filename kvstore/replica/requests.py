@@ -41,7 +41,7 @@ class Status(IntEnum):
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class SectionResult:
-    """The response to a request."""
+    """The response to one section: the part of a client's call that concerns one partition."""
 
     status: Status
     result: bytes = b""
@@ -118,7 +118,7 @@ class Request:
 
 
 class WriteRequest(Request):
-    """A command to replicate and apply."""
+    """A client's write to one partition: an encoded command to replicate and apply."""
 
     __slots__ = ("command", "is_proposed")
 
@@ -135,8 +135,10 @@ class WriteRequest(Request):
 
 @dataclass(slots=True)
 class Excuses:
-    """The pending transaction writes (intents) that a read may ignore, because a check has shown
-    that their transactions had not committed."""
+    """Tracks one read's status checks on transactions with pending writes (intents) on its keys.
+
+    The read may ignore an intent once a check has shown that its transaction had not committed.
+    """
 
     index: int
     """The applied index when the read began its status checks. The transactions of later intents
@@ -182,7 +184,7 @@ class ReadRequest(Request):
 
 
 class TransactionsRead(ReadRequest):
-    """A read of what a partition knows about some multi-partition transactions."""
+    """Looks up the status of multi-partition transactions, or the transactions that lock keys."""
 
     __slots__ = ("names", "partitions")
 

@@ -1,7 +1,7 @@
 """The host's main loop. Each iteration, a *round*, processes all that has arrived for all groups.
 
 ```
- core.ready() ─┬─▶ peers                                     (Outbox)
+ core.ready() ─┬─▶ peers                                     (PeerOutbox)
                ├─▶ commit log ──▶ peers, core.on_persisted   (LogPipeline)
                ├─▶ engine ──▶ core.on_applied                (ApplyQueue)
                └─▶ snapshot ──▶ engine and commit log        (SnapshotInstaller)
@@ -185,7 +185,8 @@ class Rounds(Part):
         self.times.observe(took_s)
 
     def _collect(self, replica: Replica, now_us: int | None) -> None:
-        """Handles the `Ready` of the core of `replica`. Messages go to the outbox."""
+        """Fetches the pending output (`Ready`) of the Raft core of `replica`, and queues its
+        entries to be persisted or applied and its messages to be sent."""
         group, core = replica.group, replica.core
         ready = core.ready(now_us, not self.applies.has_backlog(group))
         open_writes = replica.on_ready(ready)
@@ -297,7 +298,8 @@ class Rounds(Part):
             self._scheduler.touch(replica)
 
     def _have_switched(self, replica: Replica) -> None:
-        """Handles an installed snapshot, which supersedes the entries waiting to be applied."""
+        """Discards the queued entries that an installed snapshot supersedes, and notifies waiting
+        reads and watchers. In the meta group, also reloads the cluster map."""
         self.applies.drop(replica.group)
         self.follower_reads.on_applied(replica)
         if replica.group in self._watched:

@@ -29,7 +29,7 @@ class Space(IntEnum):
 
 
 class SpaceWatch:
-    """Derives the node's `Space` from measurements and refused writes.
+    """Decides which writes the node accepts, from its free disk space and from failed writes.
 
     Returns to ENOUGH only when 1.25 times the reserve is free. Otherwise the engine's temporary
     files would make the state flap.
@@ -48,7 +48,7 @@ class SpaceWatch:
         """Which writes the free space currently allows."""
 
     def measured(self, free_bytes: int, *, log_has_room: bool) -> None:
-        """Records a measurement. `log_has_room` means that the log's next segment will fit."""
+        """Records the free disk space. `log_has_space` means that the log's next segment fits."""
         self.free_bytes = free_bytes
         self._log_has_room = log_has_room
         self._judge()
@@ -76,7 +76,7 @@ class SpaceWatch:
 
     @property
     def is_full(self) -> bool:
-        """Whether less than half of the reserve is free, whatever has filled the disk."""
+        """Whether the free disk space has fallen below half of the configured reserve."""
         return self.free_bytes is not None and self.free_bytes < self._reserve_bytes // 2
 
     @property

@@ -39,7 +39,7 @@ class OpenSpan(Protocol):
 
 
 class Spans(Protocol):
-    """Creates child spans. The argument `under` is the context of the parent."""
+    """Creates trace spans. In each method, `parent` is the context of the parent span."""
 
     def begin(self, under: bytes, name: str, began_s: float, group: GroupId) -> OpenSpan | None:
         """Starts a span for work on `group`; returns None if it is not to be recorded."""
@@ -151,7 +151,7 @@ class Traces:
     ) -> list[tuple[GroupId, TracedEntry]]:
         """Records the traced writes proposed in the main loop iteration that began at `round_s`.
 
-        Returns messages for peers.
+        Returns the messages that tell the other members which entries are traced.
         """
         said: list[tuple[GroupId, TracedEntry]] = []
         waiting, self._waiting = self._waiting, []

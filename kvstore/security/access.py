@@ -129,10 +129,8 @@ class AccessChange:
 
 
 class Access:
-    """All users and roles as of one version (epoch).
-
-    Immutable: `changed` returns the next state.
-    """
+    """An immutable version (epoch) of all users and roles. `with_change` returns the next
+    version."""
 
     __slots__ = ("_of_tokens", "_rights", "epoch", "roles", "users")
 
@@ -230,7 +228,8 @@ def check_name(kind: str, name: str) -> None:
 
 
 def _by_name(kind: str, values: Iterable[N], most: int) -> dict[str, N]:
-    """Indexes `values` in order of name, so that equal states encode to equal bytes."""
+    """Returns `values` by name, sorted so that equal states encode to equal bytes. Raises
+    InvalidArgument, which calls them `kind`, if there are more than `limit`."""
     found = {value.name: value for value in sorted(values, key=lambda each: each.name)}
     if len(found) > most:
         raise InvalidArgument(f"{len(found)} {kind}; the limit is {most}")

@@ -142,7 +142,7 @@ def _prefixes(fields: JsonFields, name: str) -> tuple[bytes, ...]:
     try:
         return tuple(each.encode("latin-1") for each in fields.texts(name))
     except UnicodeEncodeError:
-        raise CodecError(f"{fields.path}.{name} has a character that is no byte") from None
+        raise CodecError(f"{fields.path}.{name} has a character that is not a byte") from None
 
 
 def _check_format(fields: JsonFields) -> None:

@@ -44,7 +44,8 @@ _HOST: Final = re.compile(r"(\*\.)?[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
 
 
 class Authority:
-    """A CA with its private key."""
+    """A certificate authority (CA) with its private key, which issues the certificates of nodes and
+    users."""
 
     def __init__(self, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> None:
         self.certificate = certificate
@@ -77,7 +78,9 @@ class Authority:
         except (TypeError, ValueError):
             raise ConfigurationError(f"{pem} or {key_file} is damaged, or encrypted") from None
         if not isinstance(key, ec.EllipticCurvePrivateKey):
-            raise ConfigurationError(f"{key_file} is of another kind than kvstore makes")
+            raise ConfigurationError(
+                f"{key_file} is not an elliptic-curve key, as kvstore requires"
+            )
         if key.public_key() != certificate.public_key():
             raise ConfigurationError(f"{key_file} is not the key of {pem}")
         return cls(certificate, key)
@@ -136,8 +139,8 @@ def create(
     for name in (*nodes, *users):
         if not _NAME.fullmatch(name) or name == CA:
             raise ConfigurationError(
-                f"{name!r} is no name for a certificate: 1 to 63 letters, digits, '.', '_' and '-',"
-                f" the first a letter or digit, and not {CA!r}"
+                f"{name!r} is not a valid certificate name: 1 to 63 letters, digits, '.', '_' and"
+                f" '-', the first a letter or digit, and not {CA!r}"
             )
     if twice := sorted(set(nodes) & set(users)):
         raise ConfigurationError(f"{twice[0]} is both a node and a user: give them different names")
@@ -181,6 +184,8 @@ def certificates_in(path: str | os.PathLike[str]) -> list[x509.Certificate]:
 def _begun(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, days: int
 ) -> x509.CertificateBuilder:
+    """Returns a builder for a certificate of `key` that is valid for `days`, with the fields common
+    to all certificates."""
     now = datetime.now(UTC)
     public = key.public_key()
     return (

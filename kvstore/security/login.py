@@ -49,7 +49,7 @@ class Login:
 
     @property
     def may_change(self) -> bool:
-        """Whether the token comes from a file, and so may be replaced."""
+        """Whether the token comes from a file, and so may be replaced while the client runs."""
         return self._file is not None
 
     def renewed(self, refused: Headers) -> bool:
@@ -87,7 +87,7 @@ def with_token(token: str | Path) -> Login:
     try:
         text = _text_in(token)
     except (OSError, ValueError) as problem:
-        reason = problem.strerror if isinstance(problem, OSError) else "it is no text"
+        reason = problem.strerror if isinstance(problem, OSError) else "it is not a text file"
         name = redacted(str(token))
         if name != str(token):
             reason = "this is a token, not the name of a file. Put it into one, or in KVSTORE_TOKEN"

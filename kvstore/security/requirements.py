@@ -18,7 +18,8 @@ about itself."""
 
 @dataclass(frozen=True, slots=True)
 class Requirements:
-    """The values of `--tls` and `--auth`. An empty value means unspecified or unknown."""
+    """Whether a node requires TLS and authentication: the values of `--tls` and `--auth`. An empty
+    value means unspecified or unknown."""
 
     tls: str = ""
     auth: str = ""
@@ -27,11 +28,12 @@ class Requirements:
 def inherited(
     given: Requirements, recorded: Requirements, peers: Mapping[str, Requirements]
 ) -> Requirements:
-    """Returns what a node must require. `given` comes from the node's settings, and takes
-    precedence. `recorded` comes from its last start, and `peers` from the nodes that responded, by
-    address.
+    """Returns the TLS and auth modes that a starting node must use. `given` comes from the node's
+    settings, and takes precedence. `recorded` comes from its last start, and `peers` from the nodes
+    that responded, by address.
 
-    Raises ConfigurationError if the settings cannot provide what the node inherits.
+    Raises ConfigurationError if the node inherits a requirement that its settings cannot meet, such
+    as TLS without a certificate.
     """
     sources = {"at its last start this node required": recorded}
     # A refusal of unencrypted connections names no cluster, so it may come from a stale address

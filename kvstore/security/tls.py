@@ -66,7 +66,8 @@ class Credentials:
         """Why the current files are not in use; empty if they are."""
 
     def calling(self, *, is_peer: bool = False) -> ssl.SSLContext:
-        """Returns the context for an outgoing connection, which carries Raft if `is_peer`."""
+        """Returns the SSL context for an outgoing connection. With `is_peer`, the connection
+        identifies itself (by ALPN) as one between nodes."""
         self.refresh()
         return self._calling_peer if is_peer else self._calling
 
@@ -93,6 +94,8 @@ class Credentials:
         self.loads += 1
 
     def _load(self) -> tuple[ssl.SSLContext, ssl.SSLContext, ssl.SSLContext]:
+        """Loads the files, and returns the SSL contexts for clients, for servers, and for
+        connections to peers. Raises ConfigurationError."""
         given = self.files.ca, self.files.cert, self.files.key, self._version_min
         calling, serving = calling_context(*given), serving_context(*given)
         if self._check is not None:

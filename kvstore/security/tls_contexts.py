@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 NODE: Final = "kvstore://node/"
 USER: Final = "kvstore://user/"
 PEER_PROTOCOL: Final = "kvstore-peer"
-"""Nodes offer this name besides h2 (ALPN), so that a busy peer makes their handshake first."""
+"""Nodes offer this ALPN name besides h2, so that a busy peer serves their TLS handshakes before
+those of clients."""
 _VERSIONS: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
 
 Path = str | os.PathLike[str]
@@ -33,7 +34,8 @@ Path = str | os.PathLike[str]
 def calling_context(
     ca: Path, cert: Path | None, key: Path | None, version_min: str = "1.3"
 ) -> ssl.SSLContext:
-    """Returns a client context. Raises ConfigurationError if the files are unusable."""
+    """Creates a client's SSL context from PEM files. Raises ConfigurationError if they are
+    unusable."""
     context = _context(ssl.PROTOCOL_TLS_CLIENT, ca, cert, key, version_min)
     context.check_hostname = False  # a node is identified by its URI, at any address
     # With a single key exchange group, OpenSSL 3.0 takes a third of the time for a handshake. All
@@ -48,7 +50,8 @@ def calling_context(
 def serving_context(
     ca: Path, cert: Path | None, key: Path | None, version_min: str
 ) -> ssl.SSLContext:
-    """Returns a server context. Raises ConfigurationError if the files are unusable."""
+    """Creates a server's SSL context from PEM files; client certificates are optional. Raises
+    ConfigurationError if the files are unusable."""
     context = _context(ssl.PROTOCOL_TLS_SERVER, ca, cert, key, version_min)
     context.verify_mode = ssl.CERT_OPTIONAL
     context.num_tickets = 0  # session resumption would bypass certificate changes
@@ -58,8 +61,8 @@ def serving_context(
 def encrypted_to_node(
     context: ssl.SSLContext, connected: socket.socket, server_name: bytes | None = None
 ) -> socket.socket:
-    """Encrypts a blocking connection, and sends `server_name` in the handshake (SNI). Raises
-    OSError unless the peer proves to be a node."""
+    """Performs the TLS handshake on a blocking socket, sending `server_name` (SNI), and returns the
+    encrypted socket. Raises OSError unless the peer presents a node's certificate."""
     encrypted = context.wrap_socket(connected, server_hostname=server_name)
     if refusal := objection_to_node(encrypted):
         encrypted.close()
@@ -80,7 +83,8 @@ def names_of(connection: ssl.SSLObject | ssl.SSLSocket) -> tuple[str | None, str
 
 
 def objection_to_node(connection: ssl.SSLObject | ssl.SSLSocket) -> str:
-    """Returns an error message unless the peer has a node's certificate; else an empty string."""
+    """Returns an error message if the peer did not present a node's certificate, and "" if it
+    did."""
     return "" if names_of(connection)[0] else NO_NODE
 
 

@@ -45,14 +45,16 @@ async def watch_catch_up(
 
 
 def outage_reason(view: NodeView) -> str:
-    """Returns why the node does not serve; "" if it does."""
+    """Returns why the node cannot serve requests (it is starting, or a partition has no leader); ""
+    if it can."""
     if view.serves():
         return ""
     return "a partition has no leader" if view.partitions else STARTING
 
 
 def lag_reason(view: NodeView, leaders: Leaders) -> str:
-    """Returns a group in which this node has not caught up, and why; "" if there is none."""
+    """Returns a message that names a Raft group in which this node lacks entries or its vote; "" if
+    there is none. `leaders` has each group's status as reported by its leader."""
     cluster_map = view.host.meta.map
     if cluster_map is None:
         return STARTING

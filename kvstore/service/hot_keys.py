@@ -27,7 +27,8 @@ Places = tuple[int, int]
 
 
 def places_of(key: bytes) -> Places:
-    """Returns the counters of `key`, one in each row."""
+    """Returns the indexes of the two count-min sketch counters that `key` hashes to, one per
+    row."""
     hashed = hash64(key)
     return hashed & _MASK, _CELLS + (hashed >> _HALF & _MASK)
 
@@ -45,12 +46,13 @@ class HotKeys:
         """A lower bound on the weights in `named`, once it is full."""
 
     def weight(self, places: Places) -> int:
-        """Returns the estimated weight of the key with these counters."""
+        """Returns the estimated weight of the key whose counters are at `indexes`."""
         first, second = places
         return min(self._cells[first], self._cells[second])
 
     def add(self, key: bytes, places: Places, weight: int) -> None:
-        """Adds `weight` to `key`, whose counters are at `places`."""
+        """Adds `weight` to `key`, whose counters are at `indexes`, and updates the heaviest
+        keys."""
         cells = self._cells
         first, second = places
         in_first, in_second = cells[first], cells[second]

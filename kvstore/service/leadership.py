@@ -46,7 +46,8 @@ async def confirm_leadership(
     query: Scan | None = None,
     action: Callable[[], None] | None = None,
 ) -> None:
-    """Returns when this node has applied everything that `group` had committed before the call.
+    """Confirms with a majority that this node leads `group` (ReadIndex), and waits until it has
+    applied everything that was committed before the call.
 
     With a scan as `query`, also waits for cross-partition transactions that have written in its
     range. `action` runs on exactly the state that serves the read. Raises Unavailable.

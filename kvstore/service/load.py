@@ -1,7 +1,7 @@
 """Measures this node's load: request rates, latencies and hot keys.
 
-`note` runs once per Batch call, after all its results are in. It updates plain integers, which
-reports read on demand.
+`record_batch` runs once per Batch call, after all its results are in. It updates plain integers,
+which reports read on demand.
 
 Hot keys are found by sampling one operation in STRIDE_MAX, or more under light load. Each sample is
 weighted by the stride.
@@ -77,7 +77,8 @@ class HotKey(NamedTuple):
 
 
 class PartitionRates(NamedTuple):
-    """The load of one partition on this node, per second. The bytes are an estimate."""
+    """The reads, writes and bytes per second of one partition on this node. The bytes are an
+    estimate."""
 
     reads: float
     writes: float
@@ -130,7 +131,8 @@ class Load:
         began_s: float,
         now_s: float,
     ) -> None:
-        """Records a `Batch` RPC that arrived at `began_s`, and its result for each partition."""
+        """Updates the counters, latencies and key samples for a finished `Batch` RPC that arrived
+        at `began_s`. `results` has the result of each per-partition request."""
         if now_s >= self._turned_s + _TURN_S:
             self._turn(now_s)
         last = done = 0
@@ -194,7 +196,8 @@ class Load:
         self._renew(now_s)
 
     def _renew(self, now_s: float) -> None:
-        """Adds the pending samples to the sketches, and drops expired windows."""
+        """Adds the pending key samples to the current time window's hot-key sketches, and starts a
+        new window if one is due."""
         # Processing samples in a batch takes half the time of doing so one by one.
         samples, self._samples = self._samples, []
         keys = self._windows[-1].keys
@@ -211,7 +214,7 @@ class Load:
     # For reports
 
     def rates(self, partition: PartitionId, now_s: float) -> PartitionRates:
-        """Returns the recent load of `partition`."""
+        """Returns the recent reads, writes and bytes per second of `partition`."""
         self._renew(now_s)
         first = self._windows[0]
         span_s = max(1.0, now_s - first.began_s)
@@ -222,7 +225,8 @@ class Load:
         return PartitionRates(reads, writes, size)
 
     def total_per_s(self, by: HotBy, now_s: float) -> float:
-        """Returns the recent load of all partitions together."""
+        """Returns the recent reads, writes or bytes per second, as chosen by `by`, over all
+        partitions."""
         self._renew(now_s)
         first = self._windows[0]
         place = tuple(HotBy).index(by)
@@ -230,7 +234,8 @@ class Load:
         return more / max(1.0, now_s - first.began_s)
 
     def hottest(self, by: HotBy, count: int, now_s: float) -> list[HotKey]:
-        """Returns up to `count` recently hot keys, hottest first."""
+        """Returns the `count` keys, or fewer, with the most recent reads, writes or bytes, as
+        chosen by `by`. The hottest comes first."""
         self._renew(now_s)
         rankings = [window.keys[by] for window in self._windows]
         weights: dict[bytes, int] = {}
@@ -243,15 +248,14 @@ class Load:
 
 
 def _written(body: bytes, count: int, place: int) -> tuple[bytes, int]:
-    """Returns the key of the operation at position `place` in a command of `count` operations, and
-    the bytes that the operation writes (codec/command.py)."""
+    """Returns the key of the operation at `position` in a command of `count` operations, and the
+    number of bytes that the operation writes (codec/command.py)."""
     key, end = string_at(body, BODY_AT + count, place)
     return key, len(key) + length_at(body, end, place)
 
 
 def _read(kind: int, body: bytes, result: bytes, place: int) -> tuple[bytes, int]:
-    """Returns the key at position `place` of a read, and the combined size of that key and its
-    record."""
+    """Returns the key at `position` of a read, and the combined size of that key and its record."""
     key, _end = string_at(body, _KEYS_AT[kind], place)
     length = length_at(result, _COUNT_AT[kind], place)
     return key, len(key) + (0 if length == ABSENT else length)

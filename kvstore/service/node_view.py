@@ -33,6 +33,8 @@ class NodeView:
     round_times: TickTimes
     slowest_log_write_s: Callable[[], float]
     unfit_reason: Callable[[], str]
+    """Returns why the node should not lead partitions, such as a full or slow disk; "" if it
+    may."""
     rebuilds: Callable[[], int]
     """Returns how many times in a row the node has replaced damaged data."""
     addresses: Callable[[], Mapping[ReplicaId, str]] = dict
@@ -104,7 +106,7 @@ class NodeView:
         )
 
     def map_message(self, *, is_current: bool = False) -> map_pb2.ClusterMap | None:
-        """Returns the map for clients, or None before there is one.
+        """Returns the cluster map as a protobuf message for clients, or None before there is one.
 
         With `is_current`, or in a single-node cluster, the currently known addresses replace those
         recorded in the map.

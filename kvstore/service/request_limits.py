@@ -68,7 +68,8 @@ _CONTINUED: Final = bytes(range(0x80, 0x100))
 
 
 def limited(methods: Methods, *services: ServiceDescriptor) -> Methods:
-    """Returns the methods that belong to `services`, with limits on their requests."""
+    """Returns the handlers in `methods` that belong to `services`, wrapped so that the size and the
+    field counts of a request are checked before protobuf parses it."""
     result = {}
     for service in services:
         for method in service.methods:
@@ -84,7 +85,7 @@ def limited(methods: Methods, *services: ServiceDescriptor) -> Methods:
 
 @dataclass(frozen=True, slots=True)
 class _Rule:
-    """The limits of one field."""
+    """The limits on the size and the number of entries of one protobuf field."""
 
     name: str = ""
     entries_max: int | None = None
@@ -112,6 +113,8 @@ def _rule_of(field: FieldDescriptor) -> _Rule:
 
 
 def _decoder(method: MethodDescriptor, parse: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
+    """Returns a function that checks a large request of `method` against the limits, and then calls
+    `parse`."""
     rules = _rules_of(method.input_type)
     unskimmed = _UNSKIMMED_BATCH_BYTES_MAX if method.name == "Batch" else _UNSKIMMED_BYTES_MAX
 
@@ -166,7 +169,7 @@ def _skim(data: bytes, at: int, end: int, rules: dict[int, _Rule], room: int) ->
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """Returns the number at the offset `at`, and the offset after it."""
+    """Decodes the protobuf varint at offset `at`, and returns it with the offset after it."""
     number = data[at]
     if number < 0x80:
         return number, at + 1

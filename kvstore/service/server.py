@@ -127,6 +127,8 @@ class NodeServer:
         arrival.add_done_callback(self._arrivals.pop)
 
     async def _take_in(self, accepted: socket.socket, make: partial[ServerLink]) -> None:
+        """Attaches an HTTP/2 link to an accepted socket, with TLS if the node has it and the client
+        starts a handshake."""
         link = make()
         protocol: asyncio.Protocol = link
         first = b""
@@ -179,7 +181,7 @@ class NodeServer:
         return [f"TLS is optional; not encrypted: {count}, from {shown}"]
 
     async def set_serving(self, *, serving: bool) -> None:
-        """Tells the health service whether the node serves."""
+        """Sets the status that the gRPC health service reports: SERVING or NOT_SERVING."""
         self._health.set(is_serving=serving)
 
     async def stop(self, grace_s: float | None) -> None:
@@ -205,7 +207,8 @@ def _of_nodes(handler: Handler) -> Handler:
 
 
 class HealthService:
-    """gRPC's health protocol. All services change together: a node serves them all, or none."""
+    """Implements gRPC's health checking protocol. A node reports one status for all its
+    services."""
 
     def __init__(self) -> None:
         self._is_serving = False
@@ -228,14 +231,14 @@ class HealthService:
     async def check(
         self, request: health_pb2.HealthCheckRequest, _context: Context
     ) -> health_pb2.HealthCheckResponse:
-        """Returns the current status."""
+        """Returns whether the node is serving. Fails with NOT_FOUND for an unknown service name."""
         status = self._status(request.service)
         if status == health_pb2.HealthCheckResponse.SERVICE_UNKNOWN:
             raise Refusal(Code.NOT_FOUND, f"there is no service {request.service!r} here")
         return health_pb2.HealthCheckResponse(status=status)
 
     async def watch(self, request: health_pb2.HealthCheckRequest, context: Context) -> None:
-        """Streams the current status, and then every change."""
+        """Streams the node's serving status: the current one, and then every change."""
         told = None
         while True:
             change, status = self._change, self._status(request.service)
@@ -249,7 +252,8 @@ class ReflectionService:
     """gRPC's reflection protocol, by which tools such as grpcurl discover the RPCs."""
 
     async def server_reflection_info(self, _requests: object, context: Context) -> None:
-        """Responds to each request on the stream."""
+        """Serves a stream of reflection requests, which list the node's services and their
+        schemas."""
 
         async def questions() -> AsyncIterator[Any]:
             while (query := await context.read()) is not None:

@@ -34,7 +34,8 @@ _ELSEWHERE: Final = re.compile(
 
 
 def nearest(name: str, names: Collection[str], alike: float = 0.6) -> str | None:
-    """Returns the closest of `names`, or None if no similarity reaches `alike` (1: identical)."""
+    """Returns the one of `names` that is most similar to `name`, or None if none reaches
+    `similarity_min` (1 means identical)."""
     return next(iter(get_close_matches(name, names, n=1, cutoff=alike)), None)
 
 

@@ -40,19 +40,20 @@ class Usage:
 
 
 def collect_and_freeze() -> None:
-    """Collects the objects that are not frozen, and freezes the survivors."""
+    """Runs the garbage collector, and exempts the survivors from later runs (`gc.freeze`)."""
     gc.collect()
     gc.freeze()
 
 
 def tune_for_serving() -> None:
-    """Freezes the objects from startup, which live on, and makes young collections rare."""
+    """Exempts the startup objects from garbage collection, and makes it run less often."""
     collect_and_freeze()
     gc.set_threshold(YOUNG_OBJECTS_MAX)
 
 
 class Collector:
-    """Decides when objects are frozen, and when all of them are collected."""
+    """Decides by load when to hide objects from Python's GC (`gc.freeze`), and when to collect
+    them all."""
 
     def __init__(self, usage: Callable[[], Usage]) -> None:
         self._usage = usage

@@ -1,4 +1,4 @@
-"""The interfaces (seams) through which a node reaches the outside world.
+"""The interfaces through which a node reaches the outside world.
 
 A node is given one implementation of each; tests and the simulation supply fakes. Nothing else in
 the node asks for the time, a random number, a file or a socket.
@@ -20,7 +20,7 @@ GroupMessage = tuple[GroupId, PeerMessage]
 
 
 class Clock(Protocol):
-    """The time, for timers and reports.
+    """The source of time for a node, which tests and the simulation replace.
 
     Two guarantees depend on it: the staleness of a replica uses the monotonic clock
     (replica/reads/follower_reads.py), and leases use `boot_us` (cluster/raft/lease.py).

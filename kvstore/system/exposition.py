@@ -34,7 +34,10 @@ def lines_of(
     label_names: tuple[str, ...],
     figures: Mapping[Labels, Figure],
 ) -> Iterator[str]:
-    """Yields the lines of one metric, without line endings. `about` is its help text."""
+    """Yields one metric in the Prometheus text format, line by line and without line endings.
+
+    `samples` maps the values of the labels `label_names` to the metric's value.
+    """
     yield f"# HELP {name} {about}"
     yield f"# TYPE {name} {kind}"
     for values, figure in figures.items():

@@ -1,10 +1,10 @@
 """Classifies file errors, which determines how the node handles them.
 
-| trouble | the operation | the node |
+| kind | the operation | the node |
 | --- | --- | --- |
 | space | was not done, for lack of disk space | refuses writes, and tries again |
 | shortage | was not done, for lack of descriptors or memory | the same |
-| passing | was interrupted | the same |
+| transient | was interrupted | the same |
 | damage | may have been done in part | stops: a restart finds out what is on the disk |
 
 A file system that became read-only counts as damaged, since most remount that way after an error.
@@ -65,7 +65,7 @@ _REMEDIES: Final = {
 
 
 def trouble_of(problem: OSError) -> Trouble:
-    """Classifies `problem`. An unknown error counts as damage."""
+    """Classifies a file error by its errno. An unknown error counts as damage."""
     return _TROUBLES.get(problem.errno or 0, Trouble.DAMAGE)
 
 
@@ -81,9 +81,9 @@ def advice(problem: BaseException) -> str:
 
 
 def refusal(problem: OSError, undone: str) -> ResourceExhausted | None:
-    """Returns the exception to raise if the operation can be retried; None if `problem` is damage.
+    """Converts a retryable file error to ResourceExhausted; returns None for a fatal one.
 
-    `undone` names what was not written, such as "a log segment in /data/log".
+    `target` names what was not written, such as "a log segment in /data/log".
     """
     trouble = trouble_of(problem)
     if trouble is Trouble.DAMAGE:

@@ -37,7 +37,7 @@ _OPEN_FOLDERS_MAX: Final = 4
 
 
 def sync_descriptor(descriptor: int, *, names: bool = False) -> None:
-    """Makes a file's data durable, or with `names` a directory's entries.
+    """Makes a file's data durable, or with `is_directory` a directory's entries.
 
     On macOS, fsync leaves data in the drive's cache, so this uses F_FULLFSYNC where the file system
     supports it.

@@ -8,7 +8,7 @@ from typing import Final
 CLIENT_TIMEOUT_S: Final = 20.0
 """The clients' timeout. It is generous, because test machines are often busy."""
 EVERYTHING: Final = b""
-"""The lowest possible key, with which a range covers all keys."""
+"""The lowest possible key: a range that starts here covers all keys."""
 
 
 @dataclass(slots=True)

@@ -168,7 +168,7 @@ def test_the_sections_of_another_backup_do_not_pass(tmp_path: Path, whole: bytes
     mixed = strange[:PROLOGUE_BYTES] + b"".join(
         (*frames(strange)[:-1], frames(plain.read_bytes())[-1])
     )
-    with pytest.raises(CorruptionError, match="the footer is of another file"):
+    with pytest.raises(CorruptionError, match="the footer does not match"):
         read(mixed)
 
 
@@ -176,16 +176,16 @@ def test_the_header_of_another_backup_does_not_pass(whole: bytes) -> None:
     """It has no part in the sections: only the hash of the file tells."""
     other = encode_frame(FrameKind.HEADER, encode_header(replace(header(2), cluster_id="c2")))
     changed = whole[:PROLOGUE_BYTES] + other + b"".join(frames(whole)[1:])
-    with pytest.raises(CorruptionError, match="the footer is of another file"):
+    with pytest.raises(CorruptionError, match="the footer does not match"):
         read(changed)
 
 
 @pytest.mark.parametrize(
     ("keys", "refusal"),
     [
-        ([b"b", b"a"], "key b'a' stands after b'b'"),
-        ([b"a", b"a"], "key b'a' stands after b'a'"),
-        ([b""], "key b'' stands after b''"),
+        ([b"b", b"a"], "key b'a' is out of order after b'b'"),
+        ([b"a", b"a"], "key b'a' is out of order after b'a'"),
+        ([b""], "key b'' is out of order after b''"),
     ],
 )
 def test_keys_that_do_not_rise_are_refused(tmp_path: Path, keys: list[bytes], refusal: str) -> None:

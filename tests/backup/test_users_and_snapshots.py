@@ -47,7 +47,7 @@ def test_users_beyond_the_limit_are_neither_written_nor_read(
 ) -> None:
     write_file(tmp_path / "a", DATA, users=USERS)
     monkeypatch.setattr(file_format, "USERS_BYTES_MAX", 100)
-    with pytest.raises(CorruptionError, match="larger than any backup's"):
+    with pytest.raises(CorruptionError, match="exceed the size limit"):
         BackupReader.open(tmp_path / "a")
     with pytest.raises(ConfigurationError, match="the limit of a backup is 100"):
         write_file(tmp_path / "b", DATA, users=USERS)

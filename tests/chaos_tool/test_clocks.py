@@ -88,7 +88,7 @@ def test_clocks_are_moved_by_default_in_a_cluster_of_its_own() -> None:
 def test_of_a_running_cluster_they_are_not_within_reach() -> None:
     target = RunningTarget("127.0.0.1:1", owned=True, data_dir=None)
     with pytest.raises(
-        ConfigurationError, match=r"clock cannot be made here: .* clocks and its data"
+        ConfigurationError, match=r"clock cannot be injected here: .* clocks or data"
     ):
         chosen_kinds(target, [MovedClocks])
 
@@ -99,7 +99,9 @@ def test_nor_those_of_containers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(compose_target, "_compose_command", lambda: ["docker", "compose"])
     target = ComposeTarget(file, 1)
     assert MovedClocks not in chosen_kinds(target, None)
-    with pytest.raises(ConfigurationError, match="clock cannot be made here: containers can be"):
+    with pytest.raises(
+        ConfigurationError, match="clock cannot be injected here: containers can be"
+    ):
         chosen_kinds(target, [MovedClocks])
 
 

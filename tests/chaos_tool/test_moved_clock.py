@@ -119,8 +119,8 @@ def test_a_move_that_no_clock_makes_is_refused(
         (None, "clock-file is .*, which cannot be read: No such file"),
         (b"", "of 0 bytes; a clock file has 44"),
         (b"KVCLOCK1" + bytes(20), "of 28 bytes; a clock file has 44"),
-        (b"SOMETHIN" + bytes(36), "which is no clock file: it begins with b'SOMETHIN'"),
-        (b"KVCLOCK1" + b"\x01" * 36, "whose checksum does not fit: it is damaged"),
+        (b"SOMETHIN" + bytes(36), "which is not a clock file: it begins with b'SOMETHIN'"),
+        (b"KVCLOCK1" + b"\x01" * 36, "whose checksum does not match: it is damaged"),
     ],
     ids=["none", "empty", "short", "foreign", "damaged"],
 )

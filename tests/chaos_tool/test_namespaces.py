@@ -152,7 +152,7 @@ async def test_a_network_that_was_made_in_part_is_taken_away(machine: Machine) -
 async def test_after_the_end_nothing_is_made_any_more(machine: Machine) -> None:
     mesh = make_mesh()
     mesh.end_now()
-    with pytest.raises(Unavailable, match="taken away"):
+    with pytest.raises(Unavailable, match="torn down"):
         await mesh.open()
     assert not machine.namespaces
 

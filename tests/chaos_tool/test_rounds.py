@@ -123,8 +123,8 @@ async def test_what_is_healed_is_not_healed_again(world: World) -> None:
 async def test_a_node_that_ended_by_itself_ends_the_wait_for_a_whole_cluster(
     world: World,
 ) -> None:
-    world.target.fell = "n1 has ended though no fault ended it"
-    with pytest.raises(Unavailable, match="n1 has ended"):
+    world.target.fell = "n1 exited although no fault stopped it"
+    with pytest.raises(Unavailable, match="n1 exited"):
         await world.rounds.check()
 
 

@@ -38,7 +38,7 @@ def test_a_cluster_of_others_is_only_loaded_by_default() -> None:
 
 @pytest.mark.parametrize("kind", FAULTS.values())
 def test_a_fault_in_a_cluster_of_others_is_refused_without_leave(kind: type[Fault]) -> None:
-    with pytest.raises(ConfigurationError, match="harmed only with --i-own-this-cluster"):
+    with pytest.raises(ConfigurationError, match="faults need --i-own-this-cluster"):
         chosen_kinds(choose(*OTHERS), [kind])
 
 
@@ -47,7 +47,7 @@ def test_with_leave_only_processes_that_are_known_may_be_harmed() -> None:
     assert chosen_kinds(target, None) == ()
     with pytest.raises(ConfigurationError, match="give --data-dir"):
         chosen_kinds(target, [Kill])
-    with pytest.raises(ConfigurationError, match="not its network, its clocks and its data"):
+    with pytest.raises(ConfigurationError, match="not its network, clocks or data"):
         chosen_kinds(target, [Wipe])
 
 
@@ -76,7 +76,7 @@ def test_without_root_a_full_disk_is_refused_and_left_out(monkeypatch: pytest.Mo
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     target = LocalTarget()
     assert set(FAULTS.values()) - set(chosen_kinds(target, None)) == {DiskFull}
-    with pytest.raises(ConfigurationError, match="disk-full cannot be made here: only root"):
+    with pytest.raises(ConfigurationError, match="disk-full cannot be injected here: only root"):
         chosen_kinds(target, [DiskFull])
 
 

@@ -60,7 +60,7 @@ CASES: list[Case] = [
     (("put", "k", LARGE), "value has 1048577 bytes; the limit is 1048576", REFUSED),
     (
         ("put", "k", "v", "--if-absent", "--if-revision", "1"),
-        "--if-absent goes with neither",
+        "--if-absent excludes",
         USAGE,
     ),
     (("append", "k", LARGE), "suffix has 1048577 bytes", REFUSED),
@@ -94,7 +94,7 @@ CASES: list[Case] = [
     (("get", "k", "--token", "nonsense"), "the session token cannot be used", REFUSED),
     (
         ("get", "k", "--token", encode_session_token("elsewhere", {0: 1})),
-        "the session token is of cluster elsewhere",
+        "the session token is for cluster elsewhere",
         REFUSED,
     ),
     (
@@ -111,7 +111,7 @@ CASES: list[Case] = [
     (("scan", "--cursor", "nonsense"), "the cursor cannot be used", REFUSED),
     (
         ("scan", "--cursor", ELSEWHERE),
-        "the cursor is of cluster elsewhere, not fake-cluster",
+        "the cursor is for cluster elsewhere, not fake-cluster",
         REFUSED,
     ),
     *(

@@ -54,7 +54,7 @@ def test_another_file_can_be_named(
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("endpoint = 'a:1'", "client.toml has endpoint, which is none of endpoints, timeout,"),
+        ("endpoint = 'a:1'", "client.toml has unknown option endpoint; valid: endpoints, timeout,"),
         ("timeout = 'soon'", "client.toml is 'soon'; it must be "),
         ("timeout", "client.toml is not TOML"),
     ],

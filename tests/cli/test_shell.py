@@ -94,7 +94,7 @@ def test_a_failure_is_one_sentence_and_the_next_command_runs(shell: Shell) -> No
         "- stands for standard input",
         "serve does not run inside of the shell",
         "shell does not run inside of the shell",
-        "exit and quit take nothing",
+        "exit and quit take no arguments",
         "timing is on or off, not 'perhaps'",
         "",
     )

@@ -93,14 +93,14 @@ BAD_LEVELS: Final = (
     (None, "consistency is None"),
     (5, "consistency is 5"),
 )
-BAD_RECEIPTS: Final = (((), "receipts must be a list, which is added to, or None, not tuple"),)
+BAD_RECEIPTS: Final = (((), "receipts must be a list to append to, or None, not tuple"),)
 BAD_CURSORS: Final = (
     (5, "cursor must be a str, not int"),
     ("", "the cursor cannot be used: it is damaged, or no cursor at all"),
     ("nonsense", "the cursor cannot be used"),
     (
         encode_cursor(Cursor("elsewhere", b"", None, reverse=False, last=b"k")),
-        "the cursor is of cluster elsewhere, not fake-cluster",
+        "the cursor is for cluster elsewhere, not fake-cluster",
     ),
 )
 BAD_RANGES: Final = tuple(
@@ -124,7 +124,7 @@ BAD_INDEXES: Final = (
 BAD_TOKENS: Final = (
     (5, "token must be a str, not int"),
     ("nonsense", "the session token cannot be used"),
-    (encode_session_token("elsewhere", {0: 1}), "the session token is of cluster elsewhere"),
+    (encode_session_token("elsewhere", {0: 1}), "the session token is for cluster elsewhere"),
     (encode_session_token("fake-cluster", {99: 1}), "the session token names partition 99"),
 )
 SCANS: Final = ("scan", "scan_keys", "scan_records")
@@ -137,8 +137,8 @@ def _place(cluster_id: str, revisions: dict[int, int]) -> str:
 
 BAD_PLACES: Final = (
     *BAD_CURSORS[:3],
-    (BAD_CURSORS[3][0], "it is of a scan; only `scan` goes on there"),
-    (_place("elsewhere", {0: 1}), "the cursor is of cluster elsewhere, not fake-cluster"),
+    (BAD_CURSORS[3][0], "it is a scan cursor, which only `scan` accepts"),
+    (_place("elsewhere", {0: 1}), "the cursor is for cluster elsewhere, not fake-cluster"),
     (_place("fake-cluster", {99: 1}), "the cursor names partition 99; there are 4"),
 )
 
@@ -172,8 +172,8 @@ CASES: Final[list[Case]] = [
     ("put", (K, None), {}, "value must be bytes or str, not NoneType"),
     ("put", (K, TOO_LARGE), {}, "value has 1048577 bytes; the limit is 1048576"),
     ("put", (K, TOO_LARGE), {"ttl": 5}, "value has 1048577 bytes; the limit is 1048576"),
-    ("put", (K, "v"), {"if_absent": True, "if_revision": 1}, "if_absent goes with neither"),
-    ("put", (K, "v"), {"if_absent": True, "if_value": "x"}, "if_absent goes with neither"),
+    ("put", (K, "v"), {"if_absent": True, "if_revision": 1}, "if_absent cannot be combined"),
+    ("put", (K, "v"), {"if_absent": True, "if_value": "x"}, "if_absent cannot be combined"),
     ("append", (K, TOO_LARGE), {}, "suffix has 1048577 bytes; the limit is 0 to 1048576"),
     ("append", (K, 5), {}, "suffix must be bytes or str, not int"),
     *(("get_many", ([K, key],), {}, words) for key, words in BAD_KEYS),
@@ -263,7 +263,7 @@ CASES: Final[list[Case]] = [
     *(("unpin", (bad,), {}, words) for bad, words in BAD_CURSORS[:3]),
     *_named(["snapshot"], "timeout_s", BAD_TIMEOUTS),
     ("unpin", (BAD_CURSORS[3][0],), {}, "the cursor does not belong to a pinned consistent scan"),
-    ("scan", (), {"cursor": _place("fake-cluster", {0: 1})}, "it is of a watch; only `watch`"),
+    ("scan", (), {"cursor": _place("fake-cluster", {0: 1})}, "it is a watch cursor"),
     # Changes.
     *((name, (key,), {}, words) for name in WATCHES for key, words in BAD_KEYS if key is not None),
     *((name, (), {part: bad}, words) for name in WATCHES for part, bad, words in BAD_RANGES),

@@ -79,7 +79,7 @@ async def test_cursors_go_on_in_clients_of_the_same_prefix_or_of_none(
     assert rest == [b"{app}/c", b"{app}/d"]
     everything = kv.scan_keys(limit=1)
     assert [key async for key in everything] == [b"a"]
-    with pytest.raises(InvalidArgument, match=r"of more keys than those of b'{app}/'"):
+    with pytest.raises(InvalidArgument, match=r"covers keys outside the prefix b'{app}/'"):
         app.scan(cursor=everything.cursor)
 
 

@@ -47,5 +47,5 @@ def test_nothing_else_is_taken_for_one(other: Entry) -> None:
 
 @pytest.mark.parametrize("data", [b"", b"\x02", b"\x02\x02", b"\x01\x00", b"\x02\x00\x00"])
 def test_a_mark_that_is_not_known_here_is_refused(data: bytes) -> None:
-    with pytest.raises(CodecError, match="no mark that is known here"):
+    with pytest.raises(CodecError, match="not a known scrub mark"):
         is_at_full_pace(data)

@@ -41,7 +41,7 @@ def test_records_come_back_however_the_stream_is_cut(
 
 def test_a_record_larger_than_any_is_refused_before_it_has_arrived() -> None:
     too_large = bytearray(RECORD_BYTES_MAX.to_bytes(4, "little") * 2)
-    with pytest.raises(CodecError, match="is none"):
+    with pytest.raises(CodecError, match="is too large"):
         whole_records(too_large)
     after_another = bytearray(encode_records(0, [b"k"], [b"v"])) + too_large
     assert whole_records(after_another) == ([b"k"], [b"v"], len(after_another) - len(too_large))

@@ -73,9 +73,9 @@ def test_the_text_of_a_watchs_cursor_is_as_documented() -> None:
 
 
 def test_cursors_of_scans_and_of_watches_are_told_apart() -> None:
-    with pytest.raises(CodecError, match="it is of a watch"):
+    with pytest.raises(CodecError, match="it is a watch cursor"):
         decode_cursor(encode_watch_cursor(WatchCursor("c1", b"", None, None, {0: 5})))
-    with pytest.raises(CodecError, match="it is of a scan"):
+    with pytest.raises(CodecError, match="it is a scan cursor"):
         decode_watch_cursor(encode_cursor(Cursor("c1", b"", None, reverse=False, last=None)))
 
 

@@ -330,9 +330,9 @@ def test_values_that_make_no_map_are_named(
         (
             b'{"format":1,"kind":"set_preferred_leaders","leaders":['
             b'{"partition":1,"replica":1},{"partition":1,"replica":2}]}',
-            "command.leaders[1].partition 1 stands there twice",
+            "command.leaders[1].partition 1 appears twice",
         ),
-        (b'{"format":1,"format":1}', "field 'format' stands there twice"),
+        (b'{"format":1,"format":1}', "field 'format' appears twice"),
         (b"[]", "command must be an object, not list"),
         (b"null", "command must be an object, not null"),
         (b"", "0 bytes are not JSON"),

@@ -66,7 +66,7 @@ def test_a_closed_log_neither_writes_nor_reads() -> None:
     (position,) = log.append([record("a")])
     log.close()
     log.close()
-    with pytest.raises(Exception, match="takes no more"):
+    with pytest.raises(Exception, match="accepts no more"):
         log.append([record("b")])
     with pytest.raises(OSError, match="closed"):
         log.read(position)

@@ -49,9 +49,9 @@ def test_after_a_failed_write_or_sync_every_append_fails_at_once(
     assert failure.value.outcome is Outcome.UNKNOWN
     assert isinstance(failure.value.__cause__, OSError)
     before = files.operations
-    with pytest.raises(CommitLogFailed, match="takes no more"):
+    with pytest.raises(CommitLogFailed, match="accepts no more"):
         log.append([record("after")])
-    with pytest.raises(CommitLogFailed, match="takes no more"):
+    with pytest.raises(CommitLogFailed, match="accepts no more"):
         log.append([])
     log.close()
     assert files.operations == before, "nothing was tried again, not even by close"
@@ -79,7 +79,7 @@ def test_a_new_segment_that_fails_fails_the_log(operation: str) -> None:
     files.fail(operation)
     with pytest.raises(CommitLogFailed):
         log.append(LARGE)
-    with pytest.raises(CommitLogFailed, match="takes no more"):
+    with pytest.raises(CommitLogFailed, match="accepts no more"):
         log.append([record("small")])
     files.crash()
     assert found(files) == LARGE

@@ -280,7 +280,7 @@ def test_a_disk_that_fails_while_a_spare_is_made_stops_the_log() -> None:
     files.fail("sync")
     with pytest.raises(CommitLogFailed):
         log.prepare()
-    with pytest.raises(CommitLogFailed, match="takes no more"):
+    with pytest.raises(CommitLogFailed, match="accepts no more"):
         log.append([record("a")])
     log.prepare()
 

@@ -103,5 +103,5 @@ def test_the_lowest_segment_that_any_log_begins_in_is_needed() -> None:
 
 @pytest.mark.parametrize("values", [{"kept_segments": -1}, {"retry_ticks": 0}])
 def test_values_that_are_too_low_are_refused(values: dict[str, int]) -> None:
-    with pytest.raises(ValueError, match="keeps less than nothing or never waits"):
+    with pytest.raises(ValueError, match="needs kept_segments >= 0 and retry_ticks >= 1"):
         CompactionPolicy(**values)

@@ -64,9 +64,9 @@ def test_balance() -> None:
     moving = replace(status, shape=replace(status.shape, moves=2, is_settled=False, is_paused=True))
     between = replace(status, shape=replace(status.shape, is_settled=False, is_paused=True))
     assert told(status, moving, between, moving, status) == [
-        "Balance is paused",
+        "Rebalancing is paused",
         "Partitions begin to move",
-        "Balance goes on",
+        "Rebalancing has resumed",
         "All moves of partitions have ended",
     ]
 

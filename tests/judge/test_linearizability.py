@@ -279,7 +279,7 @@ def test_the_limit_says_undecided() -> None:
     )
     few = judge(History(asked), Limits(positions_max=5))
     assert few.verdict is Ruling.UNDECIDED
-    assert "no answer after" in few.undecided[0].text()
+    assert "the search gave up after" in few.undecided[0].text()
     assert judge(History(asked)).verdict is not Ruling.UNDECIDED
 
 

@@ -101,7 +101,7 @@ def test_a_read_of_what_a_lost_line_may_have_written_is_undecided() -> None:
     assert judgement.verdict is Ruling.UNDECIDED
     (undecided,) = judgement.undecided
     assert undecided.key == b"k"
-    assert "cannot all be right, unless by operations whose lines are missing" in undecided.why
+    assert "conflict, but operations missing from the end of the history" in undecided.why
     assert judge(History([put(1, 0, 1, b"a"), get(2, 2, 3, b"b")])).verdict is Ruling.VIOLATION
 
 

@@ -190,7 +190,7 @@ def test_write_skew_is_found(story: Story) -> None:
     story.call(2, 3, get(FAR, None), put(A, b"03"))
     story.change(FAR, b"02", "t")
     story.change(A, b"03", "u")
-    assert "in a circle" in story.finding()
+    assert "in a cycle" in story.finding()
 
 
 @pytest.mark.parametrize(("scope", "is_fine"), [(Scope.KEY, True), (Scope.PARTITION, False)])

@@ -27,4 +27,4 @@ def test_write_skew_over_a_predicate_is_found(seen: bytes | None, is_fine: bool)
     story.call(1, 2, *scan(seen, None), put(FAR, b"02"))
     story.change(A, b"01", "t")
     story.change(FAR, b"02", "u")
-    assert ("in a circle" not in story.finding()) is is_fine
+    assert ("in a cycle" not in story.finding()) is is_fine

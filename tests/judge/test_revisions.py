@@ -53,7 +53,7 @@ def test_what_was_there_at_that_revision_is_right(rows: tuple[str, ...]) -> None
     [
         (("0-1 put a @5", "2-3 put b @8", "4-5 get a @8"), '"a", overwritten at 8'),
         (("0-1 put a @5", "2-3 put b @8", "4-5 get a @9 stale"), '"a", overwritten at 8'),
-        (("0-1 put a @5", "2-3 put b @8", "4-5 get b @7 stale"), '"b", written at 8 only'),
+        (("0-1 put a @5", "2-3 put b @8", "4-5 get b @7 stale"), '"b", not written until 8'),
         (("0-1 put a @5", "2-3 get @5"), "nothing, overwritten at 5"),
         (("0-1 delete", "2-3 put a @5", "4-5 get @5"), "nothing, overwritten at 5"),
         (("0-1 put a @5", "2-3 get b @4"), '"b"; nobody wrote it'),

@@ -80,12 +80,12 @@ def test_a_write_without_an_answer_may_appear_once_or_not_at_all() -> None:
     once = watched(30, 0, 9, put(7, b"k1", b"a"))
     assert judge(History([unknown, once])).violations == 0
     twice = watched(30, 0, 9, put(7, b"k1", b"a"), put(9, b"k1", b"a"))
-    assert "no write explains" in finding(unknown, twice)
+    assert "no unmatched write explains" in finding(unknown, twice)
 
 
 def test_what_is_written_after_a_stream_began_is_not_before_its_beginning() -> None:
     late = wrote(10, b"k1", b"a", 7)
-    assert "had not come further than 7" in finding(watched(0, 8, 8), late)
+    assert "had only reached 7" in finding(watched(0, 8, 8), late)
     assert judge(History([watched(0, 6, 6), late])).violations == 0
 
 

@@ -235,7 +235,7 @@ def test_a_key_of_several_kinds_is_left_out_and_the_others_are_judged() -> None:
     judgement = judge(history)
     assert judgement.verdict is Ruling.UNDECIDED
     (undecided,) = judgement.undecided
-    assert undecided.text() == 'key "n": no object has all of these operations: increment, put'
+    assert undecided.text() == 'key "n": no data type has all of these operations: increment, put'
     history.add(transaction("2-3 x="))
     assert judge(history).verdict is Ruling.VIOLATION
 

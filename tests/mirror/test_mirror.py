@@ -109,7 +109,12 @@ async def pair(
     request: pytest.FixtureRequest,
     monkeypatch: pytest.MonkeyPatch,
 ) -> AsyncIterator[Pair]:
-    for name, value in dict(SAVE_S=0, SAMPLE_S=0.02, RETRY_S=0, SWEPT_KEYS=3).items():  # noqa: C408
+    for name, value in {
+        "SAVE_INTERVAL_S": 0,
+        "SAMPLE_INTERVAL_S": 0.02,
+        "RETRY_S": 0,
+        "SWEEP_PAGE_KEYS": 3,
+    }.items():
         monkeypatch.setattr(mirror_module, name, value)
     source, target = (AsyncClient(each.endpoints, timeout_s=30) for each in clusters)
     async with source, target:
@@ -281,8 +286,8 @@ async def test_a_superseded_mirror_can_write_to_no_partition_and_cannot_return(p
 @pytest.mark.parametrize(
     ("key", "value", "refusal"),
     [
-        (b"own", "v", "and is no mirror"),
-        (STATE_NAME, "[]", "is no state of this release"),
+        (b"own", "v", "and is not a mirror"),
+        (STATE_NAME, "[]", "is not a mirror state of this release"),
         (STATE_NAME, None, "it mirrors cluster lost, not"),
     ],
     ids=["keys", "garbage", "source"],

@@ -67,7 +67,7 @@ def test_it_is_announced_again_when_it_comes_close(
             watch.look()
         seen.append([each["log_level"] for each in logs])
     assert seen == [[], ["warning"], [], ["error"], [], ["error"], []]
-    assert "has expired on" in watch.warnings()[0]
+    assert "expired on" in watch.warnings()[0]
 
 
 def test_new_files_are_taken_up_and_broken_ones_are_not(certs: Certs) -> None:
@@ -103,7 +103,7 @@ def test_files_of_which_one_is_still_the_old_one_are_no_trouble(certs: Certs) ->
 
 
 def test_a_users_certificate_does_not_make_a_node(certs: Certs) -> None:
-    with pytest.raises(ConfigurationError, match=r"ada\.pem is no certificate of a node"):
+    with pytest.raises(ConfigurationError, match=r"ada\.pem is not a node certificate"):
         CertificateWatch(certs.files("ada"), "1.3", "n1")
 
 

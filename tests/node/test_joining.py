@@ -95,7 +95,7 @@ async def test_a_refusal_ends_it() -> None:
     node.refusal = "another node is called n4"
     with pytest.raises(
         ConfigurationError,
-        match=r"^the cluster does not take node n4 in: another node is called n4$",
+        match=r"^the cluster refuses to add node n4: another node is called n4$",
     ):
         await node.start()
 
@@ -116,7 +116,7 @@ async def test_who_began_the_cluster_does_not_join_it() -> None:
 
 
 async def test_it_does_not_ask_itself() -> None:
-    with pytest.raises(ConfigurationError, match="join names only d:1, where this node itself"):
+    with pytest.raises(ConfigurationError, match="join names only d:1, this node's own address"):
         await Newcomer(join="d:1").start()
 
 
@@ -124,7 +124,10 @@ async def test_it_does_not_ask_itself() -> None:
     ("other", "said"),
     [
         ({"initial_nodes": "n4=d:1"}, "give one of the two"),
-        ({"advertise": "0.0.0.0:1"}, "advertise is 0.0.0.0:1, which is no address to connect to"),
+        (
+            {"advertise": "0.0.0.0:1"},
+            "advertise is 0.0.0.0:1, which is not an address to connect to",
+        ),
         ({"join": "a"}, "join 'a' is not host:port; write a:7001"),
         ({"weight": 0}, "weight is 0; it must be at least 1"),
     ],

@@ -121,7 +121,8 @@ async def test_a_directory_of_another_replica_than_the_settings_make_it_is_refus
     with pytest.raises(ConfigurationError) as failure:
         await start.local_member()
     assert str(failure.value) == (
-        "the data directory /data/n2 is of replica 3, and initial-nodes makes this node replica 2:"
+        "the data directory /data/n2 belongs to replica 3, but initial-nodes makes this node"
+        " replica 2:"
         " start it with the initial-nodes that it was first started with"
     )
 
@@ -299,7 +300,7 @@ async def test_a_refusal_leaves_all_as_it_was_and_says_where_to_look(nodes: str)
         ),
         (
             True,
-            "the data in /data/n2 are of no more use. Empty it, and start with --rejoin to"
+            "the data in /data/n2 are no longer usable. Empty it, and start with --rejoin to"
             " replace them, or with --join if the node was removed",
         ),
     ],

@@ -50,7 +50,7 @@ def settings(**given: object) -> NodeSettings:
         ({"initial_nodes": NODES.rpartition(",")[0]}, ["initial-nodes leaves out n3, and the"]),
         (
             {"initial_nodes": NODES.replace("10.0.0.3", "c.example")},
-            ["initial-nodes gives n3 the address c.example:7400, and the cluster goes on to reach"],
+            ["initial-nodes gives n3 the address c.example:7400, and the cluster still reaches"],
         ),
     ],
 )
@@ -65,7 +65,7 @@ def test_what_is_asked_for_and_does_not_count_is_said(
 
 def test_more_replicas_than_nodes_are_said() -> None:
     (sentence,) = passed_over(settings(replicas=4), map_of(replication_factor=4))
-    assert sentence == "replicas is 4, and a partition has no more of them than there are nodes: 3"
+    assert sentence == "replicas is 4, but a partition cannot have more replicas than nodes: 3"
 
 
 class _Way:

@@ -68,7 +68,7 @@ UNUSABLE = {
     "was not signed by a CA in --tls-ca": lambda: issue("n1", issue("other CA")),
     "lacks clientAuth": lambda: issue("n1", ROOT, usages=["SERVER_AUTH"]),
     "lacks serverAuth": lambda: issue("n1", ROOT, usages=["CLIENT_AUTH"]),
-    "is no certificate of a node": lambda: issue("some CA", ROOT),
+    "is not a node certificate": lambda: issue("some CA", ROOT),
 }
 
 

@@ -96,5 +96,5 @@ def test_with_default_settings_a_leader_is_gone_within_ten_seconds() -> None:
 
 @pytest.mark.parametrize("ticks", [(0, 1, 1), (2, 2, 2), (2, 3, 2)])
 def test_a_timeout_that_does_not_rise_is_refused(ticks: tuple[int, int, int]) -> None:
-    with pytest.raises(ValueError, match="rise"):
+    with pytest.raises(ValueError, match="ascending"):
         DiskTimeout(*ticks)

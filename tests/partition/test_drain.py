@@ -97,7 +97,7 @@ def test_a_drain_needs_room_for_what_all_drained_nodes_have() -> None:
     cluster.drain(TWO)
     assert cluster.check_drain(THREE).startswith("no other node has space for partition")
     cluster.fail(1, 4, 5, 6)
-    assert "too few answer" in cluster.check_drain(TWO)
+    assert "too few nodes are reachable" in cluster.check_drain(TWO)
 
 
 def test_an_unknown_node_is_not_drained() -> None:

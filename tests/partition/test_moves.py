@@ -129,8 +129,8 @@ def added(number: int) -> AddNode:
         (move(3, 2), "replica 2 holds partition 0 already"),
         (move(3, 3), "replica 3 holds partition 0 already"),
         (move(0, 0), "the move of partition 0 adds and removes no member"),
-        (cancel(3), "member 3 does not come to partition 0"),
-        (cancel(0), "member 0 does not come to partition 0"),
+        (cancel(3), "member 3 is not joining partition 0"),
+        (cancel(0), "member 0 is not joining partition 0"),
     ],
 )
 def test_what_does_not_fit_the_map_is_refused(command: MetaCommand, reason: str) -> None:

@@ -58,7 +58,7 @@ def test_the_zone_and_the_weight_of_a_node_may_change() -> None:
     ("changes", "reason"),
     [
         ({"incarnation": 45}, "another node is called n4"),
-        ({"node_id": NodeId("n5")}, "node n4 has these data"),
+        ({"node_id": NodeId("n5")}, "node n4 already uses this data directory"),
         ({"node_id": NodeId("n5"), "incarnation": 0}, "does not send its incarnation"),
         ({"node_id": NodeId(""), "incarnation": 5}, "node_id is ''"),
         ({"node_id": NodeId("n5"), "incarnation": 5, "weight": 0}, "weight is 0"),

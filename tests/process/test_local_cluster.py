@@ -56,7 +56,7 @@ def test_a_cluster_of_one_lives_through_up_kill_start_down_and_up_again(
     shape = ("--nodes", "1", "--partitions", "2", "--replicas", "2")
     up = command("local", "up", *shape, "--base-port", "0", *at)
     assert up.code == 0
-    assert "replicas is 2, and a partition has no more of them than there are nodes: 1" in up.err
+    assert "replicas is 2, but a partition cannot have more replicas than nodes: 1" in up.err
     endpoints = up.out.decode().strip()
     assert re.fullmatch(r"127\.0\.0\.1:\d+", endpoints)
     assert f"export KVSTORE_ENDPOINTS={endpoints}" in up.err

@@ -316,7 +316,7 @@ def test_a_run_that_was_killed_between_two_lines_is_missing_its_end_as_well(
     run.history.add(Operation(1, Kind.GET, key, late, Ending.OK, late + 1, output=b"unheard of"))
     judgement = write_report(killed(run, tmp_path, cut=0))
     assert judgement.verdict is Ruling.UNDECIDED
-    assert "ended before it could end by itself" in judgement.notes[0]
+    assert "killed before it finished" in judgement.notes[0]
 
 
 def test_events_are_torn_at_their_end_only(tmp_path: Path) -> None:

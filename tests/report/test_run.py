@@ -41,7 +41,7 @@ def test_it_may_tell_what_the_banks_hold_and_more_that_is_not_known(tmp_path: Pa
         ({"duration_s": -1}, "duration_s is -1, not a number of 0 or more"),
         ({"interrupted": 0}, "interrupted is 0, not true or false"),
         ({"version": None}, "version is null, not a string"),
-        ({"election_timeout_ms": 0}, "election_timeout_ms is 0; it has to be above"),
+        ({"election_timeout_ms": 0}, "election_timeout_ms is 0; it has to be positive"),
         ({"ended_ns": BEGIN - 1}, f"ended_ns is {BEGIN - 1}, before started_ns {BEGIN}"),
         ({"target": ["x" * 100]}, 'target is ["xxx'),
     ],

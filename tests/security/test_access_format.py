@@ -53,7 +53,11 @@ def test_other_commands_of_the_meta_group_are_no_changes_of_users() -> None:
         (("format",), 2, r"access\.format 2 is not known here; 1 is"),
         (("more",), 1, r"access\.more is not known here"),
         (("roles", 0, "read"), [1], r"access\.roles\[0\]\.read\[0\] must be text, not int"),
-        (("roles", 0, "read"), ["€"], r"access\.roles\[0\]\.read has a character that is no byte"),
+        (
+            ("roles", 0, "read"),
+            ["€"],
+            r"access\.roles\[0\]\.read has a character that is not a byte",
+        ),
         (("roles", 0, "name"), "a b", r"access\.roles\[0\]: role is 'a b'"),
         (("users", 0, "name"), "", r"access\.users\[0\]: user is ''"),
         (("users", 0, "tokens", 0, "hash"), "00", r"tokens\[0\]\.hash must be 32 bytes"),

@@ -86,8 +86,8 @@ def test_a_ca_without_its_key_signs_nothing(tmp_path: Path) -> None:
     ("words", "said"),
     [
         ((), "no names were given: pass --nodes n1,n2,n3 or --users NAME"),
-        (("--nodes", "../n1"), "'../n1' is no name for a certificate"),
-        (("--nodes", "ca"), "'ca' is no name for a certificate"),
+        (("--nodes", "../n1"), "'../n1' is not a valid certificate name"),
+        (("--nodes", "ca"), "'ca' is not a valid certificate name"),
         (("--nodes", "n1", "--users", "n1"), "n1 is both a node and a user"),
         (("--nodes", "n1", "--hosts", "10.0.0.1:7001"), "without port"),
     ],

@@ -300,7 +300,7 @@ def test_a_port_in_use_and_an_address_that_is_none_are_configuration() -> None:
                 bind(listen)
             assert str(caught.value) == (
                 f"cannot listen on {listen}: the port is in use or the address is not this"
-                " machine's; end what uses it or choose another with --listen"
+                " machine's; stop what uses it or choose another with --listen"
             )
 
 

@@ -129,7 +129,8 @@ class Follower:
         self._accept(request.sender, index)
 
     def on_heartbeat(self, request: HeartbeatRequest) -> None:
-        """Advances the commit index, then responds, or becomes quiet without responding."""
+        """Advances the commit index and responds to the heartbeat. If the leader is quiescing
+        the idle group, this replica stops ticking instead of responding."""
         state = self._state
         log = state.log
         self.on_commit(request.sender, request.commit)
@@ -144,7 +145,12 @@ class Follower:
         )
 
     def on_commit(self, leader: MemberId, commit: Index) -> None:
-        """Advances the commit index to `commit`, which this replica must have persisted."""
+        """Advances the commit index to the leader's `commit`, as far as the logs are known to
+        match.
+
+        The leader sends only an index that this replica has acknowledged, so this raises
+        AcknowledgedEntriesLost if the log ends before it.
+        """
         log = self._state.log
         if commit > log.last_index:
             raise MemoryLost(

@@ -23,7 +23,8 @@ from kvstore.cluster.raft.state import ReplicaState
 
 
 class Leader:
-    """The state of one term of leadership. Outgoing messages are assembled once per `Ready`."""
+    """The leader role for one term: appends proposals, replicates them, and advances the commit
+    index. Outgoing messages are assembled once per `Ready`."""
 
     __slots__ = (
         "_append_due",
@@ -153,8 +154,10 @@ class Leader:
     # Time
 
     def tick(self) -> bool:
-        """Advances by one tick. Returns False if check-quorum fails and the leader must step
-        down."""
+        """Advances by one tick, which may schedule heartbeats or quiesce an idle group.
+
+        Returns False if check-quorum fails and the leader must step down.
+        """
         state = self._state
         self._now += 1
         if self.transfer.tick():
@@ -183,7 +186,8 @@ class Leader:
         return self._now - progress.heard_at < self._state.config.election_ticks_min
 
     def _may_fall_quiet(self) -> bool:
-        """Returns whether every peer is active and caught up, and no work is pending."""
+        """Returns whether the group may stop ticking: every peer is active and caught up, and no
+        work is pending."""
         log = self._state.log
         last = log.last_index
         if not log.applied == log.commit == log.persisted == last:

@@ -126,7 +126,11 @@ class ReadService:
         return number
 
     def on_answer(self, progress: Progress, read_round: int, protection_us: int = 0) -> None:
-        """Records a peer's response to `read_round`, and the protection period that it promises."""
+        """Records that the peer with `progress` responded to leadership check `read_round`, and
+        confirms the reads that now have a quorum.
+
+        `protection_us` is how long the peer promises not to help elect another leader.
+        """
         if read_round > progress.read_round:
             progress.read_round = read_round
             if protection_us >= self._lease_needs_us:

@@ -29,8 +29,8 @@ class Replication:
         """The progress of every peer, by ascending id. The dict is mutated but never replaced."""
 
     def follow_configuration(self, heard_at: int) -> None:
-        """Starts tracking new members, as if last heard from at `heard_at`, and drops removed
-        ones."""
+        """Updates `progress` to the current configuration: adds new members, as if last heard
+        from at tick `last_contact_at`, and drops removed ones."""
         state = self._state
         config = state.config
         before = dict(self.progress)

@@ -2,7 +2,7 @@
 
 ```
           begin                match = last index: TimeoutNow
-   NONE ─────────▶ CATCHING UP ───────────────────────────────▶ TOLD
+   NONE ─────────▶ CATCHING UP ───────────────────────────────▶ SENT
     ▲                   │                                         │
     └───────────────────┴─────────── given up ────────────────────┘
 ```

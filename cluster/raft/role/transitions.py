@@ -80,7 +80,8 @@ class Roles:
             self.become_follower(self._state.term, None)
 
     def on_response(self, response: AppendResponse | HeartbeatResponse) -> None:
-        """Handles a response of the current or a later term. This replica may no longer lead."""
+        """Passes a peer's response to the leader role, if this replica still leads. A response
+        of a later term makes this replica a follower instead."""
         leader = self.leader
         if response.term > self._state.term:
             self.become_follower(response.term, None)
@@ -144,7 +145,8 @@ class Roles:
         self._settle(self._candidate.ask())
 
     def _stand(self, *, handover: bool = False) -> None:
-        """Enters the next term, votes for this replica, and requests the other votes."""
+        """Starts a real election: enters the next term, votes for this replica, and requests the
+        other votes. `handover` marks a leadership transfer."""
         state = self._state
         state.set_vote(Term(state.term + 1), state.replica)
         state.set_leader(Role.CANDIDATE, None)
@@ -152,6 +154,8 @@ class Roles:
         self._settle(self._candidate.ask(handover=handover))
 
     def _settle(self, tally: Tally) -> None:
+        """Acts on the votes counted so far: a lost campaign ends, a won pre-vote starts the real
+        election, and a won election makes this replica the leader."""
         state = self._state
         if tally is Tally.LOST:
             self.become_follower(state.term, None)

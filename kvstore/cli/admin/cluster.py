@@ -142,7 +142,7 @@ def _notes(found: ClusterStatus) -> Iterator[str]:
             yield f"note: node {node.node_id}: {count} transactions hold keys (kvstore explain KEY)"
     if found.older_nodes:
         older = ", ".join(found.older_nodes)
-        yield f"note: the upgrade is not complete, for these run an older release: {older}"
+        yield f"note: the upgrade is not complete; these nodes run an older release: {older}"
     majority = [f"a majority is missing: {NO_MAJORITY_ADVICE}"] if found.lacks_majority else []
     for reason in (*majority, *waiting_reasons(found.shape)):
         yield f"note: waiting: {reason}"
@@ -232,7 +232,7 @@ def _report_leaders(options: Options, found: LeaderPlacement) -> int:
             write_rows(options.output, "node", ("node", "leads", "preferred"), rows)
     if not found.unsettled:
         return ExitCode.DONE
-    say(f"{len(found.unsettled)} leaders have not moved yet; they will")
+    say(f"{len(found.unsettled)} leaders have not moved yet; they will move later")
     return ExitCode.UNAVAILABLE
 
 

@@ -73,6 +73,6 @@ def _has_screen() -> bool:
 
 
 def _open(address: str) -> None:
-    import webbrowser  # noqa: PLC0415 - only now
+    import webbrowser  # noqa: PLC0415 - not for --help
 
     webbrowser.open(address)

@@ -20,20 +20,20 @@ def add_hot(parser: Parser) -> None:
     The figures are estimates for the last minute or two: nodes only sample operations.
 
       per s  reads, writes or bytes per second
-      share  part of all that the cluster reads or writes
+      share  the key's fraction of the cluster's reads or writes
 
     examples:
       kvstore hot
       kvstore hot --by writes --limit 20 --output table
       kvstore hot --by bytes --output json
     """
-    add_measure(parser, "What counts.")
+    add_measure(parser, "What to rank keys by.")
     parser.option("--limit N", "How many keys: up to 64.", whole(), default=10)
     parser.set_defaults(run=_hot)
 
 
 def add_measure(parser: Parser, text: str) -> None:
-    """Adds --by, the measure by which keys are ranked."""
+    """Adds --by, which ranks hot keys by reads, writes or bytes. `text` is its help."""
     measures = ("reads", "writes", "bytes")
     name = f"--by {'|'.join(measures)}"
     parser.option(name, text, choices=measures, default="reads")
@@ -69,6 +69,6 @@ def spot_line(spot: HotSpot, partitions: int) -> str:
     keys = ", ".join(f"{to_cell(each.key)} ({each.per_s:.0f}/s)" for each in spot.keys)
     hottest = f"; hottest keys: {keys}" if keys else ""
     return (
-        f"partition {spot.partition} does {spot.share:.0%} of all operations, and its share is"
+        f"partition {spot.partition} does {spot.share:.0%} of all operations, and a fair share is"
         f" {1 / partitions:.0%}{hottest}; what helps: {spot.advice}"
     )

@@ -49,7 +49,7 @@ def _drain(options: Options, typed: Namespace) -> None:
             await _until_empty(client, name)
         return await client.status()
 
-    found = _run(options, drain, f"the drain goes on; kvstore node undrain {name} ends it")
+    found = _run(options, drain, f"the drain continues; kvstore node undrain {name} cancels it")
     own = node_shape(found, name)
     left, is_empty = (0 if own is None else own.partitions), not DrainWatch(name).left(found)
     if is_tried:
@@ -57,7 +57,7 @@ def _drain(options: Options, typed: Namespace) -> None:
     elif is_empty:
         said = f"{name} holds nothing; it can be stopped"
     else:
-        said = f"{left} partitions of {name} move to other nodes; kvstore nodes shows how many stay"
+        said = f"{left} partitions of {name} move to other nodes; kvstore nodes shows the progress"
     _report(options, said, node=name, partitions=left, empty=is_empty, dry_run=is_tried)
 
 
@@ -114,7 +114,7 @@ def _add_node(parser: Parser) -> None:
 
 
 def _run(options: Options, work: Callable[[AsyncClient], Awaitable[T]], meanwhile: str) -> T:
-    """Runs `work`. On Ctrl-C, prints `meanwhile`, which says what continues in the cluster."""
+    """Runs `work`. On Ctrl-C, prints `interrupt_message`: what the cluster continues to do."""
     try:
         return options.run(work)
     except KeyboardInterrupt:

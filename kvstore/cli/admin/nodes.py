@@ -85,8 +85,11 @@ def _nodes(options: Options, _typed: Namespace) -> None:
 
 
 def _status_with_shape(options: Options) -> ClusterStatus:
-    """Returns the status. Until the timeout, asks again while the meta group's leader is slow or
-    is being elected."""
+    """Fetches the cluster's status, including the placement of partitions if possible.
+
+    Only the meta group's leader reports the placement, so this retries until the timeout while
+    that leader is slow or is being elected.
+    """
 
     async def ask(client: AsyncClient) -> ClusterStatus:
         loop = asyncio.get_running_loop()
@@ -101,7 +104,7 @@ def _status_with_shape(options: Options) -> ClusterStatus:
 
 
 def shape_of(found: ClusterStatus) -> Shape:
-    """Returns the placement of partitions in the status `found`.
+    """Returns the placement of partitions that `status` reports.
 
     Raises Unavailable if the meta group's leader has not reported it.
     """
@@ -120,7 +123,7 @@ def shape_of(found: ClusterStatus) -> Shape:
 
 
 def state_of(shape: Shape, node: NodeStatus, own: NodeShape) -> str:
-    """Returns the state of a node in one word."""
+    """Returns the state of a node: "silent" (unreachable), "draining", "joining" or "active"."""
     if not node.is_reachable:
         return "silent"
     if own.is_draining:
@@ -133,7 +136,7 @@ def _leaders(found: ClusterStatus, node: NodeStatus) -> int:
 
 
 def add_status(parser: Parser) -> None:
-    """Show whether partitions move, and what waits.
+    """Show whether partitions are moving, and what blocks moves.
 
     The exit code is 0 if nothing is left to do, and 1 while something moves or waits.
 
@@ -150,7 +153,7 @@ def _status(options: Options, _typed: Namespace) -> int:
         write_json(_balance(shape))
     else:
         state = "settled" if shape.is_settled else f"moves under way: {shape.moves}"
-        write_line(f"{state}{'; balance is paused' if shape.is_paused else ''}")
+        write_line(f"{state}{'; rebalancing is paused' if shape.is_paused else ''}")
         for reason in waiting_reasons(shape):
             write_line(f"waiting: {reason}")
     return ExitCode.DONE if shape.is_settled else ExitCode.NO
@@ -174,7 +177,7 @@ def _balance(shape: Shape) -> dict[str, object]:
 
 
 def add_pause(parser: Parser) -> None:
-    """Move no more partitions for balance, until kvstore rebalance resume.
+    """Pause rebalancing, until kvstore rebalance resume.
 
     Moves in progress are completed. Lost replicas are still replaced, and nodes are still drained.
 
@@ -190,7 +193,7 @@ def add_resume(parser: Parser) -> None:
     examples:
       kvstore rebalance resume
     """
-    parser.set_defaults(run=lambda options, _typed: _change(options, "resume", "goes on"))
+    parser.set_defaults(run=lambda options, _typed: _change(options, "resume", "has resumed"))
 
 
 def _change(options: Options, change: ShapeChange, done: str) -> None:
@@ -199,4 +202,4 @@ def _change(options: Options, change: ShapeChange, done: str) -> None:
         if options.output is Output.JSON:
             write_json({"paused": change == "pause"})
         else:
-            say(f"balance {done}")
+            say(f"rebalancing {done}")

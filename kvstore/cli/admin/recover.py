@@ -101,7 +101,10 @@ def _recovery(client: AsyncClient, typed: Namespace) -> Recovery:
 
 
 async def _carry_out(recovery: Recovery, typed: Namespace, report: _Report) -> None:
-    """Runs the recovery. It surveys the nodes again, since confirmation may have taken long."""
+    """Stops the surviving nodes from serving, applies the recovery plan, and prints the result.
+
+    It queries the nodes again first, since the operator may have taken long to confirm.
+    """
     with telling() as tell:
         frozen = await recovery.freeze(await recovery.survey(), tell)
     plan = recovery.plan(frozen)
@@ -124,7 +127,7 @@ def _agrees(lost: Sequence[str] | None) -> bool:
 
 
 class _Report:
-    """Prints the plan and its result: as lines, or as one JSON record at the end."""
+    """Prints the plan and result of `kvstore recover`: as lines, or as one final JSON record."""
 
     def __init__(self, options: Options, typed: Namespace) -> None:
         self._is_json = options.output is Output.JSON
@@ -149,7 +152,7 @@ class _Report:
                 self._line(line)
 
     def show_transactions(self, plan: RecoveryPlan) -> None:
-        """Lists the transactions that are known to have lost a part."""
+        """Prints the transactions that have lost, or may have lost, their writes in a partition."""
         for each in plan.broken[:_TRANSACTIONS_SHOWN]:
             state = "is partial" if each.is_certain else "may be partial"
             key = f", at key {to_cell(each.key)}" if each.key else ""

@@ -17,7 +17,7 @@ _TIMES: Final = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 
 
 def print_summary(status: ClusterStatus, notes: Iterable[str]) -> None:
-    """Prints the dashboard's verdict, a table of the nodes that fits 80 columns, and `notes`."""
+    """Prints a summary of the cluster's health, an 80-column table of its nodes, and `notes`."""
     verdict = verdict_on(status)
     for line in (verdict.sentence, *verdict.more):
         write_line(line)
@@ -42,7 +42,7 @@ def problems(status: ClusterStatus) -> Iterator[str]:
 
 
 def state_of(node: NodeStatus) -> str:
-    """Returns "rejoining", "down", "full" or "up"."""
+    """Returns the node's state for display: "rejoining", "down", "full" (its disk) or "up"."""
     if node.is_rejoining:
         return "rejoining"
     return "down" if node.problem else "full" if node.short_of_space else "up"
@@ -61,7 +61,7 @@ def _cells(node: NodeStatus) -> tuple[object, ...]:
 
 
 def _in_units(value: float | None, units: tuple[tuple[int, str], ...]) -> str:
-    """Formats `value` in the largest of `units` that it fills ten times; a dash for None."""
+    """Formats `value` in the largest of `units` that gives at least 10; a dash for None."""
     if value is None:
         return "-"
     size, name = next((unit for unit in units if value >= 10 * unit[0]), units[-1])

@@ -20,7 +20,7 @@ _USERS = ("user", "roles", "tokens")
 
 
 def add_add(parser: Parser) -> None:
-    """Make a user, which has no roles and no tokens yet.
+    """Create a user, which has no roles and no tokens yet.
 
     examples:
       kvstore user add alice
@@ -31,11 +31,11 @@ def add_add(parser: Parser) -> None:
 
 def _add(options: Options, typed: Namespace) -> None:
     user = typed.user
-    change(options, lambda users: users.add(user), f"there is a user {user}", user=user)
+    change(options, lambda users: users.add(user), f"user {user} exists", user=user)
 
 
 def add_remove(parser: Parser) -> None:
-    """Remove a user with its tokens. Its calls under way end within a second.
+    """Remove a user with its tokens. Its calls in progress end within a second.
 
     examples:
       kvstore user remove alice
@@ -78,7 +78,7 @@ def _list(options: Options, _typed: Namespace) -> None:
 
 
 def add_token(parser: Parser) -> None:
-    """Make a token for a user, and print it. The cluster keeps a hash only: save the token now.
+    """Create a token for a user, and print it. The cluster keeps only a hash: save the token now.
 
     Programs read it from KVSTORE_TOKEN, or from a file with --token-file. Earlier tokens stay
     valid, so that programs can switch one by one. Never redirect into the token file that this
@@ -128,7 +128,7 @@ def _revoke_token(options: Options, user: str, given: str) -> None:
     from kvstore.security.access import token_id_in  # noqa: PLC0415 - not for --help
 
     token_id = "" if given == "all" else token_id_in(given)
-    said = f"{f'token {token_id}' if token_id else 'all tokens'} of {user} ended"
+    said = f"{f'token {token_id}' if token_id else 'all tokens'} of {user} revoked"
     change(options, lambda users: users.revoke_token(user, token_id), said, user=user)
 
 
@@ -177,7 +177,7 @@ def _add_user_and_role(parser: Parser) -> None:
 def change(
     options: Options, work: Callable[[Users], Awaitable[None]], said: str, **record: object
 ) -> None:
-    """Runs a change of users or roles, and prints the confirmation `said`, or `record` as JSON."""
+    """Runs `work`, which changes users or roles. Then prints `message`, or `record` as JSON."""
     options.run(lambda client: work(users_of(client)))
     with reporting_change():
         if options.output is Output.JSON:

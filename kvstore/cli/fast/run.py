@@ -47,7 +47,10 @@ _HISTORY: Final = ("version", "create_revision", "mod_revision", "expiry_ms")
 
 
 def run_at_once(argv: Sequence[str]) -> int:
-    """Runs the command in `argv` and returns its exit code. Raises NotDone to fall back."""
+    """Runs a simple command without importing the client, and returns its exit code.
+
+    Raises NeedsFullClient if the caller must run the command through the full CLI instead.
+    """
     (command, *arguments), options = _read(argv)
     shared = read_shared({name: options[name] for name in SHARED if name in options})
     if command == "health":
@@ -68,7 +71,10 @@ def run_at_once(argv: Sequence[str]) -> int:
 
 
 def _read(argv: Sequence[str]) -> tuple[list[str], dict[str, str]]:
-    """Returns the command with its arguments, and the options by name. Raises NotDone."""
+    """Splits `argv` into the command with its arguments, and the options by name.
+
+    Raises NeedsFullClient for a command or option that the fast path does not support.
+    """
     words: list[str] = []
     options: dict[str, str] = {}
     own: Sequence[str] = ()
@@ -153,7 +159,10 @@ def _as_json(key: bytes, found: Found) -> dict[str, object]:
 
 
 def _change(action: int, options: dict[str, str]) -> Change:
-    """Builds the write that the options describe. Raises NotDone for an unusual form."""
+    """Builds a put or delete (`action`) with the conditions and TTL in `options`.
+
+    Raises NeedsFullClient for values that only the full CLI parses.
+    """
     change = Change(action)
     change.if_absent, change.returns_previous = "if-absent" in options, "previous" in options
     if change.if_absent and options.keys() & {"if-revision", "if-value"}:

@@ -2,8 +2,8 @@
 
 `kvstore get KEY` would spend most of its time loading asyncio, Protocol Buffers and the client.
 This module needs none of them. Like the client, it gets the cluster map from a node, and sends the
-operation to the partition's leader. It handles only the common case; otherwise it raises `NotDone`,
-and the client takes over.
+operation to the partition's leader. It handles only the common case; otherwise it raises
+`NeedsFullClient`, and the client takes over.
 
 A write has a request id (docs/exactly-once.md). If no response comes, the client retries with the
 same id, so that the write takes effect once.
@@ -59,7 +59,7 @@ class Door:
 
 
 class NotDone(Exception):
-    """The fast path cannot complete the command, which must fall back to the client."""
+    """Raised when the CLI's fast path cannot complete a command, so the full client must run it."""
 
     def __init__(self, reason: str, identity: bytes | None = None) -> None:
         super().__init__(reason)
@@ -72,7 +72,10 @@ _FAILURES: Final = (NotDone, NoAnswer, OSError, ValueError, LookupError, StopIte
 
 
 def get(door: Door, keys: Sequence[bytes]) -> dict[bytes, Found]:
-    """Returns the records of the `keys` that exist. Raises NotDone."""
+    """Reads `keys` from their leaders, and returns the records of those that exist.
+
+    Raises NeedsFullClient on any failure.
+    """
     try:
         with closing(_Calls(door)) as calls:
             return calls.get(keys)
@@ -81,7 +84,7 @@ def get(door: Door, keys: Sequence[bytes]) -> dict[bytes, Found]:
 
 
 def write(door: Door, key: bytes, change: Change) -> tuple[int, Found | None]:
-    """Writes `key`. Raises ConditionFailed or NotDone.
+    """Puts or deletes `key`. Raises ConditionFailed, or NeedsFullClient on any other failure.
 
     Returns the revision, which is 0 if there was no key to delete, and the previous record if
     `change` asks for it.
@@ -98,7 +101,10 @@ def write(door: Door, key: bytes, change: Change) -> tuple[int, Found | None]:
 
 
 def serves(door: Door) -> bool:
-    """Returns whether the first node is serving. Raises NotDone if it does not respond."""
+    """Returns whether the first seed node passes a gRPC health check.
+
+    Raises NeedsFullClient if it does not respond.
+    """
     try:
         with closing(BlockingConnection(door.nodes[0], _MAP_TIMEOUT_S, door.secure)) as connection:
             return _call(connection, _CHECK, "", b"", TIMEOUT_S) == _SERVING
@@ -128,7 +134,8 @@ def _outcome(key: bytes, result: bytes) -> tuple[int, Found | None]:
 
 
 class _Calls:
-    """The calls of one command, routed by the cluster map of the first reachable node."""
+    """A minimal blocking client for one command. It fetches the cluster map from the first
+    reachable seed node, and sends each request to the leader of its partition."""
 
     def __init__(self, door: Door) -> None:
         self._door = door
@@ -151,7 +158,8 @@ class _Calls:
         return xxh3_64_intdigest(routing_key(key)) * len(self._partitions) >> 64
 
     def leader_of(self, partition: int) -> BlockingConnection:
-        """Returns a connection to the partition's leader. Raises NotDone if it is unknown."""
+        """Returns a connection to the partition's leader. Raises NeedsFullClient if it is unknown,
+        or if its host name may be slow to resolve."""
         leader = next(fields(self._partitions[partition], 3), 0)
         for node in fields(self._map, 3):
             if leader and next(fields(node, 1), 0) == leader:
@@ -175,7 +183,7 @@ class _Calls:
         return {key: wire.found_in(record) for key in keys if (record := records[key])}
 
     def write(self, partition: int, identity: bytes, key: bytes, change: Change) -> bytes:
-        """Sends a command with one operation, and returns its encoded result."""
+        """Sends one put or delete to the partition's leader, and returns the encoded result."""
         opened_after = 0
         flags = wire.KNOWS_INTENTS if next(fields(self._map, 8), 0) else 0
         flags |= wire.TIMED if change.ttl_ms else 0

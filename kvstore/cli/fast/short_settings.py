@@ -1,7 +1,7 @@
-"""Reads a short command's shared options from flags, variables and the user's config file.
+"""Reads the fast path's shared options from flags, variables and the user's config file.
 
-This module reads only their common forms. For anything else it raises NotDone, and `options.py`
-reads them or reports the error.
+This module reads only their common forms. For anything else it raises NeedsFullClient, and
+`options.py` reads them or reports the error.
 """
 
 from __future__ import annotations
@@ -37,7 +37,11 @@ _FILE_CHARACTERS_MAX: Final = 1 << 16
 
 
 def read_shared(typed: Mapping[str, str]) -> dict[str, str]:
-    """Returns the shared options by name. Flags override variables, which override the file."""
+    """Returns the options that all commands share, such as endpoints and timeout, by name.
+
+    `flags` override environment variables, which override the config file. Raises NeedsFullClient
+    for settings that the fast path does not support.
+    """
     found = {"endpoints": "127.0.0.1:7001", "output": "simple", "timeout": "5"}
     for given in (_from_file(), _from_variables(), typed):
         if ("tls-cert" in given) != ("tls-key" in given):
@@ -53,7 +57,7 @@ def read_shared(typed: Mapping[str, str]) -> dict[str, str]:
 
 
 def door_of(shared: Mapping[str, str]) -> Door:
-    """Returns the connection settings that these options describe."""
+    """Returns the seed nodes, TLS wrapper and login token that the options in `shared` specify."""
     nodes = [_node_at(each) for each in shared["endpoints"].split(",")]
     if "tls-ca" not in shared:
         if shared.keys() & {"tls-cert", "token", "token-file"}:
@@ -141,8 +145,8 @@ def _text_in(path: str) -> str:
 def _regular_file(path: str) -> str:
     """Returns `path` with a leading ~ expanded.
 
-    Raises NotDone unless it is a regular file, because the full CLI could not read a pipe a second
-    time.
+    Raises NeedsFullClient unless it is a regular file, because the full CLI could not read a pipe
+    a second time.
     """
     if not os.path.exists(path):
         path = os.path.expanduser(path)

@@ -112,7 +112,7 @@ def _literal(text: str) -> bytes:
 
 
 def varint(number: int) -> bytes:
-    """Encodes a varint."""
+    """Encodes `number` as a protobuf varint."""
     data = bytearray()
     while number > 0x7F:
         data.append(number & 0x7F | 0x80)
@@ -122,12 +122,12 @@ def varint(number: int) -> bytes:
 
 
 def field(number: int, data: bytes) -> bytes:
-    """Encodes a length-delimited field."""
+    """Encodes `data` as the length-delimited protobuf field `number`."""
     return bytes((number << 3 | 2,)) + varint(len(data)) + data
 
 
 def fields(message: bytes, wanted: int) -> Iterator[Any]:
-    """Yields the values of the field number `wanted`, as integers or bytes."""
+    """Yields the values of field number `wanted` in a protobuf message, as integers or bytes."""
     at = 0
     while at < len(message):
         tag, at = _number(message, at)

@@ -101,11 +101,11 @@ def _restore(options: Options, typed: Namespace) -> int:
 
     is_for_keys = typed.resume or typed.verify or typed.accept_old_fences
     if typed.check and (is_for_keys or typed.users_only):
-        raise ConfigurationError("--check writes nothing: it goes with none of the others")
+        raise ConfigurationError("--check writes nothing, and excludes the other options")
     if typed.users_only and is_for_keys:
-        raise ConfigurationError("--users-only writes no keys: it goes with none of the others")
+        raise ConfigurationError("--users-only writes no keys, and excludes the other options")
     if typed.missing_in and (is_for_keys or typed.users_only or typed.check):
-        raise ConfigurationError("--missing-in only adds keys: it goes with none of the others")
+        raise ConfigurationError("--missing-in only adds keys, and excludes the other options")
     if typed.file == STANDARD:
         need_standard_input(options)
     return restore(options, typed)

@@ -34,7 +34,7 @@ _NOT_UPGRADED: Final = (
 
 
 def back_up(options: Options, typed: Namespace) -> None:
-    """Runs `kvstore backup`."""
+    """Runs `kvstore backup`: writes the cluster's data to the named file, and prints a summary."""
     file: Path = typed.file
     started_s = time.monotonic()
     try:
@@ -66,7 +66,11 @@ def back_up(options: Options, typed: Namespace) -> None:
 async def take(
     client: AsyncClient, writer: BackupWriter, *, per_partition: bool = False
 ) -> tuple[Header, Footer]:
-    """Backs up the cluster, and returns the file's header and footer."""
+    """Streams the cluster's keys and users into `writer`, and returns the header and footer.
+
+    With `per_partition`, each partition is read at its own point in time, instead of from one
+    cluster-wide snapshot.
+    """
     cluster = await client.cluster_map()
     settings = cluster.settings
     is_upgraded = cluster.level >= VERSIONED_RULES
@@ -98,7 +102,7 @@ async def _snapshot(client: AsyncClient) -> _Events:
                 yield event
     except Unavailable as problem:
         raise type(problem)(
-            f"{problem}. If all partitions serve, but the cluster is never calm for long enough,"
+            f"{problem}. If all partitions serve, but the cluster is too busy for a snapshot,"
             " --per-partition backs up each partition at its own moment"
         ) from problem
 
@@ -126,7 +130,7 @@ async def _write(events: _Events, writer: BackupWriter, partitions: int) -> None
                     writer.end(event)
                     done += event.records
                 case BrokenOff():
-                    say(f"partition {partition} broke off and is begun anew: {event.reason}")
+                    say(f"partition {partition} was interrupted and starts over: {event.reason}")
                 case StartOver():
                     say(f"the snapshot is lost, and the backup starts over: {event.reason}")
                     writer.start_over()

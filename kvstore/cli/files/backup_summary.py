@@ -9,7 +9,7 @@ from kvstore.backup.file_format import Footer, Header
 
 
 def scope(header: Header) -> str:
-    """Says whether the backup shows one moment, and whether it has users."""
+    """Returns a phrase that says whether a backup is one cluster-wide snapshot, and has users."""
     moment = "one moment" if header.is_snapshot else "each partition at its own moment"
     return f"{moment}, {'with' if header.has_users else 'no'} users and roles"
 
@@ -47,5 +47,5 @@ def hex_hash(number: int) -> str:
 
 
 def mib(size: int) -> str:
-    """Formats a size in bytes."""
+    """Formats a number of bytes in MiB, such as "1.5 MiB"."""
     return f"{size / (1 << 20):.1f} MiB"

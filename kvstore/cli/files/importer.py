@@ -32,15 +32,17 @@ class Row(NamedTuple):
 
 
 class Importer:
-    """Puts rows in batches.
+    """Writes the rows of an imported file or a backup to the cluster, in batches.
 
     Each batch has the rows that were read while the previous batch was written. If several rows
     have the same key, the last row wins.
     """
 
     def __init__(self, rows: Iterator[Row], advance: Callable[[int], None], file: str = "") -> None:
-        """`rows` may raise KVStoreError. `advance` is called with the number of finished rows.
-        `file` is the name for error messages."""
+        """Prepares to import `rows`, whose iteration may raise KVStoreError.
+
+        `advance` is called with the number of finished rows. `file` names the source in errors.
+        """
         self.done = 0
         """How many rows were written, or superseded by a later row with the same key."""
         self._rows = rows

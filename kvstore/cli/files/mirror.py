@@ -56,7 +56,7 @@ def _mirror(options: Options, typed: Namespace) -> int:
     if not typed.to:
         raise ConfigurationError("--to is missing: name nodes of the target cluster")
     if typed.verify and typed.overwrite:
-        raise ConfigurationError("--verify changes nothing, so it does not go with --overwrite")
+        raise ConfigurationError("--verify changes nothing, so it excludes --overwrite")
     if (typed.to_tls_cert or typed.to_tls_key) and not typed.to_tls_ca:
         raise ConfigurationError("--to-tls-ca is missing: a certificate for the target needs it")
     target = Options(

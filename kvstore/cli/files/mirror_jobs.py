@@ -82,7 +82,10 @@ def _show(status: Status, options: Options) -> None:
 
 
 async def verify(source: AsyncClient, to: Options, options: Options, typed: Namespace) -> int:
-    """Compares both clusters, and prints the result."""
+    """Compares the source's keys with the target's, prints differences, and returns the exit code.
+
+    `target_options` say how to connect to the target cluster.
+    """
     async with to.client() as target:
         with progress(None, lines="comparing", unit="keys") as advance:
             found = await compare(

@@ -139,7 +139,7 @@ class _Xz(io.RawIOBase):
                 if not self._unread and self._stream is None:
                     return 0
                 if not self._unread:
-                    raise EOFError("the file ends within a stream of xz")
+                    raise EOFError("the xz stream is truncated")
             data = self._decompressed(len(target))
         target[: len(data)] = data
         return len(data)

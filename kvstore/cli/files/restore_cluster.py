@@ -35,7 +35,11 @@ class Added(NamedTuple):
 async def continue_revisions(
     client: AsyncClient, footer: Footer, *, refuse_older_tokens: bool
 ) -> None:
-    """Raises the revisions of all partitions above every revision of the backed-up cluster."""
+    """Increases the revisions of all partitions above every revision of the backed-up cluster.
+
+    Fencing tokens are revisions, so they keep growing. With `refuse_older_tokens`, partitions also
+    reject writes with tokens from before the restore. Only warns if the cluster refuses.
+    """
     highest = max(section.start.revision for section in footer.sections)
     floor = revision_floor(highest, time.time_ns() // 1000)
     try:
@@ -75,7 +79,10 @@ async def try_restore_users(client: AsyncClient, saved: Access | None) -> Added:
 
 
 async def restore_users(client: AsyncClient, saved: Access) -> Added:
-    """Adds the users and roles whose names are unused, and warns of the consequences."""
+    """Adds the backup's users and roles, except where the cluster has one of the same name.
+
+    Returns how many were added. Warns of name clashes, and that revoked access is valid again.
+    """
     await _require_upgrade(client)
     before = await Users(client).restore(saved)
     _warn_of_clashes("users", saved.users, before.users)

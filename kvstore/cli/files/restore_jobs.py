@@ -28,7 +28,7 @@ from kvstore.redis.tree.layout import guides_sweeper
 
 
 def restore(options: Options, typed: Namespace) -> int:
-    """Runs `kvstore restore`."""
+    """Runs `kvstore restore` in the mode that the arguments select, and returns the exit code."""
     try:
         with rereadable(typed.file, _read_backup) as file:
             if typed.missing_in:
@@ -58,7 +58,7 @@ def _check(options: Options, file: Path, typed: Namespace) -> int:
         "contents_hash": hex_hash(contents.hash),
     }
     line = (
-        f"{typed.file} is whole: {contents.records} records of {reader.header.partitions}"
+        f"{typed.file} is intact: {contents.records} records of {reader.header.partitions}"
         f" partitions of cluster {reader.header.cluster_id}, taken {described['taken']},"
         f" {mib(reader.size_bytes)}, contents {hex_hash(contents.hash)}; {scope(reader.header)}"
     )
@@ -132,7 +132,7 @@ def _restore(options: Options, file: Path, typed: Namespace) -> int:
 
 
 async def _prepare(client: AsyncClient, header: Header, typed: Namespace) -> ClusterSettings:
-    """Checks the cluster before the file is read, and returns the cluster's settings."""
+    """Checks that the cluster is empty, except with --resume, and returns its settings."""
     try:
         if not typed.resume:
             await refuse_non_empty(client)
@@ -170,7 +170,7 @@ async def _load(
             await importer.run(client)
         except BaseException:
             say(
-                f"{importer.done} records had been put when the restore ended: to go on, kvstore"
+                f"{importer.done} records had been put when the restore ended: to resume, kvstore"
                 f" restore --resume {typed.file}{' --accept-old-fences' * typed.accept_old_fences}"
             )
             raise
@@ -188,8 +188,12 @@ async def _is_origin_in_use(client: AsyncClient, header: Header) -> bool:
 
 
 def check(path: Path, settings: ClusterSettings | None = None) -> tuple[BackupReader, Contents]:
-    """Reads the whole file. Raises what BackupReader raises, and InvalidArgument if a key or value
-    is too large for a cluster with `settings`."""
+    """Validates a backup file by reading all of it.
+
+    Returns the closed reader, which has the header and footer, and the count and hash of the
+    records. Raises what BackupReader raises, and InvalidArgument if a key or value is too large
+    for a cluster with `settings`.
+    """
     contents = Contents()
     with (
         BackupReader.open(path) as reader,
@@ -277,7 +281,7 @@ async def chunks_present(client: AsyncClient, path: Path) -> frozenset[int]:
 
 
 async def read_back(client: AsyncClient) -> Contents:
-    """Reads all keys and values of the cluster."""
+    """Scans the whole cluster, and returns the count and hash of its records, for --verify."""
     contents = Contents()
     with progress(None, lines="reading back") as advance:
         async for key, record in client.scan_records():

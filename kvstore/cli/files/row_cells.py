@@ -31,7 +31,7 @@ _APOSTROPHES: Final = (
 def cell_rows(
     lines: Iterator[str], kind: Format, layout: Layout, shape: RowShape, warn: Callable[[str], None]
 ) -> Iterator[Record]:
-    """Yields the rows of CSV or TSV, as cells by the names of their columns."""
+    """Yields each row of CSV or TSV as its line number and a dict of its cells by column name."""
     rows = _without_apostrophes(_cells(lines, kind, layout), layout, warn)
     line, first = next(rows, (1, []))
     if not first:
@@ -95,7 +95,8 @@ class _RowReader:
     """Splits lines into cells, and refuses a row before it takes too much memory."""
 
     def __init__(self, lines: Iterator[str], before: int, delimiter: str, *, quotes: bool) -> None:
-        """`before` is the number of lines that precede `lines` in the file."""
+        """Prepares to parse `lines`. `before` is the number of earlier lines in the file, and
+        `quotes` says whether double quotes enclose cells."""
         self.line = before
         """The line in which the current row begins."""
         self._before = before
@@ -132,7 +133,8 @@ class _RowReader:
             ) from None
 
     def has_joined_rows(self, cells: int) -> bool:
-        """Returns whether the current row spans several lines that each look like a row."""
+        """Returns whether the current row spans several lines that each look like a whole row of
+        `cells` cells. A stray double quote has then probably joined them."""
         counts = self._delimiter_counts
         return self._lines > 1 and len(counts) == 1 and min(counts) >= cells - 1
 

@@ -38,7 +38,10 @@ _ETCD_RESPONSE: Final = frozenset(("header", "kvs", "count", "more"))
 
 
 def dump_rows(pieces: Iterator[str], dump: Dump, warn: Callable[[str], None]) -> Iterator[Record]:
-    """Yields the entries of a dump as rows. Raises LineError for any other kind of file."""
+    """Yields the entries of an etcd or Consul dump as rows, each with its line number.
+
+    `chunks` is the file's text. Raises LineError if the file is not in the format `dump`.
+    """
     stream = JsonStream(pieces)
     while first := stream.peek():
         if first not in "[{":

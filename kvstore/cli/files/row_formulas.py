@@ -17,10 +17,13 @@ def is_formula(cell: str) -> bool:
 
 
 def escaped(cell: str) -> str:
-    """Escapes a formula. A cell that looks escaped is escaped again, so that nothing is lost."""
+    """Puts an apostrophe before a cell that a spreadsheet would evaluate as a formula.
+
+    A cell that already looks escaped is escaped again, so that unescaping restores it.
+    """
     return f"'{cell}" if _AFTER_APOSTROPHES.match(cell) else cell
 
 
 def unescaped(cell: str) -> str:
-    """Removes the apostrophe that `escaped` added."""
+    """Removes the apostrophe that `escape_formula` puts before a spreadsheet formula."""
     return cell[1:] if cell.startswith("'") and _AFTER_APOSTROPHES.match(cell) else cell

@@ -28,7 +28,7 @@ Record = tuple[int, object]
 
 
 class LineError(ValueError):
-    """An error in a line. The message says what is wrong and what to do."""
+    """An error in one line of an imported file. The message says what is wrong and what to do."""
 
     def __init__(self, line: int, message: str) -> None:
         super().__init__(message)
@@ -70,7 +70,10 @@ _DECODER: Final = json.JSONDecoder(
 
 
 def from_text(text: str | bytes) -> object:
-    """Parses one JSON value, with Digits for long numbers. Raises ValueError."""
+    """Parses one JSON value, keeping as ExactNumber any number that would lose digits.
+
+    Raises ValueError.
+    """
     try:
         return json.loads(text, parse_float=_number, parse_int=_integer)
     except RecursionError:
@@ -78,7 +81,7 @@ def from_text(text: str | bytes) -> object:
 
 
 def as_json(value: object) -> str:
-    """Encodes a value that may contain Digits. Raises ValueError."""
+    """Encodes `value` as JSON, writing each ExactNumber verbatim. Raises ValueError."""
     try:
         try:
             return _encode(value)
@@ -137,7 +140,7 @@ class JsonStream:
         return is_next
 
     def items(self) -> Iterator[Record]:
-        """Yields the items of the array that comes next."""
+        """Yields the items of the JSON array that comes next, each with its line number."""
         for _ in self._entries("[", "]"):
             yield self.line, self.value()
 
@@ -162,7 +165,7 @@ class JsonStream:
                 yield
 
     def value(self) -> object:
-        """Reads the value that comes next."""
+        """Parses and returns the next JSON value."""
         if self.peek() not in '{["':
             self._complete_scalar()
         try:
@@ -193,7 +196,7 @@ class JsonStream:
         try:
             return _DECODER.raw_decode(self._text)
         except json.JSONDecodeError as problem:
-            # A piece may end inside a word such as -Infinity.
+            # A chunk may end inside a word such as -Infinity.
             end = len(self._text.rstrip()) if is_last else len(self._text) - _SCALAR_CHARACTERS
             is_cut = problem.pos >= end or problem.msg.startswith("Unterminated")
             message = f"not JSON: {problem.msg}, column {problem.colno}"
@@ -213,7 +216,7 @@ class _Extent:
     def __init__(self) -> None:
         self._depth = self._items = self._characters = 0
         self._open_string = ""
-        """The text that reopens the string in which the last piece ended."""
+        """The text that reopens the string in which the last chunk ended."""
 
     def ends_in(self, piece: str) -> bool:
         """Scans the next chunk, and returns whether the value ends in it."""
@@ -231,7 +234,7 @@ class _Extent:
 
     @property
     def excess(self) -> str:
-        """The limit that the value exceeds; empty if there is none."""
+        """The size limit that the value exceeds, as text for an error message; empty if none."""
         if self._characters > ROW_CHARACTERS_MAX:
             return f"{ROW_CHARACTERS_MAX} characters"
         return f"{ROW_ITEMS_MAX} items" if self._items > ROW_ITEMS_MAX else ""

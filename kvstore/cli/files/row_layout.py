@@ -28,7 +28,7 @@ _TTL_MS_MAX: Final = int(DURATION_S_MAX * 1000)
 
 @unique
 class Format(StrEnum):
-    """The format of a file."""
+    """A file format that `import` reads and `export` writes."""
 
     JSONL = "jsonl"
     JSON = "json"
@@ -43,7 +43,7 @@ class Format(StrEnum):
 
 @unique
 class Dump(StrEnum):
-    """A store whose dumps an import decodes."""
+    """The dump format of another key-value store, which `kvstore import` can read."""
 
     ETCD = "etcd"
     CONSUL = "consul"
@@ -60,7 +60,10 @@ def format_of(path: Path) -> Format | None:
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """The options that the user gave for a file. The rest is detected from its name and content."""
+    """The user's options for an imported or exported file: its format, encoding and fields.
+
+    What is not given is detected from the file's name and content.
+    """
 
     format: Format | None = None
     key: str | None = None
@@ -138,8 +141,10 @@ class RowShape:
         return [str(number) for number in range(1, max(map(int, names)) + 1)]
 
     def row(self, fields: Mapping[str, object]) -> tuple[bytes, bytes, int]:
-        """Returns the key, the value and the TTL in ms, which is 0 if the key does not expire.
-        Raises ValueError if a field is missing or invalid."""
+        """Converts the fields of an imported row to a key, a value and a TTL in ms (0 for none).
+
+        Raises ValueError if a field is missing or invalid.
+        """
         if self.is_own:
             _check_own(fields)
         if self._value is None:
@@ -149,7 +154,7 @@ class RowShape:
         return self._key_of(fields), value, _ttl_ms(fields)
 
     def fields(self, key: bytes, value: bytes, ttl_ms: int) -> dict[str, object]:
-        """Converts a key, value and TTL to the fields of a row: the inverse of `row`.
+        """Converts a key, value and TTL to the fields of a row: the inverse of `to_entry`.
 
         Raises ValueError if no row would convert back to them.
         """
@@ -202,7 +207,7 @@ def _parts(key: str) -> list[tuple[bytes, str | None]]:
         ]
     except ValueError as problem:
         raise ConfigurationError(
-            f"--key {key}: {problem}; fields stand in braces, and braces themselves twice"
+            f"--key {key}: {problem}; put field names in braces, and double literal braces"
         ) from None
     if not any(name for _text, name in parts):
         raise ConfigurationError(f"--key {key} names no field, and all rows would have one key")
@@ -252,7 +257,7 @@ def _object(value: bytes) -> dict[str, object]:
         found = None
     if not isinstance(found, dict):
         raise ValueError(
-            "its value is no JSON object; --value FIELD writes it to a field of its own"
+            "its value is not a JSON object; --value FIELD writes it to a field of its own"
         )
     return found
 

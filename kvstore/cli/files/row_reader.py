@@ -38,7 +38,7 @@ def read_rows(file: PackedFile, layout: Layout = Layout()) -> Iterator[Row]:  # 
     try:
         for count, (line, fields) in enumerate(_records(file, layout, shape, warn)):
             if not isinstance(fields, dict):
-                raise ValueError('not an object: a row is one, such as {"key": …, "value": …}')
+                raise ValueError('a row must be a JSON object, such as {"key": …, "value": …}')
             hint = "" if count or layout.dump else dump_hint(fields)
             row = Row(*shape.row(fields), line)
             if hint:
@@ -51,7 +51,7 @@ def read_rows(file: PackedFile, layout: Layout = Layout()) -> Iterator[Row]:  # 
         raise ConfigurationError(f"{file.name}, line {at}: {reason}") from problem
     except MemoryError:
         raise ConfigurationError(
-            f"{file.name}: the row at or after line {line} needs more memory than there is"
+            f"{file.name}: the row at or after line {line} does not fit in memory"
         ) from None
 
 
@@ -83,7 +83,7 @@ def _records(
 
 
 def _sound(pieces: Iterator[str], encoding: str) -> Iterator[str]:
-    """Yields `pieces`, and raises LineError at the first damaged or wrongly encoded line."""
+    """Yields `chunks`, and raises LineError at the first damaged or wrongly encoded line."""
     line = 1
     try:
         for piece in pieces:

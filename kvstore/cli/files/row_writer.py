@@ -28,10 +28,11 @@ _QUOTED: Final = re.compile(r'^([\s\ufeff{\[]|sep=)|[\t\r\n",;|]|\s$', re.IGNORE
 
 @contextmanager
 def row_writer(path: Path, layout: Layout = Layout()) -> Iterator[RowWriter]:  # noqa: B008 - frozen
-    """Opens a writer. A file appears only when complete; a stream gets each row immediately.
+    """Yields a RowWriter that exports rows to `path`, as JSON, CSV or TSV.
 
-    The exception is CSV or TSV without a value field. Its columns are the fields of all rows, so it
-    is written at the end.
+    A file appears only when complete, and a stream gets each row immediately. The exception is CSV
+    or TSV without a value field: its columns are the fields of all rows, so it is written at the
+    end.
     """
     of_streams = Format.CSV if layout.spreadsheet else Format.JSONL
     kind = layout.format or format_of(path) or (of_streams if is_stream(path) else None)
@@ -56,7 +57,7 @@ def row_writer(path: Path, layout: Layout = Layout()) -> Iterator[RowWriter]:  #
 
 
 class RowWriter:
-    """Writes rows to a file in one format."""
+    """Writes exported keys and values to a file, as rows of JSON, CSV or TSV."""
 
     def __init__(
         self, file: BinaryIO, late: TextIO, kind: Format, layout: Layout, shape: RowShape
@@ -96,7 +97,7 @@ class RowWriter:
         self._has_rows = True
 
     def finish(self) -> None:
-        """Ends the file. Call this after the last row."""
+        """Writes the end of the JSON array, or any spooled rows. Call this after the last row."""
         if self._format is Format.JSON:
             self._put("\n]\n" if self._has_rows else "[]\n")
         elif self._is_late:

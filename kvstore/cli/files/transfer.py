@@ -63,7 +63,7 @@ def add_import(parser: Parser) -> None:
 def add_export(parser: Parser) -> None:
     """Write all keys and values to a file.
 
-    The name of FILE tells the format: .jsonl, .json, .csv or .tsv, with .gz or .xz to compress it.
+    The suffix of FILE sets the format: .jsonl, .json, .csv or .tsv, with .gz or .xz to compress it.
     - is standard output, which gets JSON Lines by default. An import with the same options restores
     the same keys and values.
 
@@ -95,12 +95,12 @@ def _add_layout(parser: Parser, formats: tuple[str, ...]) -> None:
     add("--value FIELD", "The field of the value. [default: with --key, the whole row]")
     add("--encoding NAME", "Such as windows-1252, or utf-8-sig for Excel. [default: utf-8]")
     add("--delimiter C", "The character between cells, such as ';'.")
-    add(f"--format {'|'.join(formats)}", "If FILE has another name.", choices=formats)
+    add(f"--format {'|'.join(formats)}", "If the suffix of FILE does not say.", choices=formats)
     parser.add_argument(
         "--no-header",
         dest="header",
         action="store_false",
-        help="The first line holds cells already. The columns are 1, 2, 3 and so on.",
+        help="The first line is data, not column names. The columns are 1, 2, 3 and so on.",
     )
 
 

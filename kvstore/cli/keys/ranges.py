@@ -106,10 +106,10 @@ def _scan(options: Options, typed: Namespace) -> None:
 
 
 class ScanPrinter:
-    """Prints rows as they arrive. Tables come in parts, so that memory stays bounded.
+    """Prints the rows of a scan as they arrive. Tables come in parts, to bound memory.
 
-    With `is_patient`, lines are buffered until `drain` is awaited. `drain` does not block the event
-    loop if the reader of a pipe pauses, so the client can keep the scan's snapshot alive.
+    With `is_buffered`, lines are buffered until `drain` is awaited. `drain` does not block the
+    event loop if the reader of a pipe pauses, so the client can keep the scan's snapshot alive.
     """
 
     def __init__(
@@ -126,7 +126,7 @@ class ScanPrinter:
         self._write = write if sys.stdout.isatty() else sys.stdout.buffer.write
 
     def add(self, key: bytes, value: bytes) -> None:
-        """Adds a row. With --keys-only, `value` is ignored."""
+        """Prints or buffers one row of the scan. With --keys-only, `value` is ignored."""
         self.count += 1
         self._advance(0, self.count)
         if self._output is Output.TABLE:
@@ -167,7 +167,10 @@ class ScanPrinter:
 
 
 async def write_patiently(lines: bytearray, bytes_min: int = 1) -> None:
-    """Prints and removes `lines` until fewer than `bytes_min` bytes remain, without blocking."""
+    """Moves bytes from the buffer `lines` to standard output, until fewer than `bytes_min` remain.
+
+    Waits asynchronously while a pipe is full, so the event loop keeps running.
+    """
     while len(lines) >= bytes_min:
         end = lines.rfind(b"\n", 0, _PIECE_BYTES) + 1 or _whole_characters(lines)
         await _room()
@@ -208,7 +211,7 @@ def add_range_options(parser: Parser) -> None:
 
 
 def explain_nothing(typed: Namespace, found: int) -> None:
-    """Explains an empty result if the prefix looks like a shell pattern."""
+    """Prints a hint if no keys were `found` and --prefix ends in *, which is not a wildcard."""
     if not found and (typed.prefix or b"").endswith(b"*"):
         plain = shortened(typed.prefix.rstrip(b"*"))
         say(f"no key begins with {shortened(typed.prefix)}; did you mean --prefix {plain}?")
@@ -256,7 +259,7 @@ def add_delete_range(parser: Parser) -> None:
       kvstore delete-range --start a --end b --yes
     """
     add_range_options(parser)
-    parser.switch("--yes", "Do not ask, where there is no --prefix.")
+    parser.switch("--yes", "Skip the confirmation that is needed without --prefix.")
     parser.set_defaults(run=_delete_range)
 
 
@@ -264,7 +267,7 @@ def _delete_range(options: Options, typed: Namespace) -> int:
     span = {"prefix": typed.prefix, "start": typed.start, "end": typed.end}
     if all(each is None for each in span.values()):
         raise ConfigurationError(
-            "delete-range needs --prefix, --start or --end; --start '' is for all keys there are"
+            "delete-range needs --prefix, --start or --end; use --start '' to delete all keys"
         )
     if not typed.prefix and not typed.yes and not _is_confirmed(typed.start, typed.end):
         say("nothing was deleted")

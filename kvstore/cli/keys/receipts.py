@@ -51,7 +51,7 @@ def level_of(typed: Namespace) -> Level:
 
 
 async def join_session(client: AsyncClient, typed: Namespace) -> None:
-    """Continues the session of --token, if given."""
+    """Merges the session token of --token, if given, so that reads see what that session saw."""
     if typed.token is not None:
         await client.merge_token(typed.token)
 
@@ -72,9 +72,10 @@ class Receipts:
     def run(
         self, options: Options, work: Callable[[AsyncClient], Awaitable[T]], *, in_json: bool = True
     ) -> T:
-        """Runs `work` and prints its receipts, unless they go into the JSON result (`in_json`).
+        """Runs `work` with a client, prints the receipts of its requests, and returns its result.
 
-        A receipt says which node served a request, and from which state.
+        A receipt says which node served a request, and from which state. With `in_json` and JSON
+        output, receipts are printed only on failure: the caller adds them to its own result.
         """
 
         async def noting(client: AsyncClient) -> T:

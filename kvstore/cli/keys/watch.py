@@ -111,7 +111,7 @@ async def _print_changes(changes: AsyncWatch, output: Output | None, typed: Name
     finally:
         if sys.stderr.isatty():
             sys.stderr.write("\r")  # overwrite the echoed ^C
-        say(f"to go on: {shlex.join(_next_command(typed, printed))}")
+        say(f"to resume: {shlex.join(_next_command(typed, printed))}")
 
 
 def _next_command(typed: Namespace, cursor: str) -> Iterator[str]:

@@ -105,7 +105,7 @@ def _delete(options: Options, typed: Namespace) -> int:
 
 
 def _report_failed_deletes(problem: BatchFailed) -> int:
-    """Says how many keys are gone, and returns the exit code of the most serious failure."""
+    """Prints how many keys are gone, and returns the exit code of the most serious failure."""
     codes = {key: exit_code_of(error) for key, error in problem.failed.items()}
     key = max(codes, key=lambda each: (codes[each] is ExitCode.UNKNOWN, codes[each]))
     gone, named = len(problem.done), len(problem.done) + len(codes)
@@ -194,9 +194,13 @@ def _write(options: Options, typed: Namespace) -> int:
 
 
 def operation_of(typed: Namespace) -> Any:
-    """Builds the requested operation from the arguments, which are named like its fields."""
+    """Builds the Put, Delete or other write that a parsed command line describes.
+
+    Each field of the operation comes from the argument of the same name. Raises ConfigurationError
+    if options conflict.
+    """
     if getattr(typed, "if_absent", False) and (typed.if_revision, typed.if_value) != (None, None):
-        raise ConfigurationError("--if-absent goes with neither --if-revision nor --if-value")
+        raise ConfigurationError("--if-absent excludes --if-revision and --if-value")
     if typed.operation is Touch and typed.no_ttl is (typed.ttl is not None):
         raise ConfigurationError("a touch needs one of --ttl TIME and --no-ttl")
     if typed.operation is Delete:
@@ -208,7 +212,7 @@ def operation_of(typed: Namespace) -> Any:
 
 
 def result_name(operation: Operation | Write[Any]) -> str:
-    """Returns the name of a write's result in JSON."""
+    """Returns the JSON field that holds the result of `operation`, such as "revision" for a put."""
     return _RESULTS[type(operation)]
 
 
@@ -244,6 +248,6 @@ def _standard_input(options: Options) -> bytes:
     data = sys.stdin.buffer.read(INPUT_BYTES_MAX + 1)
     if len(data) > INPUT_BYTES_MAX:
         raise InvalidArgument(
-            f"standard input has more than {INPUT_BYTES_MAX} bytes, the largest value there is"
+            f"standard input has more than {INPUT_BYTES_MAX} bytes, the maximum size of a value"
         )
     return data

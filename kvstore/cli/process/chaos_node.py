@@ -17,7 +17,10 @@ _log = structlog.get_logger("kvstore.node")
 
 
 def run(settings: NodeSettings) -> int:
-    """Runs the node as `process.run` does, on the clocks that `settings.clock_file` controls."""
+    """Runs a node whose clocks a chaos test can shift through the file `settings.clock_file`.
+
+    Returns the exit code.
+    """
     path = cast("Path", settings.clock_file)
     clock = MovedClock(path)
 

@@ -53,7 +53,7 @@ def add_inspect(parser: Parser) -> None:
 
 def _inspect(options: Options, typed: Namespace) -> int:
     check_node_needs()
-    from kvstore.cli.process.stopped_node import StoppedNode  # noqa: PLC0415 - not there everywhere
+    from kvstore.cli.process.stopped_node import StoppedNode  # noqa: PLC0415 - platform-dependent
 
     with closing(StoppedNode(typed.directory)) as node:
         node.read()
@@ -230,7 +230,7 @@ def _what(entry: Entry, group: GroupId) -> str:
         return "a scrub's mark"
     if group == META_GROUP:
         return _short(entry.data)
-    return f"no command that is known here: {entry.data[:16].hex()}"
+    return f"unknown command: {entry.data[:16].hex()}"
 
 
 def _command(entry: Entry, group: GroupId) -> Command | None:
@@ -264,7 +264,7 @@ def _membership(data: bytes) -> str:
     try:
         configuration: Configuration = decode_configuration(data)
     except ValueError:
-        return f"no membership that is known here: {data[:16].hex()}"
+        return f"unknown membership change: {data[:16].hex()}"
     sets = {
         "voters": configuration.voters,
         "outgoing": configuration.outgoing,

@@ -33,7 +33,7 @@ def add_up(parser: Parser) -> None:
     """Start a cluster, wait until it serves, and print its endpoints.
 
     If --data-dir holds a cluster already, the command starts those of its nodes that are down. The
-    cluster keeps the shape with which it was made.
+    cluster keeps the configuration with which it was created.
 
     examples:
       kvstore local up
@@ -159,7 +159,7 @@ def _status(options: Options, typed: Namespace) -> None:
 def _action(name: str, done: str) -> Callable[[Parser], None]:
     """Builds a `kvstore local` subcommand that acts on one node.
 
-    The subcommand calls the `LocalCluster` method `name`, and prints the message given as `done`.
+    The subcommand calls the `LocalCluster` method `name`, and prints `confirmation`.
     """
 
     def run(_options: Options, typed: Namespace) -> None:
@@ -178,7 +178,7 @@ def _action(name: str, done: str) -> Callable[[Parser], None]:
 add_kill = _action("kill", "is down")
 add_stop = _action("stop", "is down")
 add_pause = _action("pause", "is paused")
-add_resume = _action("resume", "goes on")
+add_resume = _action("resume", "has resumed")
 
 
 def add_start(parser: Parser) -> None:
@@ -247,14 +247,14 @@ def _down(_options: Options, typed: Namespace) -> None:
 
 
 def add_node_name(parser: Parser) -> None:
-    """Adds the name of a node, and --data-dir."""
+    """Adds the positional argument NODE, and --data-dir."""
     parser.add_argument("node", metavar="NODE", help="The node's name, such as n2.")
     parser.surplus = "one command for each node"
     add_folder(parser)
 
 
 def add_folder(parser: Parser) -> None:
-    """Adds --data-dir."""
+    """Adds --data-dir, the directory of the local cluster."""
     text = "The cluster's folder. [default: kvstore/local in the user's state directory]"
     parser.option("--data-dir DIR", text, Path)
 
@@ -270,7 +270,10 @@ def attach(typed: Namespace, show: Callable[[str], None] | None = None) -> local
 
 @contextmanager
 def waiting_for_nodes() -> Iterator[Callable[[str], None]]:
-    """Shows a status line while the command waits for nodes."""
+    """Yields a function that shows a status line while the command waits for nodes.
+
+    Cuts an Unavailable error from the block down to its first line.
+    """
     with waiting() as show:
         try:
             yield show

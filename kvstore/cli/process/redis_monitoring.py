@@ -29,7 +29,7 @@ METRICS: Final = {
 
 
 class GatewayEndpoint(HttpPort):
-    """The HTTP port of a gateway."""
+    """The HTTP server for a Redis gateway's /metrics, /healthz and /readyz."""
 
     def __init__(self, listen: str, gateway: Gateway) -> None:
         super().__init__(listen)
@@ -38,7 +38,7 @@ class GatewayEndpoint(HttpPort):
         gateway.shared.statistics.observe = self._durations.observe
 
     async def page(self, path: str) -> Response:
-        """Returns the metrics or the result of a probe."""
+        """Returns the HTTP response for `path`: the metrics, a health probe's result, or 404."""
         match path:
             case "/healthz":
                 return probe("alive", "")

@@ -32,7 +32,7 @@ _log: Final = structlog.get_logger("kvstore.redis")
 
 
 def run_gateway(options: Options, typed: Namespace) -> None:
-    """Serves until SIGTERM or Ctrl-C. Raises ConfigurationError."""
+    """Runs the Redis gateway until SIGTERM or Ctrl-C. Raises ConfigurationError."""
     configure_logging("info", as_json=typed.log_json)
     tls = typed.listen_tls_cert and _listening_context(typed.listen_tls_cert, typed.listen_tls_key)
     raise_limit()

@@ -63,7 +63,7 @@ def add_serve(parser: Parser) -> None:
       kvstore serve --config /etc/kvstore.toml
     """
     check_node_needs()
-    from kvstore.node.settings.settings import NodeSettings  # noqa: PLC0415 - not there everywhere
+    from kvstore.node.settings.settings import NodeSettings  # noqa: PLC0415 - platform-dependent
 
     fields = NodeSettings.model_fields
     parser.add_argument("--config", metavar="FILE", help="TOML file with the options below.")
@@ -109,7 +109,7 @@ def _serve(_options: Options, typed: Namespace) -> int:
         sys.modules["rich"] = None  # type: ignore[assignment]
     try:
         with uncollected():
-            from kvstore.node import process  # noqa: PLC0415 - wrong settings are said before
+            from kvstore.node import process  # noqa: PLC0415 - after the settings are checked
     finally:
         if is_hidden:
             del sys.modules["rich"]
@@ -121,8 +121,8 @@ def _serve(_options: Options, typed: Namespace) -> int:
 
 
 def settings_from(typed: Namespace) -> NodeSettings:
-    """Combines the command line, the environment and the settings file."""
-    from kvstore.node.settings.settings_sources import load_settings  # noqa: PLC0415 - not there everywhere
+    """Returns a node's settings from the command line, the environment and the settings file."""
+    from kvstore.node.settings.settings_sources import load_settings  # noqa: PLC0415 - platform-dependent
 
     flags = {name: value for name, value in vars(typed).items() if value is not None}
     flags.pop("run", None)

@@ -41,7 +41,7 @@ _READ_BYTES: Final = 1 << 20
 
 @dataclass(slots=True)
 class GroupSurvey:
-    """One group, as the commit log and the engine hold it."""
+    """What a stopped node's commit log and storage engine hold of one Raft group."""
 
     group: GroupId
     log: LogStore = field(default_factory=lambda: LogStore(0))
@@ -84,7 +84,10 @@ class StoppedNode:
     log_format: Final = FORMAT_VERSION
 
     def __init__(self, path: str) -> None:
-        """Raises ConfigurationError if `path` is in use, not a data directory, or too new."""
+        """Opens the data directory at `path`, and reads the node's identity.
+
+        Raises ConfigurationError if `path` is in use, not a data directory, or too new.
+        """
         self._files = ReadOnlyFileSystem()
         self._log_folder = posixpath.join(path, LOG_FOLDER)
         self._surveyor = LogSurveyor(self._files, self._log_folder)
@@ -120,7 +123,10 @@ class StoppedNode:
             )
 
     def read(self) -> None:
-        """Reads the whole directory, and keeps everything except the payloads of log entries."""
+        """Reads the commit log and the storage engine, and fills `groups`, `findings` and `notes`.
+
+        The payloads of log entries are not kept in memory.
+        """
         self.log = self._surveyor.survey(self._visit)
         self.findings += self.log.findings
         if not self.log.segments and (self.identity is None or self.identity.replica_id is None):

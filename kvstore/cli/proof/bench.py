@@ -226,7 +226,7 @@ def _callers(plan: LoadPlan) -> str:
 
 
 def _since(plan: LoadPlan) -> str:
-    return "from when it was asked for" if plan.rate_per_s is None else "from when it was due"
+    return "from when it was issued" if plan.rate_per_s is None else "from when it was due"
 
 
 def _report(output: Output | None, plan: LoadPlan, outcome: Outcome) -> None:
@@ -268,7 +268,7 @@ def _report(output: Output | None, plan: LoadPlan, outcome: Outcome) -> None:
     if outcome.overdue:
         say(
             f"{outcome.overdue} operations were due and never sent, as all callers waited: the rate"
-            " is above what the cluster does, and latencies grow with the time measured"
+            " exceeds the cluster's throughput, so latencies grow with the length of the run"
         )
 
 

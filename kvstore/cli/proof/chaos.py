@@ -42,12 +42,12 @@ def add_chaos(parser: Parser) -> None:
     add = parser.add_argument
     text = "Determines the faults. [default: a random number]"
     add("--seed", metavar="N", type=whole(0, _SEED_MAX), help=text)
-    text = "How long to make faults, such as 5m."
+    text = "How long to inject faults, such as 5m."
     add("--duration", metavar="TIME", type=duration(_WEEK_S), default=60.0, help=text)
     add("--faults", metavar="NAME,…", help="Which faults, or none. [default: all possible ones]")
     add("--workload", metavar="NAME,…", help="What clients do. [default: all workloads]")
     add("--clients", metavar="N", type=whole(1, 1024), default=8, help="Number of clients.")
-    text = "Most operations a second, of all clients together. 0: no limit."
+    text = "Maximum operations per second, of all clients together. 0: no limit."
     add("--rate", metavar="N", type=number(0, 1_000_000), default=400.0, help=text)
     add("--report", metavar="DIR", type=Path, help="Folder for the report. [default: ./chaos-SEED]")
 

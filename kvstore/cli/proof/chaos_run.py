@@ -115,8 +115,9 @@ def choose_target(typed: Namespace, options: Options) -> Target:
 def repeating_command(
     typed: Namespace, workloads: Sequence[str], kinds: Sequence[type[Fault]]
 ) -> list[str]:
-    """Returns the command line that repeats the run, into another folder. It names all `kinds`,
-    since the possible faults depend on the machine.
+    """Returns the command line that repeats a chaos run, without its --report folder.
+
+    It lists the fault `kinds` explicitly, since the possible faults depend on the machine.
     """
     words = ["kvstore", "chaos", "--faults", ",".join(kind.name for kind in kinds) or "none"]
     words += ["--workload", ",".join(workloads)]
@@ -150,7 +151,7 @@ def _run(plan: Plan, target: Target) -> Summary:
 
 @contextmanager
 def _ended_by_signals(run: Run) -> Iterator[None]:
-    """The first Ctrl-C, SIGTERM or SIGHUP ends the run early; a second one exits at once."""
+    """Makes the first Ctrl-C, SIGTERM or SIGHUP end the run early, and the second exit at once."""
     loop = asyncio.get_running_loop()
 
     def on_signal() -> None:

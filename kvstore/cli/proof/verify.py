@@ -34,7 +34,7 @@ _COLUMNS: Final = ("promise", "verdict", "objects", "operations", "violations", 
 
 
 def add_verify(parser: Parser) -> None:
-    """Judge a history: what clients asked of any store, and what they were told.
+    """Check a recorded history of requests and responses, of any store.
 
     The command checks that registers are linearizable, that each increment counts once, that no
     element of a list or set is lost, that the accounts of a bank add up, that scans are complete,

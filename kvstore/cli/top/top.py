@@ -34,11 +34,11 @@ def add_top(parser: Parser) -> None:
       kvstore top --once
       kvstore top --interval 10 --output json | jq '.nodes[] | select(.state != "up")'
     """
-    add_measure(parser, "By what keys are hot.")
+    add_measure(parser, "What to rank hot keys by.")
     interval = within(
         0.1, 3600.0, parse_duration, "a time from 100ms to 1h, such as 500ms, 5 or 1m"
     )
-    parser.option("--interval TIME", "How long to wait between two looks.", interval, default=2.0)
+    parser.option("--interval TIME", "The time between two refreshes.", interval, default=2.0)
     parser.switch("--once", "Print what happens in one interval, and end.")
     parser.set_defaults(run=_top)
 

@@ -1,4 +1,4 @@
-"""Computes the figures that `kvstore top` shows for one poll (`Look`) of a cluster. Pure."""
+"""Computes the figures that `kvstore top` shows for one poll of a cluster. Does no I/O."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kvstore.dashboard.verdict import Verdict, verdict_on
 
 @dataclass(frozen=True, slots=True)
 class NodeFigures:
-    """The figures of one node. None means unknown."""
+    """One node's row in `kvstore top`: its state, rates and resource use. None means unknown."""
 
     node: str
     address: str
@@ -49,7 +49,7 @@ class NodeFigures:
 
 @dataclass(frozen=True, slots=True)
 class PartitionFigures:
-    """The figures of one partition. Rates cover the last minute or two."""
+    """One partition's row in `kvstore top`. Rates cover the last minute or two."""
 
     partition: int
     leader: str | None
@@ -62,7 +62,10 @@ class PartitionFigures:
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """The result of one poll. With a `problem`, no node responded, and little else is known."""
+    """Everything that one refresh of `kvstore top` shows, from one poll of the cluster.
+
+    If `problem` is set, no node responded, and little else is known.
+    """
 
     at_s: float
     problem: str | None
@@ -85,7 +88,11 @@ class Look:
 
 
 def look_of(view: View, status: ClusterStatus, moment: Moment | None, hot_by: HotBy) -> Look:
-    """Combines the results of one poll. `moment` is the activity since the previous poll."""
+    """Builds what `kvstore top` shows from one poll of the cluster.
+
+    `interval` is the activity since the previous poll, or None if unknown. `hot_by` is what the
+    hot keys are ranked by.
+    """
     verdict = verdict_on(status, view.problem, is_refused=view.is_refused)
     if view.problem:
         status = _unanswered(status, view.problem)

@@ -21,13 +21,13 @@ _FIRST_INTERVAL_S: Final = 0.5
 
 
 async def show_live(client: AsyncClient, hot_by: HotBy, interval_s: float) -> None:
-    """Shows the live view until the user quits."""
+    """Runs `kvstore top` full-screen, refreshing every `interval_s`, until the user quits."""
     looks = Looks(client, hot_by)
     await LiveView(looks, await looks.first(), hot_by).run(interval_s)
 
 
 class LiveView:
-    """The state of the live view: the latest poll and the user's choices."""
+    """The full-screen mode of `kvstore top`: polls the cluster, redraws, and reacts to keys."""
 
     def __init__(self, looks: Looks, first: Look, hot_by: HotBy) -> None:
         self._looks = looks
@@ -57,7 +57,7 @@ class LiveView:
             wait_s = interval_s
 
     def _do(self, key: str) -> None:
-        """Handles one key press."""
+        """Reacts to a key press: quits, or changes what hot keys are ranked by."""
         if key in _QUIT and self._task is not None:
             self._task.cancel()
         elif key in _HOT_BY:

@@ -25,19 +25,22 @@ _PRINTED_ROWS: Final = 20
 
 
 class Looks:
-    """Polls a cluster through one client."""
+    """Polls a cluster, and returns the data for each refresh of `kvstore top`."""
 
     def __init__(self, client: AsyncClient, hot_by: HotBy) -> None:
         self._client = client
         self._observer = Observer(client, hot_by=hot_by, hot_limit=LIMIT_MAX)
 
     async def first(self) -> Look:
-        """Returns the first poll. Raises the client's error if the cluster is unreachable."""
+        """Polls for the first time. Raises the client's error if the cluster is unreachable."""
         await self._client.cluster_map()
         return await self.next(self._observer.hot_by)
 
     async def next(self, hot_by: HotBy) -> Look:
-        """Returns the next poll. After a first success, failures are reported in its `problem`."""
+        """Polls the cluster, ranking hot keys by `hot_by`, and returns what to show.
+
+        Once a poll has succeeded, later failures are not raised but set the result's `problem`.
+        """
         observer = self._observer
         observer.hot_by = hot_by
         before = observer.moments[-1] if observer.moments else None
@@ -51,7 +54,7 @@ class Looks:
 async def print_looks(
     client: AsyncClient, hot_by: HotBy, interval_s: float, *, is_once: bool, is_json: bool
 ) -> None:
-    """Prints the activity of each interval, or of only one with `is_once`."""
+    """Prints the cluster's activity every `interval_s` as text or JSON; once with `is_once`."""
     looks = Looks(client, hot_by)
     await looks.first()
     columns = os.get_terminal_size(1).columns if sys.stdout.isatty() else 0

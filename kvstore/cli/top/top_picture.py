@@ -24,7 +24,7 @@ _UNITS: Final = ("", "K", "M", "G", "T", "P")
 
 @unique
 class Style(Enum):
-    """The style of a line. The text carries the same information without it."""
+    """How a line is highlighted. Styles only add emphasis: the text alone says everything."""
 
     PLAIN = "plain"
     GOOD = "good"
@@ -37,7 +37,7 @@ _STYLES: Final = {Mood.GOOD: Style.GOOD, Mood.NOTICE: Style.GOOD}
 
 
 class Line(NamedTuple):
-    """A line of the picture."""
+    """One line of the screen of `kvstore top`, with its style."""
 
     text: str
     style: Style = Style.PLAIN
@@ -58,7 +58,10 @@ class Column:
 
 
 def picture(look: Look, width: int, height: int, keys: str = "") -> list[Line]:
-    """Lays out one poll in `height` lines. `keys` is the keyboard help for the last line."""
+    """Lays out the screen of `kvstore top` as exactly `height` lines of `width` columns.
+
+    `key_help`, if given, becomes the last line.
+    """
     foot = [Line(keys, Style.QUIET)] if keys else []
     rows = max(height - len(foot) - LINES_BESIDE_ROWS, 3 * _ROWS_MIN)
     node_rows = min(len(look.nodes), max(rows // 2, _ROWS_MIN))
@@ -118,7 +121,7 @@ def _nodes(nodes: Sequence[NodeFigures], rows: int, width: int) -> Iterator[Line
     yield from _table(_NODES, urgent[: rows - 1], width, lambda node: node.is_well)
     left = urgent[rows - 1 :]
     ill = sum(not node.is_well for node in left)
-    yield Line(f"{len(left)} more nodes" + (f", {ill} of them not well" if ill else ""))
+    yield Line(f"{len(left)} more nodes" + (f", {ill} of them unhealthy" if ill else ""))
 
 
 def _hot_keys(look: Look, rows: int, width: int) -> Iterator[Line]:

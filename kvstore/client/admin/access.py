@@ -40,7 +40,7 @@ R = TypeVar("R", bound=Message)
 
 
 class AccessRun(ChangeRun):
-    """One request to read or change users and roles."""
+    """One admin call that reads or changes users and roles, retried until a node responds."""
 
     async def run(self, method: Method[Q, R], request: Q) -> R:
         """Returns the response. Raises InvalidArgument if the cluster rejects the request."""
@@ -60,7 +60,7 @@ class UserShown:
 class Users:
     """Manages the users and roles of a client's cluster.
 
-    A change returns once all responding nodes know of it, or after 2 s if a node is cut off from
+    A change returns once all responding nodes have applied it, or after 2 s if one is cut off from
     the others. Changes are safe to repeat. All methods raise InvalidArgument if the cluster rejects
     the request.
     """
@@ -195,6 +195,7 @@ class Users:
         return before
 
     async def _wait_until_known(self, epoch: int) -> None:
+        """Waits up to 2 s until responding nodes have version `epoch` of the users and roles."""
         with suppress(TimeoutError):
             async with asyncio.timeout(_LOOK_S_MAX):
                 while not await self._is_known(epoch):  # noqa: ASYNC110 - must poll

@@ -46,9 +46,9 @@ SILENCE_S_MIN: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class BrokenOff:
-    """The stream broke: discard the rows since the partition's start event.
+    """The event that a partition's stream broke, and that its rows so far must be discarded.
 
-    A new start event follows.
+    A new start event for the partition follows.
     """
 
     reason: str
@@ -60,7 +60,7 @@ BackupEvent = SectionStart | bytes | BrokenOff | SectionEnd
 
 @dataclass(frozen=True, slots=True)
 class StartOver:
-    """The snapshot was lost: discard all partitions.
+    """The event that the cluster snapshot was lost, and that all partitions must be discarded.
 
     The backup restarts at partition 0 of a newer snapshot.
     """
@@ -89,7 +89,7 @@ async def snapshot_events(
         finally:
             await views.close()
         if attempt > RESTARTS_MAX:
-            raise Unavailable(f"the backup lost its snapshot {attempt} times, at last: {reason}")
+            raise Unavailable(f"the backup lost its snapshot {attempt} times; last error: {reason}")
         yield StartOver(reason)
 
 
@@ -99,7 +99,7 @@ async def partition_events(
     """Yields the partition's data, including every write that was acknowledged before the call.
 
     `timeout_s` applies to each start of the stream, and to each chunk, which gets at least
-    SILENCE_S_MIN. Raises Unavailable, ResourceExhausted and InvalidArgument.
+    CHUNK_TIMEOUT_S_MIN. Raises Unavailable, ResourceExhausted and InvalidArgument.
 
     With `views`, yields the partition as that snapshot shows it, and may raise ScanExpired.
     """
@@ -138,7 +138,8 @@ async def partition_events(
             restarts += 1
             if restarts > RESTARTS_MAX:
                 raise Unavailable(
-                    f"partition {partition} broke off {restarts} times, at last: {failure.detail}"
+                    f"partition {partition} broke off {restarts} times; "
+                    f"last error: {failure.detail}"
                 )
             yield BrokenOff(failure.detail)
             failures = 1
@@ -171,7 +172,7 @@ async def _events_of(
     deadline_s: float,
     timeout_s: float,
 ) -> AsyncGenerator[BackupEvent, None]:
-    """Streams the partition from `node` at the address `way`, and verifies the chunks.
+    """Streams the partition from `node` at `address`, and verifies the chunks.
 
     Raises CallFailed, TimeoutError and CodecError.
     """
@@ -191,7 +192,7 @@ async def _events_of(
                 raise CodecError("the stream ended before the partition did")
             rows, at = chunk.rows, chunk.position
             if chunk.sequence != sequence or chunk.checksum != checksum(rows):
-                raise CodecError(f"chunk {sequence} did not arrive as it was sent")
+                raise CodecError(f"chunk {sequence} is damaged or out of order")
             if chunk.HasField("position") != (sequence == 0):
                 raise CodecError("only the first chunk has a position")
             if sequence == 0:
@@ -201,7 +202,7 @@ async def _events_of(
             if chunk.HasField("totals"):
                 end = tally.end()
                 if (end.records, end.rows_hash) != (chunk.totals.records, chunk.totals.rows_hash):
-                    raise CodecError("the chunks are not all that was sent")
+                    raise CodecError("the chunks do not match the totals that the node sent")
                 yield end
                 return
 
@@ -243,6 +244,7 @@ async def _connected(
 
 
 async def _node_behind(link: ClientLink, headers: Headers) -> str:
+    """Returns the id of the node that `link` reaches, or "" if a proxy misrouted the call."""
     answer = link.unary(STATUS.path, b"", ASK_TIMEOUT_S, STATUS.response.FromString, headers)
     try:
         said: admin_pb2.StatusResponse = await answer

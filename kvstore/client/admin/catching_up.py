@@ -21,7 +21,10 @@ SILENT_S_MAX: Final = 5.0
 async def wait_caught_up(
     status: Callable[[], Awaitable[ClusterStatus]], report: Callable[[str], None]
 ) -> ClusterStatus:
-    """Polls `status` until `lag_reason` finds nothing, and calls `report` with each new reason."""
+    """Polls `status` until all replicas have caught up, and returns the last status.
+
+    Calls `report` whenever the reason for waiting changes.
+    """
     before: ClusterStatus | None = None
     reported = ""
     while True:

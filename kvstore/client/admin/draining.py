@@ -16,7 +16,7 @@ class DrainWatch:
         self._began_s = time.monotonic()
         self._most = 0
         self.held = 0
-        """The number of partitions on the node at the last call of `left`."""
+        """The number of partitions on the node at the last `describe_remaining`."""
 
     def left(self, status: ClusterStatus) -> str:
         """Describes how many partitions are left on the node, and how long they will take.

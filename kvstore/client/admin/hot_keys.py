@@ -28,11 +28,13 @@ LIMIT_MAX: Final = 64
 """The number of hot keys that each node tracks."""
 
 _TIMES_ITS_SHARE: Final = 4
+"""A partition is hot at this multiple of the average load."""
 _SHARE_MIN: Final = 0.1
 """A partition with a smaller share of all operations never counts as hot."""
 _PER_S_MIN: Final = 100
 """Below this total rate no partition is hot, because a few operations prove nothing."""
 _STANDS_OUT: Final = 0.3
+"""A key with this share of its partition's load is considered the cause of that load."""
 _KEYS_NAMED: Final = 3
 
 
@@ -144,7 +146,7 @@ async def ask_hot_spots(
             ask_hot_keys(connections, cluster_map, "writes", LIMIT_MAX, timeout_s),
         )
     except KVStoreError as error:
-        problem = f"its keys have to be known first: {error}"
+        problem = f"its hot keys could not be fetched: {error}"
     spots = []
     for place in sorted(hot, key=lambda place: -rates[place]):
         group = groups[place]
@@ -165,7 +167,7 @@ def advice_on(keys: Sequence[HotKey], per_s: float, *, is_read: bool) -> str:
     if keys[0].per_s >= _STANDS_OUT * per_s:
         if is_read:
             return (
-                "let clients keep what they read (near_cache_bytes), or read from any replica"
+                "let clients cache what they read (near_cache_bytes), or read from any replica"
                 " (consistency session or stale)"
             )
         return "write the key less often, or split it into several keys and read them together"

@@ -71,9 +71,10 @@ class ChangeRun:
         self._may_be_taken = False
 
     async def _taken(self, ask: Callable[[ClusterMap], Awaitable[T | None]]) -> T:
-        """Calls `ask` with the newest cluster map until it returns a response.
+        """Calls `send` with the newest cluster map until it returns a response instead of None.
 
-        Raises at the deadline.
+        At the deadline, raises OutcomeUnknown if the change may have been applied, or else
+        Unavailable.
         """
         while True:
             self._problems.clear()
@@ -136,7 +137,7 @@ class ChangeRun:
 
 
 class LeaderRun(ChangeRun):
-    """One request to gather the leaders on a node, or to spread them."""
+    """One admin call that gathers the partition leaders on a node, or spreads them evenly."""
 
     async def run(self, node_id: str) -> LeaderPlacement:
         """Makes `node_id` lead all its partitions, or spreads the leaders if it is empty."""
@@ -166,13 +167,14 @@ class LeaderRun(ChangeRun):
         except CallFailed as error:
             failure = judge(error)
         except InvalidMap as problem:
-            failure = Failure(f"{node.address} answered no map: {problem}", Verdict.UNKNOWN)
+            failure = Failure(f"{node.address} sent an invalid map: {problem}", Verdict.UNKNOWN)
         if failure.is_final:
             raise failure.error()
         self._note(failure)
         return None
 
     async def _look(self, cluster_map: ClusterMap) -> LeaderPlacement:
+        """Returns the preferred and the current leader of each partition."""
         status = await ask_status(self._connections, cluster_map, self._left_s())
         names = {node.replica: node.node_id for node in cluster_map.nodes}
         return LeaderPlacement(

@@ -138,7 +138,7 @@ class Recovery:
         return survey.is_interrupted or self.plan(survey).is_needed
 
     async def freeze(self, survey: Survey, tell: Tell) -> Survey:
-        """Freezes all survivors, and returns their final reports."""
+        """Takes all surviving nodes out of their Raft groups, and returns their final reports."""
         earlier = max(
             survey.map.recovery_index, *(each.attempt for each in survey.reports.values())
         )
@@ -160,7 +160,11 @@ class Recovery:
     async def thaw(
         self, frozen: Survey, plan: RecoveryPlan, tell: Tell, *, keep_tokens: bool
     ) -> None:
-        """Has all survivors carry out `plan`, and returns once every group has a leader."""
+        """Restarts the frozen nodes according to `plan`, and returns once every group has a leader.
+
+        If users and roles may have lost changes, revokes all tokens but the caller's, unless
+        `keep_tokens`.
+        """
         source = next(
             each for each in frozen.reports.values() if each.replica_id == plan.meta_source
         )
@@ -225,7 +229,7 @@ class Recovery:
                 )
         return Survey(members, newest)
 
-    # Changing them
+    # Freezing and thawing
 
     async def _step(
         self,
@@ -236,7 +240,7 @@ class Recovery:
     ) -> Reports:
         """Performs one step of the recovery on all nodes, and returns their final reports.
 
-        Sends the request `ask` to each node repeatedly, until `is_done` accepts the node's report.
+        Calls `send` for each node repeatedly, until `is_done` accepts the node's report.
         """
         done: Reports = {}
 

@@ -30,6 +30,7 @@ class ReshapeRun(ChangeRun):
         return await self._taken(partial(self._ask, request))
 
     async def _ask(self, request: pb.ReshapeRequest, cluster_map: ClusterMap) -> bool | None:
+        """Sends `request` to any node. Returns whether the change is done, or None to retry."""
         node = cluster_map.node(NodeId(request.node_id))
         if node is not None and not request.replica_id:
             # Pin the replica id, so that a retry cannot affect a later node of the same name.

@@ -34,7 +34,7 @@ async def raise_revisions(
 
 
 class _RaiseRun(ChangeRun):
-    """Asks all nodes, until the leader of each partition has responded."""
+    """One admin call that raises revisions, sent to all nodes until every leader has responded."""
 
     async def run(self, request: pb.RaiseRevisionsRequest) -> None:
         await self._taken(partial(self._ask_all, request, set()))

@@ -89,7 +89,7 @@ _VERDICTS: Final[Mapping[int, ScrubVerdict]] = {
 
 
 class ScrubRun:
-    """One scrub of `groups`.
+    """Compares the replicas of `groups`: starts a scrub on each leader, and polls for results.
 
     The run waits as long as leaders are scrubbing. It gives up on a group that no leader has
     scrubbed for `timeout_s`.
@@ -187,6 +187,7 @@ class ScrubRun:
             self._take(address, each, begin)
 
     def _take(self, address: str, answer: admin_pb2.ScrubProgress, begin: bool) -> None:
+        """Records whether a group's scrub at `address` has finished, started or stopped."""
         group, result = GroupId(answer.group_id), answer.result
         if result.index > self._committed[group]:
             self._done[group] = self._scrub_of(group, result)
@@ -196,11 +197,13 @@ class ScrubRun:
             self._lose(group, f"{address} does not lead it any more")
 
     def _lose(self, group: GroupId, problem: str) -> None:
+        """Records that no leader is scrubbing `group`, so that the scrub is started again."""
         self._problems[group] = problem
         if self._asked.pop(group, None) is not None:
             self._unasked_since_s[group] = self._loop.time()
 
     def _give_up(self) -> None:
+        """Reports as unavailable the groups that no leader has scrubbed within the timeout."""
         for group in self._open():
             waited_s = self._loop.time() - self._unasked_since_s[group]
             if group not in self._asked and waited_s > self._timeout_s:

@@ -322,6 +322,7 @@ def _shape(
 async def _ask(
     connections: Connections, node: NodeInfo, timeout_s: float
 ) -> admin_pb2.StatusResponse | str:
+    """Returns the status response of `node`, or the reason why there is none."""
     connection = connections.to(node.address)
     try:
         answer = await connection.call(STATUS, admin_pb2.StatusRequest(), timeout_s)

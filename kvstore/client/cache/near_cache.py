@@ -89,7 +89,7 @@ class NearCache:
         self.hits = 0
         self.misses = 0
         self.pause_at = HITS_IN_A_ROW_MAX
-        """The value of `hits` at which the caller should call `pause`."""
+        """The value of `hits` at which the caller should call `yield_to_loop`."""
 
     @property
     def status(self) -> NearCacheStatus:
@@ -126,9 +126,9 @@ class NearCache:
         return entry if turn == self.stream.turns else None
 
     def answer(self, key: bytes, level: Level) -> tuple[bytes | None, Receipt] | None:
-        """Returns the cached record, or None if a read at consistency `level` cannot use the cache.
+        """Returns the cached record of `key` with a receipt, or None if it is too old for `level`.
 
-        The record comes with a receipt, which says from which state of the partition it is.
+        The receipt gives the log index and revision of the partition at which the record is valid.
         """
         entry = self.find(key, level)
         if entry is None:
@@ -153,7 +153,7 @@ class NearCache:
 
     @staticmethod
     def record(entry: Entry) -> bytes | None:
-        """Returns the stored record from which `entry` was made."""
+        """Rebuilds the encoded record of a cache entry. Returns None if the key was absent."""
         value, head = entry[:2]
         return None if value is None else head + value
 

@@ -35,7 +35,7 @@ that new keys are batched and the polls are not restarted all the time."""
 
 
 class NearPartition:
-    """The progress of the change stream in one partition."""
+    """How far the near cache's invalidation stream has got in one partition."""
 
     __slots__ = (
         "complete_from",
@@ -69,9 +69,9 @@ class NearPartition:
         self.known_s = -math.inf
         """All changes acknowledged before this time have been processed."""
         self.next_known = (0, -math.inf)
-        """A log index, and the value that `known_s` gets when the stream reaches that index."""
+        """A log index, and the value that `fresh_as_of_s` gets when the stream reaches it."""
         self.complete_from = self.next_complete_from = revision
-        """`NearStream.has_changed` remembers every key that changed after this revision."""
+        """`has_changed` of the stream remembers every key that changed after this revision."""
 
     def reach(self, index: int, revision: int) -> None:
         """Records that the stream has processed all changes up to log `index` and `revision`."""
@@ -215,6 +215,7 @@ class NearStream:
         self.partitions = []
 
     def _take(self, news: PartitionProgress) -> bool:
+        """Invalidates the changed keys, and advances the position. Returns True to get more."""
         partition = self.partitions[news.partition]
         if news.is_lost:
             partition.heard_s = -math.inf

@@ -50,7 +50,7 @@ C = TypeVar("C", bound=Closable)
 
 
 class Tracing(Protocol):
-    """The part of ClientTraces that a Core uses."""
+    """The interface that the client's shared state needs from ClientTraces."""
 
     def _connecting(
         self, endpoints: Sequence[str], suspects: Suspects, open_channel: OpenChannel
@@ -59,7 +59,10 @@ class Tracing(Protocol):
 
 
 class Core:
-    """The shared state of a client. Connects on first use; raises ClientClosed after `close`."""
+    """The state that a client shares with its derived clients: options, dispatcher and features.
+
+    It connects on first use, and raises ClientClosed after `close`.
+    """
 
     def __init__(
         self,
@@ -79,7 +82,7 @@ class Core:
     ) -> None:
         """Validates and stores the options of AsyncClient, without connecting.
 
-        `behind_callers` and `survives_forks` are for `Client`. `behind_callers` schedules a
+        `after_callers` and `survives_forks` are for `Client`. `after_callers` schedules a
         function to run after the threads that just got results have made their next calls. With
         `survives_forks`, a forked child reconnects on a new loop.
         """
@@ -133,9 +136,10 @@ class Core:
         return f"{','.join(self.endpoints)}, {state}"
 
     def begun(self, timeout_s: float | None) -> Begun | None:
-        """Does what `begin` does, without awaiting. Returns None if `begin` is needed instead.
+        """Returns the dispatcher and the deadline of a call, without awaiting.
 
-        This is the fast path for a client that is already connected.
+        This is the fast path of `begin` for a client that is already connected. Returns None if the
+        caller must await `begin` instead.
         """
         dispatcher = self.dispatcher
         if dispatcher is None or not dispatcher.is_started:
@@ -229,6 +233,7 @@ class Core:
 
 
 def _credentials(tls: Tls | None) -> Credentials | None:
+    """Loads the certificate files that `tls` names. Raises InvalidArgument if they are unusable."""
     if tls is not None and not isinstance(tls, Tls):
         raise InvalidArgument(f"tls must be a Tls, not {type(tls).__name__}")
     try:
@@ -238,6 +243,7 @@ def _credentials(tls: Tls | None) -> Credentials | None:
 
 
 def _check_loop(dispatcher: Dispatcher, loop: AbstractEventLoop) -> None:
+    """Raises RuntimeError if `dispatcher` belongs to an event loop other than `loop`."""
     if dispatcher.loop is not loop:
         raise RuntimeError(
             "this AsyncClient was first used on another event loop, and its connections live "

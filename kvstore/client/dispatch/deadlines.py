@@ -1,6 +1,6 @@
 """Enforces deadlines without a timer for each operation.
 
-A single timer is set to the earliest deadline noted since it last fired. When it fires, one sweep
+A single timer is set to the earliest deadline added since it last fired. When it fires, one sweep
 checks all pending operations and sets the timer to the earliest remaining deadline. While
 operations complete in time, there is one sweep per timeout, however many operations there are.
 Sweeps are at least RESOLUTION_S apart, so deadlines are accurate to about that.
@@ -22,7 +22,11 @@ CATCH_UP_S_MAX: Final = 1.0
 
 
 class Deadlines:
-    """Schedules `sweep(now_s)`, which fails overdue operations and returns the next deadline."""
+    """One timer for the deadlines of all pending operations.
+
+    When it fires, it calls `sweep(now_s)`, which fails the overdue operations and returns the
+    earliest remaining deadline.
+    """
 
     def __init__(self, loop: AbstractEventLoop, sweep: Callable[[float], float]) -> None:
         self._loop = loop
@@ -30,7 +34,7 @@ class Deadlines:
         self._timer: TimerHandle | None = None
         self._not_before_s = -math.inf
         self.next_s = math.inf
-        """When the timer fires, on the loop's clock. Only earlier deadlines require `note`."""
+        """When the timer fires, on the loop's clock. Only earlier deadlines need `schedule`."""
 
     def note(self, deadline_s: float) -> None:
         """Ensures that a sweep happens once `deadline_s` has passed."""
@@ -49,6 +53,7 @@ class Deadlines:
             self._timer = None
 
     def _run(self) -> None:
+        """Delays the sweep by as long as the timer was late, so that responses are read first."""
         # A timer may fire slightly early; its deadline still counts as passed.
         now_s = max(self._loop.time(), self.next_s)
         late_s = now_s - self.next_s

@@ -76,7 +76,7 @@ class Dispatcher:
         seen: tuple[str, list[int]] | None,
         behind_callers: Schedule | None,
     ) -> None:
-        """`seen` continues an earlier session: its cluster id and the log indexes it has seen."""
+        """`inherited_session` is a cluster id and the log indexes seen there before a fork."""
         self.loop = asyncio.get_running_loop()
         self.behind_callers: Schedule = behind_callers or self.loop.call_soon
         """Schedules a function to run after the just-woken callers have queued more work."""
@@ -128,11 +128,11 @@ class Dispatcher:
         deadline_s: float,
         receipts: list[Receipt] | None = None,
     ) -> asyncio.Future[Any]:
-        """Queues a write.
+        """Queues a write. `code` is its OperationKind, and `argument` its value or encoded options.
 
-        If `receipts` is given, a record of which node served the write, and at which log index, is
-        appended to it. The future yields the revision for a put or delete, and otherwise the
-        revision and the encoded result.
+        The future yields the revision for a put or delete, and otherwise the revision and the
+        encoded result. If `receipts` is given, a record of which node served the write, and at
+        which log index, is appended to it.
         """
         queue = self.writes.queues[partition_for(key, self.partitions)]
         future = self._add(queue, key, len(argument), deadline_s, receipts)
@@ -150,8 +150,11 @@ class Dispatcher:
         beat_s: float,
         receipts: list[Receipt] | None = None,
     ) -> asyncio.Future[Any]:
-        """Queues a background write, which no caller waits for. Such writes are sent together at
-        the next multiple of `beat_s`, or at once if `beat_s` is 0."""
+        """Queues a background write, which no caller waits for.
+
+        Such writes are sent together at the next multiple of `interval_s`, or at once if it is 0.
+        The other arguments are as for `write`.
+        """
         queue = self._outbox(LateSection).queues[self.partition_of(key)]
         if beat_s:
             self._send_by(queue, self.loop.time() // beat_s * beat_s + beat_s)
@@ -191,9 +194,10 @@ class Dispatcher:
         bound: Bound = 0,
         receipts: list[Receipt] | None = None,
     ) -> asyncio.Future[Any]:
-        """Queues a key to read, or an encoded scan. `kind` defines what the future yields.
+        """Queues a read or scan of `partition`. `body` is the key, or the encoded scan.
 
-        `bound` is the freshness required: a minimum log index, or a maximum age for stale reads.
+        `kind` selects the consistency level, and defines what the future yields. `bound` is the
+        freshness required: a minimum log index, or a maximum age for stale reads.
         """
         floor = self.routing.floors[partition]
         if bound is None:
@@ -218,6 +222,10 @@ class Dispatcher:
         deadline_s: float,
         receipts: list[Receipt] | None = None,
     ) -> asyncio.Future[Any]:
+        """Adds an operation to a partition's queue, schedules the send, and returns its future.
+
+        Raises ResourceExhausted if too many bytes are queued.
+        """
         outbox = queue.outbox
         cost = len(key) + argument_bytes + OPERATION_COST_BYTES
         if outbox.cost_bytes + cost > OUTBOX_BYTES_MAX:
@@ -240,7 +248,7 @@ class Dispatcher:
         return future
 
     def _outbox(self, kind: type[Section]) -> Outbox[Any]:
-        """Returns the outbox for `kind`, creating it on first use."""
+        """Returns the per-partition queues for operations of `kind`, creating them on first use."""
         outbox = self._outboxes.get(kind)
         if outbox is None:
             make_queue = self._make_write_queue if kind.is_write else PartitionQueue
@@ -259,6 +267,7 @@ class Dispatcher:
     # --- assigning queues to lanes
 
     def _lane_for(self, queue: Queue) -> Lane:
+        """Returns the lane (send queue) to the node that should serve `queue` now."""
         kind, routing = queue.outbox.kind, self.routing
         node = (routing.reader if kind.is_anywhere else routing.target)(queue.partition)
         lane = self._lanes.get((node.replica, kind))
@@ -334,6 +343,10 @@ class Dispatcher:
         await self._ask_for_map("no answer before the deadline", deadline_s)
 
     async def _ask_for_map(self, problem: str, deadline_s: float) -> None:
+        """Refreshes the cluster map until a node supplies a usable one.
+
+        Raises Unavailable at the deadline, with a message that begins with `problem`.
+        """
         left = time_left(self.loop, deadline_s)
         while True:
             remaining_s = next(left)
@@ -357,9 +370,9 @@ class Dispatcher:
         return list(dict.fromkeys((*self._endpoints, *nodes)))
 
     def adopt(self, message: map_pb2.ClusterMap) -> str | None:
-        """Adopts a cluster map if newer, and its leader hints.
+        """Switches to the cluster map in `message` if it is newer, and records its leader hints.
 
-        Returns the reason if the map is unusable.
+        Returns why the map is unusable, or None.
         """
         before = self.routing.header
         problem = self.routing.adopt(message)
@@ -372,6 +385,7 @@ class Dispatcher:
         return problem
 
     def _begin(self) -> None:
+        """Creates the queues and restores any inherited session, once the partitions are known."""
         floors = self.routing.floors
         if self._seen is not None and self._seen[0] == self.routing.header[0]:
             floors[:] = self._seen[1]
@@ -396,6 +410,7 @@ class Dispatcher:
                 self.resubmit(queue)
 
     async def _retire(self, lane: Lane) -> None:
+        """Waits for the calls in flight to a node that has left, then closes unused connections."""
         await lane.drain()
         del self._retiring[lane]
         in_use = {other.connection.address for other in self.lanes}
@@ -409,6 +424,7 @@ class Dispatcher:
     # --- deadlines and closing
 
     def _sweep(self, now_s: float) -> float:
+        """Fails all operations that are overdue at `now_s`; returns the earliest deadline left."""
         earliest_s = math.inf
         for lane in self.lanes:
             is_write = lane.kind.is_write

@@ -34,7 +34,10 @@ class KeyDispatcher(Protocol):
         deadline_s: float,
         bound: Bound,
     ) -> Awaitable[Any]:
-        """Reads a key from a replica that satisfies `bound`. `kind` determines the result type."""
+        """Reads the key `body` from a replica that is at least as fresh as `bound`.
+
+        `kind` selects the consistency level, and determines the result type.
+        """
 
     def read(self, key: bytes, deadline_s: float) -> Awaitable[bytes | None]:
         """Returns the stored record of `key`, or None. The read is linearizable."""
@@ -47,14 +50,17 @@ class KeyDispatcher(Protocol):
         deadline_s: float,
         receipts: list[Receipt] | None = None,
     ) -> Awaitable[Any]:
-        """Returns the revision of the write, with its encoded result if it has one."""
+        """Writes `key`; returns the revision, paired with the encoded result if there is one.
+
+        `code` is the OperationKind, and `argument` the value or encoded options.
+        """
 
 
 class KeyCalls(Protocol):
-    """Starts a call on a single key: `Core` on an event loop, `BlockingCalls` in a thread."""
+    """Starts a single-key call: `ClientCore` on an event loop, `BlockingCalls` in a thread."""
 
     def begun(self, timeout_s: float | None) -> tuple[KeyDispatcher, float] | None:
-        """Does what `begin` does, without awaiting. Returns None if `begin` is needed instead."""
+        """Returns the dispatcher and the call's deadline, or None if `begin` must be awaited."""
 
     async def begin(self, timeout_s: float | None) -> tuple[KeyDispatcher, float]:
         """Returns a dispatcher that has the cluster map, and the deadline of the call."""

@@ -34,6 +34,7 @@ CALL_BYTES_MAX: Final = 8 << 20
 SMALL_CALLS_S: Final = 60.0
 """After a proxy has refused a large call, calls stay smaller for this long."""
 CALL_OPERATIONS_MAX: Final = 16_384
+"""The most operations in one call."""
 READ_ANSWER_BYTES_AIM: Final = 8 << 20
 OVERDUE_S_MIN: Final = 0.02
 OVERDUE_S_MAX: Final = 0.5
@@ -97,7 +98,7 @@ class Lane(ABC):
         node: NodeInfo,
         behind_callers: Schedule,
     ) -> None:
-        """`behind_callers` defers a send until the tasks that just woke have queued more work."""
+        """`after_callers` defers a send until the tasks that just woke have queued more work."""
         self._routing = routing
         self._loop = asyncio.get_running_loop()
         self.kind = kind
@@ -116,6 +117,7 @@ class Lane(ABC):
         self._suspects: dict[PartitionId, Call | None] = {}
         """The partitions that may be stuck, each with its separate call in flight, if any."""
         self._usual_s = 0.0
+        """A moving average of the duration of calls."""
         self._watch: asyncio.TimerHandle | None = None
         self._connecting: asyncio.Task[None] | None = None
         self._flush_scheduled = False
@@ -139,19 +141,19 @@ class Lane(ABC):
 
     @abstractmethod
     def _answered(self, parts: Parts, response: kv_pb2.BatchResponse) -> None:
-        """Handles the node's response to a call."""
+        """Completes or retries the operations in `parts`, according to the node's `response`."""
 
     @abstractmethod
     def _failed(self, parts: Parts, error: BaseException) -> None:
-        """Handles a call that raised `error`."""
+        """Fails or retries the operations in `parts`, whose call raised `error`."""
 
     @abstractmethod
     def _unreachable(self, queues: list[Queue]) -> None:
-        """Handles a failure to connect to the node. `queues` were dequeued here, but not sent."""
+        """Reroutes `queues`, which were not sent because the node could not be reached."""
 
     @abstractmethod
     def _slow(self, parts: Parts) -> None:
-        """Handles the batches of an RPC that has been in flight for SLOW_S.
+        """Reacts to the RPC that carries `parts` having been in flight for SLOW_S.
 
         Called repeatedly until the RPC completes.
         """
@@ -182,6 +184,7 @@ class Lane(ABC):
             self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
+        """Sends the queued operations as far as the limits allow, or connects first if needed."""
         self._flush_scheduled = False
         if not self._queues or self._connecting is not None:
             return
@@ -229,6 +232,7 @@ class Lane(ABC):
         return max(1, MESSAGE_BYTES_MAX // 2 // max(PAGE_BYTES_MAX, record_bytes_max))
 
     def _take(self, queue: Queue, room: int, count: int) -> Section | None:
+        """Dequeues a partition's next batch: up to `count` operations and `bytes_left` bytes."""
         if queue.failures and self.kind.is_write:
             # Writes in doubt are left to the deadline sweep, since a retry can only help them.
             now_s = self._loop.time() - CATCH_UP_S_MAX
@@ -249,6 +253,7 @@ class Lane(ABC):
         return section
 
     def _send(self, parts: Parts) -> Call | None:
+        """Starts one RPC that carries `parts`. Returns None if `parts` is empty."""
         if not parts:
             return None
         now = self._loop.time()
@@ -294,6 +299,7 @@ class Lane(ABC):
         return min(self.kind.timeout_s, first_s * 2.0 ** min(tries - 1, 8))
 
     def _ended(self, call: Call) -> None:
+        """Forgets a finished RPC, updates the latency estimate, and schedules the next send."""
         del self._calls[call]
         took_s = min(self._loop.time() - call.started_s, OVERDUE_S_MAX)
         self._usual_s += (took_s - self._usual_s) / 8
@@ -330,6 +336,7 @@ class Lane(ABC):
         return min(OVERDUE_S_MAX, max(OVERDUE_S_MIN, OVERDUE_FACTOR * self._usual_s))
 
     def _check_overdue(self) -> None:
+        """Periodically stops an overdue RPC from blocking the next one, and reports slow RPCs."""
         self._watch = None
         if not self._calls:
             return
@@ -349,6 +356,7 @@ class Lane(ABC):
         self._watch = self._loop.call_later(max(due_s, 0.001), self._check_overdue)
 
     def _probe(self) -> None:
+        """Sends each partition that may be stuck in its own RPC, so that it delays no other."""
         for partition, queue in list(self._queues.items()):
             if len(self._calls) >= CALLS_MAX - 1:
                 return
@@ -375,7 +383,7 @@ class Lane(ABC):
         return True
 
     def _learn_answer_size(self, operations: int, answer_bytes: int) -> None:
-        """Halves or doubles the read batch size to aim at responses of READ_ANSWER_BYTES_AIM."""
+        """Halves or doubles the read batch size to aim at READ_RESPONSE_BYTES_TARGET."""
         if answer_bytes > READ_ANSWER_BYTES_AIM:
             self.operations_max = max(1, operations // 2)
         elif operations >= self.operations_max and answer_bytes < READ_ANSWER_BYTES_AIM // 4:

@@ -171,9 +171,10 @@ def _settled(key: bytes, answer: Any) -> int | KVStoreError:
 async def for_each(
     pairs: dict[bytes, bytes], ask: Callable[[bytes, bytes], Future[Any]]
 ) -> dict[bytes, Any]:
-    """Calls `ask` for each key and its argument, in batches of about AT_ONCE_BYTES.
+    """Calls `submit` for each key and its argument, and waits for the futures that it returns.
 
-    Returns each key's outcome, in order: a result or a KVStoreError.
+    About QUEUED_BYTES_MAX are pending at a time. Returns each key's outcome, in order: a result or
+    a KVStoreError.
     """
     outcomes: dict[bytes, Any] = {}
     refused: KVStoreError | None = None
@@ -195,7 +196,7 @@ async def for_each(
 
 
 async def _collect(asked: dict[bytes, Future[Any]], outcomes: dict[bytes, Any]) -> None:
-    """Waits for each future in `asked`, and adds its result or KVStoreError to `outcomes`.
+    """Waits for each `pending` future, and adds its result or KVStoreError to `outcomes`.
 
     One response settles many futures, so this wakes about once for each node. `asyncio.gather`
     would cost a callback of the event loop for every key.

@@ -88,7 +88,7 @@ class PartitionQueue(Generic[S]):
         return bool(self.section.futures)
 
     def join(self, lane: Carrier) -> None:
-        """Records that this queue was added to `lane`."""
+        """Records that this queue is scheduled to be sent by `lane`, the send queue to one node."""
         self.state, self.lane = QueueState.ON_LANE, lane
 
     def leave(self) -> None:
@@ -110,7 +110,10 @@ class PartitionQueue(Generic[S]):
         return self.section.first_cost_bytes()
 
     def take(self, cost_bytes_max: int, count_max: int) -> S | None:
-        """Takes the next operations to send, at least one. Returns None if no caller is waiting."""
+        """Removes and returns a batch within the limits, with at least one operation.
+
+        Returns None if no caller is waiting.
+        """
         section = self.section
         self.outbox.cost_bytes -= section.drop_done()
         if not section.futures:
@@ -155,7 +158,10 @@ class PartitionQueue(Generic[S]):
         return True
 
     def settle(self, section: S) -> None:
-        """Marks the batch `section` as finished: its callers know, and it is not sent again."""
+        """Marks the batch `section` as finished, so that it is not resent.
+
+        Its callers have their outcomes. Only write queues need to track that.
+        """
 
     def expire(self, now_s: float, margin_s: float = 0.0) -> float:
         """Fails the operations overdue at `now_s`, and returns the earliest remaining deadline.
@@ -209,6 +215,6 @@ class Outbox(Generic[S]):
         if self.cost_bytes + cost_bytes > OUTBOX_BYTES_MAX:
             raise ResourceExhausted(
                 f"{self.cost_bytes} bytes of operations wait to be sent, counting "
-                f"{OPERATION_COST_BYTES} for each beside keys and values; the limit is "
+                f"{OPERATION_COST_BYTES} for each besides its key and value; the limit is "
                 f"{OUTBOX_BYTES_MAX}. Nothing was done; await some before starting more"
             )

@@ -37,7 +37,10 @@ class ReadSection(Section):
         return encode_list(self.keys)
 
     def answer(self, result: bytes) -> Section | None:
-        """Resolves the callers with the records, and returns the reads that did not fit, if any."""
+        """Completes the callers' futures with the records in `result`.
+
+        Returns the reads that did not fit in the response, if any.
+        """
         records, end = decode_optional_list(result)
         if end != len(result):
             raise CodecError("a list of records is followed by more bytes")
@@ -67,13 +70,13 @@ class ReceiptReads(ReadSection):
 
 
 class TtlReads(ReceiptReads):
-    """Reads of TTLs. The records have no value, and the remaining TTL in place of the expiry."""
+    """A batch of TTL reads. Returned records lack the value, and their expiry is the TTL left."""
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_LIFETIMES
 
 
 class SessionReads(ReceiptReads):
-    """Session reads. `bounds` are minimum log indexes; the request carries the highest."""
+    """A batch of session reads. `bounds` are minimum log indexes; the request has the highest."""
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_READ_SESSION
     timeout_s: ClassVar[float] = 1.0
@@ -113,7 +116,7 @@ class StaleReads(SessionReads):
         return encode_level_read(min(self.bounds), self.keys)
 
     def answer(self, result: bytes) -> Section | None:
-        """Resolves the callers with the records in `result`, and notes the data's age for them."""
+        """Completes the callers' futures with the records; their receipt gets the data's age."""
         self.receipt, records = _with_age(self.receipt, result)
         return super().answer(records)
 
@@ -139,7 +142,7 @@ class ScanSection(Section):
         return query
 
     def answer(self, result: bytes) -> Section | None:
-        """Resolves the caller with the page in `result`."""
+        """Completes the caller's future with the page in `result`."""
         settle(self.futures, [decode_page(result)], self.receipt)
         return None
 
@@ -154,7 +157,7 @@ class IndexScans(ScanSection):
 
 
 class SessionScans(ScanSection):
-    """Session scans. `bounds` holds the minimum log index."""
+    """A request for one page of a scan, from any replica that has applied the index in `bounds`."""
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_SCAN_SESSION
     timeout_s: ClassVar[float] = 3.0
@@ -177,13 +180,16 @@ class AheadScans(SessionScans):
 
 
 class StaleScans(SessionScans):
-    """Stale scans. `bounds` holds the maximum age in milliseconds."""
+    """A request for one page of a scan, from any replica whose data are recent enough.
+
+    `bounds` holds the maximum age in milliseconds.
+    """
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_SCAN_STALE
     level: ClassVar[Consistency] = Consistency.STALE
 
     def answer(self, result: bytes) -> Section | None:
-        """Resolves the caller with the page in `result`, and notes the data's age for it."""
+        """Completes the caller's future with the page; its receipt gets the data's age."""
         self.receipt, page = _with_age(self.receipt, result)
         return super().answer(page)
 

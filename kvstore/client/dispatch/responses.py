@@ -65,9 +65,9 @@ _VERDICTS: Final[dict[int, Verdict]] = {
 
 
 class AnsweredLane(Lane):
-    """A send queue to one node (`Lane`) that also handles the node's responses.
+    """A send queue to one node (`Lane`) that completes or retries operations after each RPC.
 
-    It completes the futures of the operations, or requeues the operations for a retry.
+    `Lane` decides what to send and when. This class interprets the responses and failures.
     """
 
     def __init__(self, dispatcher: Dispatcher, kind: type[Section], node: NodeInfo) -> None:
@@ -81,7 +81,7 @@ class AnsweredLane(Lane):
     # --- whole calls
 
     def _unreachable(self, queues: list[Queue]) -> None:
-        """Handles a failed connection: the queues back off, and are then tried on other nodes."""
+        """Makes `queues` back off after a failed connection, and then try other nodes."""
         detail = f"no connection to {self.name}{self.connection.advice}"
         for queue in queues:
             self._blame(queue)
@@ -93,7 +93,7 @@ class AnsweredLane(Lane):
         self._ask_for_map()
 
     def _slow(self, parts: Parts) -> None:
-        """Handles a slow RPC: refreshes the cluster map, and resends writes to new leaders."""
+        """Refreshes the cluster map, and resends the writes of a slow RPC to any new leaders."""
         self._ask_for_map()
         for queue, section in parts:
             leader = self._routing.routes[queue.partition].leader
@@ -105,7 +105,7 @@ class AnsweredLane(Lane):
                     self._dispatcher.resubmit(queue)
 
     def _failed(self, parts: Parts, error: BaseException) -> None:
-        """Handles a failed RPC: splits it if too large, or else fails or retries its batches."""
+        """Splits a failed RPC if it was too large, or else fails or retries its batches."""
         if not isinstance(error, CallFailed) and any(_why_not_encoded(each) for _, each in parts):
             self._not_encoded(parts)
             return
@@ -129,7 +129,7 @@ class AnsweredLane(Lane):
         self._ask_for_map()
 
     def _not_encoded(self, parts: Parts) -> None:
-        """Handles an RPC that was not sent because some of its operations cannot be encoded."""
+        """Isolates the operations that kept an RPC from being encoded, and retries the others."""
         for queue, section in parts:
             problem = _why_not_encoded(section)
             if problem:
@@ -138,7 +138,7 @@ class AnsweredLane(Lane):
                 self._regroup(queue, section)
 
     def _answered(self, parts: Parts, response: kv_pb2.BatchResponse) -> None:
-        """Handles a response: completes or retries the batch of each partition independently."""
+        """Completes or retries the batch of each partition in `response`, independently."""
         statuses, results = response.statuses[:], response.results[:]
         if not len(statuses) == len(results) == len(parts):
             problem = f"{len(statuses)} sections answered of {len(parts)}"
@@ -178,7 +178,7 @@ class AnsweredLane(Lane):
                 self._dispatcher.resubmit(queue)
 
     def _note_index(self, partition: PartitionId, index: int) -> None:
-        """Records the response's log indexes, so that later session reads see nothing older."""
+        """Records the log index of a response, so that later session reads see nothing older."""
         if self.kind is not IndexScans:
             self._routing.note_index(partition, index)
         if self.kind.is_write:
@@ -202,6 +202,7 @@ class AnsweredLane(Lane):
     def _refused(
         self, queue: Queue, section: Section, response: kv_pb2.BatchResponse, number: int
     ) -> None:
+        """Retries or fails the batch at position `number` of `response`, whose status is not OK."""
         status = response.statuses[number]
         if status == kv_pb2.SECTION_STATUS_NOT_LEADER:
             leader = response.leaders[number] if number < len(response.leaders) else 0
@@ -239,7 +240,7 @@ class AnsweredLane(Lane):
                 self._ask_for_map()
 
     def _invalid(self, queue: Queue, section: Section, said: str) -> None:
-        """Handles a batch that the node has rejected as invalid.
+        """Splits or fails a batch that the node has rejected as invalid.
 
         The response does not say which operation is invalid, so the batch is halved until that
         operation fails alone.
@@ -282,6 +283,7 @@ class AnsweredLane(Lane):
             self._dispatcher.resubmit(queue)
 
     def _redirected(self, queue: Queue, section: Section, leader: ReplicaId) -> None:
+        """Retries a batch that reached a non-leader. `leader` is that node's hint, or 0."""
         partition, replica = queue.partition, self.node.replica
         hint = {partition: leader} if leader else {}
         if not queue.returned(section, None):
@@ -303,7 +305,7 @@ class AnsweredLane(Lane):
             self._dispatcher.park(queue)
 
     def _not_applied(self, queue: Queue, section: Section, refusal: Refusal) -> None:
-        """Handles a command that the state machine refused, definitely and on all replicas."""
+        """Retries or fails a write batch that the state machine refused, on all replicas alike."""
         wanted = queue.returned(section, None)
         if not isinstance(queue, WriteQueue) or not isinstance(section, WriteSection):
             raise InvariantViolation(f"{section!r} was answered with {refusal}")
@@ -314,7 +316,7 @@ class AnsweredLane(Lane):
             return
         said = f"{self.name}, partition {queue.partition}"
         if refusal.outcome is CommandOutcome.FORGOTTEN:
-            problem = f"{said}: this client had given the write up; it may have been applied"
+            problem = f"{said}: this client had abandoned the write; it may have been applied"
             self._end(queue, section, partial(OutcomeUnknown, problem))
         elif is_unknown and section.doubt is not None:
             words = (
@@ -328,7 +330,7 @@ class AnsweredLane(Lane):
             self._try_again(queue, section, failure, at_once=is_unknown)
 
     def _section_failed(self, queue: Queue, section: Section, failure: Failure) -> None:
-        """Handles a failed batch: fails its operations if `failure` is final, or retries them."""
+        """Fails the operations of a batch if `failure` is final, or else retries them."""
         verdict = failure.verdict
         if not queue.returned(section, failure.detail if verdict is Verdict.UNKNOWN else None):
             if verdict in (Verdict.AGAIN, Verdict.UNKNOWN):
@@ -341,7 +343,7 @@ class AnsweredLane(Lane):
             self._try_again(queue, section, failure)
 
     def _blame(self, queue: Queue) -> None:
-        """Records that this node did not serve the queue's partition."""
+        """Makes routing try other nodes first, because this one did not serve `queue`."""
         if self.kind.is_anywhere:
             # The failure says nothing about who the leader is.
             self._routing.silent(self.node.replica)
@@ -351,6 +353,10 @@ class AnsweredLane(Lane):
     def _try_again(
         self, queue: Queue, section: Section, failure: Failure, *, at_once: bool = False
     ) -> None:
+        """Requeues a failed batch, to be resent after a backoff.
+
+        `at_once` skips the backoff, for up to REDIRECTS_MAX consecutive failures.
+        """
         queue.failed(failure)
         queue.give_back(section)
         if at_once and queue.failures <= REDIRECTS_MAX:

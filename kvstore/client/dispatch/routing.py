@@ -26,7 +26,7 @@ A single such response proves nothing: an address may have been reused.
 
 
 class Route:
-    """What the client knows about one partition's replicas and leader."""
+    """One partition's replicas, its last known leader, and which replica to try next."""
 
     __slots__ = ("behind_until_s", "leader", "reader_turn", "replicas", "turn")
 
@@ -38,6 +38,7 @@ class Route:
         self.reader_turn: int | None = None
         """The position of the replica for the next session or stale read; None before the first."""
         self.behind_until_s: dict[ReplicaId, float] = {}
+        """For each lagging replica, the time until which reads skip it."""
 
     def in_turn(self, turn: int) -> list[ReplicaId]:
         """Returns all replicas, rotated to begin at position `turn`."""
@@ -88,7 +89,7 @@ class Routing:
         return self._map
 
     def adopt(self, message: map_pb2.ClusterMap) -> str | None:
-        """Adopts the cluster map if it is newer. Returns why the map is unusable, or None."""
+        """Switches to the map in `message` if it is newer. Returns why it is unusable, or None."""
         cluster_id, epoch = self.header
         if not message.partitions:
             return "the cluster is still starting: its map has no partitions yet"
@@ -109,6 +110,7 @@ class Routing:
         return None
 
     def _note_foreign(self, cluster_id: str) -> None:
+        """Records a response from another cluster. After REPLACED_S, ours counts as replaced."""
         now_s = self._now_s()
         if self._foreign_since_s is None:
             self._foreign_since_s = now_s
@@ -133,7 +135,7 @@ class Routing:
             self.floors = [0] * len(cluster_map.partitions)
             self.write_floors = [0] * len(cluster_map.partitions)
         self._map = cluster_map
-        for info in cluster_map.partitions:  # a recovery has ended the session's past
+        for info in cluster_map.partitions:  # session reads must see the recovered state
             self.note_index(info.partition, cluster_map.recovery_index)
         self.nodes = {node.replica: node for node in cluster_map.nodes}
         self.header = (cluster_map.cluster_id, cluster_map.epoch)
@@ -145,7 +147,7 @@ class Routing:
                 route.leader = None
 
     def note_index(self, partition: PartitionId, index: int) -> None:
-        """Records that the client has seen `index`, so that session reads see nothing older."""
+        """Raises the highest seen log index of `partition`; session reads see nothing older."""
         if index > self.floors[partition]:
             with self._noting:
                 self.floors[partition] = max(self.floors[partition], index)
@@ -174,8 +176,11 @@ class Routing:
     # --- requests for the leader
 
     def target(self, partition: PartitionId) -> NodeInfo:
-        """Returns the leader's node if known. Otherwise returns the replicas in turn, since one of
-        them is the leader or knows it. Unreachable replicas come last."""
+        """Returns the node to which requests for the leader of `partition` should go.
+
+        That is the leader if known. Otherwise it is each replica in turn, since one of them is the
+        leader or knows it. Unreachable replicas come last.
+        """
         route = self.routes[partition]
         if route.leader is not None:
             return self.nodes[route.leader]
@@ -227,6 +232,7 @@ class Routing:
         self._silent_until_s.pop(replica, None)
 
     def _is_passed_over(self, route: Route, replica: ReplicaId) -> bool:
+        """Returns whether reads avoid `replica`, because it recently lagged or did not respond."""
         silent_until_s = self._silent_until_s.get(replica, 0.0)
         return max(silent_until_s, route.behind_until_s.get(replica, 0.0)) > self._now_s()
 

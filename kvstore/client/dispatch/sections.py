@@ -73,7 +73,7 @@ class Section(ABC):
         self.deadlines: list[float] = []
         """The deadline of each operation, in seconds on the event loop's clock."""
         self.bounds: list[int] = []
-        """Each caller's bound: a minimum log index, or a maximum age in milliseconds."""
+        """The freshness that each read requires: a minimum log index, or a maximum age in ms."""
         self.wants_receipt = False
         """Whether any caller may want a receipt."""
         self.receipt: Receipt | None = None
@@ -117,11 +117,11 @@ class Section(ABC):
         return sum(map(len, self.keys)) + OPERATION_COST_BYTES * len(self.futures)
 
     def first_cost_bytes(self) -> int:
-        """Returns the cost of the first operation, or 0 if this batch is empty."""
+        """Returns the size of the first operation as counted against limits; 0 if there is none."""
         return self._cost_of(0) if self.futures else 0
 
     def drop_done(self) -> int:
-        """Drops the operations that no caller waits for, and returns their cost."""
+        """Drops the operations that no caller waits for, and returns the bytes that this frees."""
         if not any(map(_done, self.futures)):
             return 0
         before = self.cost_bytes()
@@ -258,12 +258,13 @@ class WriteSection(Section):
         return body
 
     def answer(self, result: bytes) -> Section | Refusal | None:
-        """Resolves the callers from the write results in `result`, or returns the refusal in it.
+        """Completes the callers' futures from the write results in `result`.
 
-        Returns the operations that had no effect and must be retried: those whose keys were locked
-        by a prepared transaction, and those refused because earlier operations had reached the
-        command's limit on rewritten or returned bytes. The first operation is never retried for the
-        latter reason, so every command makes progress.
+        If the state machine refused the whole batch, returns the refusal. Otherwise returns the
+        operations that had no effect and must be retried: those whose keys were locked by a
+        prepared transaction, and those refused because earlier operations had reached the command's
+        limit on rewritten or returned bytes. The first operation is never retried for the latter
+        reason, so every command makes progress.
         """
         results = decode_results(result)
         if isinstance(results, Refusal):

@@ -96,7 +96,7 @@ def _indexes(routing: Routing, token: object) -> dict[PartitionId, int]:
         return {}
     own = routing.header[0]
     if cluster_id != own:
-        raise InvalidArgument(f"the session token is of cluster {cluster_id}, not of {own}")
+        raise InvalidArgument(f"the session token is for cluster {cluster_id}, not {own}")
     floors = routing.floors
     if max(seen) >= len(floors):
         raise InvalidArgument(
@@ -111,7 +111,10 @@ async def _ask(
     kind: type[Section],
     deadline_s: float,
 ) -> dict[PartitionId, int | BaseException]:
-    """Returns each partition's log index, or the error that its request raised."""
+    """Asks each partition in `claims` for its log index, with an empty scan of `kind`.
+
+    Returns each partition's index, or the error that its request raised.
+    """
     receipts: dict[PartitionId, list[Receipt]] = {partition: [] for partition in claims}
     asked = [
         dispatcher.ask(kind, partition, NOTHING, deadline_s, claim, receipt)

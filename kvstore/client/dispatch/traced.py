@@ -43,7 +43,7 @@ class Followed:
     """The pending traced operations of a client."""
 
     def __init__(self, current: Callable[[], CallerSpan | None]) -> None:
-        """`current` returns the caller's span, or None if the caller is not traced."""
+        """`current_span` returns the caller's span, or None if the caller is not traced."""
         self.current: Final = current
         self.spans: Final[dict[Future[Any], CallerSpan]] = {}
         self.sent: Final[set[Future[Any]]] = set()
@@ -87,6 +87,7 @@ class Followed:
 
 
 def _reason(queue: Queue) -> str:
+    """Returns the label that a span shows for why `queue` is being retried."""
     return "no answer" if queue.failure is None else queue.failure.verdict.name.lower()
 
 

@@ -87,7 +87,7 @@ class Session:
             self.large = None
 
     def settle(self, request_id: RequestId) -> None:
-        """Records that the result of `request_id` is no longer needed."""
+        """Marks the write `request_id` as finished, so that the partition may drop its result."""
         if request_id.client == self.client:
             section = self.open.pop(request_id.sequence, None)
             if section is not None and section.has_large_result:
@@ -97,7 +97,7 @@ class Session:
 class WriteQueue(PartitionQueue[WriteSection]):
     """The write queue of one partition, which retries its batches with exactly-once semantics.
 
-    Batches that wait for a retry (`again`) are sent before new writes, oldest first.
+    Batches that wait for a retry (`retries`) are sent before new writes, oldest first.
     """
 
     __slots__ = (
@@ -160,6 +160,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
         return section
 
     def _next(self, cost_bytes_max: int, count_max: int) -> WriteSection | None:
+        """Returns the oldest retry, or else a batch of new writes, with a request id assigned."""
         first = self.again[0] if self.again else None
         if first is not None and first.request_id is not None:
             return self._pull(first)
@@ -177,6 +178,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
         return section
 
     def _make_room(self) -> bool:
+        """Finishes the batches that no caller waits for. Returns whether a new batch may start."""
         for section in list(self.session.open.values()):
             if section.is_abandoned:
                 self.settle(section)

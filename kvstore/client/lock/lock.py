@@ -256,6 +256,7 @@ class Lock:
         await self._finish(partial(self._pass_on, owner))
 
     async def _look_ahead(self, known: Head | None) -> Head | None:
+        """Returns the next waiters: `known`, or else read from the queue; None on failure."""
         if known is not None:
             return known
         with contextlib.suppress(KVStoreError):
@@ -267,7 +268,7 @@ class Lock:
         await self._queue.pass_on(owner, Head() if ahead is None else await ahead)
 
     async def _finish(self, last_word: Callable[[], Awaitable[None]]) -> None:
-        """Runs the cleanup `last_word` to its end, even if this task is cancelled meanwhile.
+        """Runs `cleanup` to its end, even if this task is cancelled meanwhile.
 
         The cancellation is raised afterwards. A second cancellation ends the wait at once.
         """
@@ -281,6 +282,7 @@ class Lock:
 
 
 async def _tried(last_word: Callable[[], Awaitable[None]]) -> None:
+    """Runs `cleanup` for at most _RELEASE_S_MAX, and ignores its failure."""
     with contextlib.suppress(KVStoreError, TimeoutError):
         async with asyncio.timeout(_RELEASE_S_MAX):
             await last_word()

@@ -15,7 +15,7 @@ from kvstore.errors import ClusterReplaced, KVStoreError
 
 
 class LockNews:
-    """Watches one queue entry until its waiter is handed the lock."""
+    """Watches a waiter's entry in a lock's queue, to learn when the lock is handed to it."""
 
     def __init__(self, queue: LockQueue, on_replaced: Callable[[ClusterReplaced], None]) -> None:
         """`on_replaced` is called if another cluster has replaced this one."""
@@ -32,7 +32,7 @@ class LockNews:
         return self._has_started and self._following is not None and not self._following.is_over
 
     async def start(self, core: Core, place: bytes, revision: int, timeout_s: float) -> None:
-        """Starts watching the queue entry `place`, and waits up to `timeout_s` until that works.
+        """Starts watching the queue entry `entry_key`, and waits up to `timeout_s` for that.
 
         The watch begins at `revision`, or where the client's shared change stream is, if that is
         later. The waiter's next attempt to take the lock detects anything that happened earlier.

@@ -1,8 +1,8 @@
 """The queue of a lock's waiters: how it is stored, and how the lock is handed over.
 
-Each waiter has an entry (`place`): a key next to the lock's, which the waiter renews as a holder
+Each waiter has an entry: a key next to the lock's, which the waiter renews as a holder
 renews its lock. The value is the TTL in milliseconds that the lock gets when this waiter acquires
-it. A marker key (`sign`) exists while there are waiters, and expires some time after the last one:
+it. A marker key exists while there are waiters, and expires some time after the last one:
 
     nightly                                              the lock
     nightly/queue/{nightly}/                             the marker
@@ -60,7 +60,7 @@ _TRIES_MAX: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """One waiter's entry in the queue."""
+    """One waiter's entry in the queue of a lock."""
 
     key: bytes
     owner: bytes
@@ -70,7 +70,7 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """The front of the queue, as read at some point."""
+    """The first waiters in a lock's queue, as they were when it was read."""
 
     sign_revision: int = 0
     """The revision of the queue's marker key, or 0 if it was absent (there were no waiters)."""
@@ -80,7 +80,7 @@ class Head:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """The notification that a waiter's turn has come."""
+    """The notification that a lock was handed to a waiter, or is free for it to take."""
 
     token: int = 0
     """The fencing token of the handed-over lock, or 0 if the lock is free to take."""
@@ -89,7 +89,10 @@ class Call:
 
 
 class LockQueue:
-    """The queue of the lock `name`. `prefix` is the key prefix of `client`."""
+    """Reads and changes the stored queue of waiters for the lock `name`.
+
+    `prefix` is the key prefix of `client`.
+    """
 
     def __init__(self, client: LockClient, prefix: bytes, name: bytes) -> None:
         self.name = name
@@ -113,7 +116,7 @@ class LockQueue:
     def is_empty(self, sign_revision: int = 0) -> list[Compare]:
         """Returns transaction comparisons that hold if the lock has no waiters.
 
-        They require that the queue's marker key is absent, or is still at `sign_revision`, a
+        They require that the queue's marker key is absent, or is still at `marker_revision`, a
         revision at which the queue was seen to be empty.
         """
         return [Compare.mod_revision(self._sign, "==", sign_revision)] if self._sign else []
@@ -123,11 +126,11 @@ class LockQueue:
         return [Get(self._sign)] if self._sign else []
 
     def full(self, place: bytes) -> bytes:
-        """Returns the key `place` with the client's prefix."""
+        """Returns `entry_key` with the client's prefix."""
         return self._prefix + place
 
     def keeping(self, place: bytes, ttl_s: float) -> list[Operation]:
-        """Returns the writes that create or renew the queue entry `place` and the marker key."""
+        """Returns the writes that create or renew a queue entry and the queue's marker key."""
         return [Put(place, _kept(ttl_s), ttl_s), Put(self._sign, b"", max(ttl_s, SIGN_TTL_S_MIN))]
 
     async def give_to_first(self, head: Head, timeout_s: float) -> None:
@@ -203,6 +206,7 @@ class LockQueue:
 
 
 def _kept(ttl_s: float) -> bytes:
+    """Encodes a TTL as the value of a queue entry: decimal milliseconds."""
     return b"%d" % round(1000 * ttl_s)
 
 

@@ -1,6 +1,6 @@
 """Acquires a lock, and waits in its queue while the lock is held.
 
-A caller that finds the lock held adds an entry (`place`) to its queue (lock_queue.py), and watches
+A caller that finds the lock held adds an entry to its queue (lock_queue.py), and watches
 that entry to learn when the lock is handed over. Clients of release 0.1.0 notify nobody when they
 release a lock, and neither do holders that die. So waiters also poll. Any waiter that finds the
 lock free hands it to the first in the queue, so each can poll less often in a long queue.
@@ -209,7 +209,7 @@ class Waiter:
     async def _found(self, lock: Record | None, sign: Record | None = None) -> int:
         """Decides what to do after an attempt to take the lock has failed.
 
-        `lock` and `sign` are the lock's key and the queue's marker key, as that attempt read them.
+        `lock` and `marker` are the lock's key and the queue's marker key, as the attempt read them.
         Returns the fencing token if this waiter holds the lock after all, or else 0.
         """
         before, self._sign_version = self._sign_version, 0 if sign is None else sign.version
@@ -222,8 +222,8 @@ class Waiter:
             return lock.create_revision
         elif not lock.expiry_ms:  # a lock's key always has a TTL
             raise InvalidArgument(
-                f"key {self._queue.name!r} holds a value that does not expire, and no lock: lock "
-                "another name"
+                f"key {self._queue.name!r} holds a value that does not expire, so it is not a "
+                "lock: use another name"
             )
         return 0
 

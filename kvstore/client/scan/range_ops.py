@@ -50,7 +50,7 @@ async def count_keys(
     receipts: list[Receipt] | None,
     timeout_s: float | None,
 ) -> int:
-    """Returns the number of keys in the range `wanted`. `timeout_s` applies to each page."""
+    """Returns the number of keys in `key_range`. `timeout_s` applies to each page."""
     effective_timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, _ = await core.begin(effective_timeout_s)
     pages = Asking(effective_timeout_s, ScanSection, 0, receipts)
@@ -60,7 +60,7 @@ async def count_keys(
 async def count_pages(
     dispatcher: Dispatcher, wanted: Range, pages: PageSource, progress: CountProgress
 ) -> int:
-    """Returns the number of keys in the range `wanted`, read from `pages`."""
+    """Returns the number of keys in `key_range`, read from `pages`."""
     if wanted.is_empty:
         return 0
     left = iter(wanted.partitions(dispatcher.partitions))
@@ -103,7 +103,7 @@ async def delete_keys(
     receipts: list[Receipt] | None,
     timeout_s: float | None,
 ) -> int:
-    """Deletes the keys in `wanted`, and returns their number. `timeout_s` applies to each page.
+    """Deletes the keys in `key_range`, and returns the count. `timeout_s` applies to each page.
 
     Raises the error of a failed delete. The pages already reported to `progress` stay deleted.
     """
@@ -121,6 +121,7 @@ async def delete_keys(
 async def _delete_page(
     dispatcher: Dispatcher, page: Sequence[bytes], receipts: list[Receipt] | None, timeout_s: float
 ) -> int:
+    """Deletes the keys of `page`, retrying unknown outcomes, and returns how many existed."""
     deleted = 0
     for turn in range(1, TRIES_MAX + 1):
         deadline_s = dispatcher.loop.time() + timeout_s

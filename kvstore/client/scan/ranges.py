@@ -66,7 +66,7 @@ def asked_range(
 ) -> Range:
     """Returns the range of keys with start ≤ key < end that begin with `prefix`; each is optional.
 
-    `within` is the client's prefix, which is prepended to all bounds. Raises InvalidArgument.
+    `client_prefix` is prepended to all bounds. Raises InvalidArgument.
     """
     first, last = optional_bytes("start", start), optional_bytes("end", end)
     common = within + (optional_bytes("prefix", prefix) or b"")
@@ -105,7 +105,7 @@ def asked_scan(
         )
     found = decoded_cursor(cursor)
     if not is_within(within, found.start, found.end):
-        raise InvalidArgument(f"the cursor is of a scan of more keys than those of {within!r}")
+        raise InvalidArgument(f"the cursor's scan covers keys outside the prefix {within!r}")
     return Range(found.start, found.end, checked_limit(limit), keys_only, found.reverse), found
 
 

@@ -99,7 +99,7 @@ class Merge:
         convert: Callable[[bytes, bytes], T],
         cut: int,
     ) -> AsyncGenerator[T, None]:
-        """Yields `convert(key, record)` in order, with the first `cut` bytes of keys removed."""
+        """Yields `convert(key, record)` in order, with the first `prefix_bytes` cut off keys."""
         try:
             dispatcher = await start()
         except asyncio.CancelledError:
@@ -146,7 +146,7 @@ class Merge:
         cluster_id = dispatcher.routing.header[0]
         if since.cluster_id not in ("", cluster_id):
             raise InvalidArgument(
-                f"the cursor is of cluster {since.cluster_id}, not {cluster_id}, and cannot"
+                f"the cursor is for cluster {since.cluster_id}, not {cluster_id}, and cannot"
                 f" continue a scan here"
             )
         if len(since.revisions) not in (0, partitions):
@@ -177,7 +177,7 @@ class Merge:
     def _keep_alive(self, dispatcher: Dispatcher, given: int) -> None:
         """Keeps the scan's snapshots open while the program reads slowly or pauses.
 
-        Runs every KEEP_AFTER_S, and stops after a pause of PAUSE_S_MAX. `given` is the number of
+        Runs every KEEP_AFTER_S, and stops after a pause of PAUSE_S_MAX. `yielded` is the number of
         entries that had been yielded when this run was scheduled.
         """
         self._paused_s = self._paused_s + KEEP_AFTER_S if given == self._given else 0.0
@@ -207,7 +207,7 @@ def interrupted() -> ScanExpired:
     Ending silently instead would make the scan look complete.
     """
     return ScanExpired(
-        "the scan was interrupted, and cannot go on; continue with `scan(cursor=…)` and its cursor"
+        "the scan was interrupted, and cannot continue; resume with `scan(cursor=…)` and its cursor"
     )
 
 
@@ -239,8 +239,8 @@ class AsyncScan(Generic[T]):
     ) -> None:
         """`since` is the starting position, and entries omit `prefix` from their keys.
 
-        `views` generates the snapshot id of a consistent scan. With None, the scan is consistent
-        only if `since` is a pinned cursor.
+        `view_random` generates the snapshot id of a consistent scan. With None, the scan is
+        consistent only if `since` is a pinned cursor.
         """
         if views is not None and not since.view:
             since = replace(since, view=views.getrandbits(63) + 1)

@@ -133,7 +133,7 @@ class Part:
         elif page.revision != self.revision:
             raise ScanExpired(
                 f"the partition was at revision {self.revision} when the scan began, and the next "
-                f"page is of revision {page.revision}: restart the scan"
+                f"page is at revision {page.revision}: restart the scan"
             )
         self.has_view = page.more
 

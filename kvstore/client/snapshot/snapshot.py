@@ -133,7 +133,7 @@ class AsyncSnapshot(Generic[V]):
         """Returns the stored records of the `keys` that existed, by key without the prefix."""
         if isinstance(keys, bytes | str) or not isinstance(keys, Iterable):
             raise InvalidArgument(
-                f"keys must be several, in a list or the like, not {type(keys).__name__}"
+                f"keys must be a list or another iterable, not {type(keys).__name__}"
             )
         views, cut = self._views, len(self._prefix)
         found = dict.fromkeys([self._prefix + as_bytes("key", key) for key in keys])

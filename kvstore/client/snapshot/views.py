@@ -156,6 +156,7 @@ class Views:
     async def _try(
         self, partition: PartitionId, request: pb.BatchRequest, deadline_s: float
     ) -> bytes | Failure:
+        """Sends a read request once, and returns its encoded result or why it failed."""
         dispatcher, where = self.dispatcher, self._where(partition)
         dispatcher._check_open()
         if self._is_closed:

@@ -24,6 +24,7 @@ T = TypeVar("T")
 SCAN_STEP: Final = 256
 """How many entries of a scan pass from the event loop's thread to the caller's at a time."""
 PASSED_OVER_MAX: Final = 8
+"""The most consecutive polls for I/O that the event loop skips while it has other work."""
 _CLOSE_TIMEOUT_S: Final = 5.0
 
 
@@ -102,7 +103,7 @@ class Background:
                     self.handover.begin(lambda: asyncio.ensure_future(_close(source)))
 
     def close(self, last: Coroutine[Any, Any, None]) -> None:
-        """Runs `last` on the loop, then stops the loop and its thread."""
+        """Runs `shutdown` on the loop, then stops the loop and its thread."""
         with self._lock:
             first, self._closed = not self._closed, True
         loop, stop, thread = self._loop, self._stop, self._thread
@@ -163,8 +164,10 @@ def _work(loop: asyncio.AbstractEventLoop, stop: asyncio.Event, handover: Handov
 
 
 class _Selector(selectors.DefaultSelector):
-    """Polls less often while the loop has work: each poll releases the GIL, and the thread then has
-    to wait to get it back."""
+    """A selector that skips most polls for I/O while the event loop has other work.
+
+    Each poll releases the GIL, and the thread then has to wait to get it back.
+    """
 
     _passed_over = 0
 

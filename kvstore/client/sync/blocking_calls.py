@@ -1,7 +1,7 @@
 """Runs operations on a single key in the calling thread.
 
 `Client` has an event loop in a thread of its own, but callers run the single-key methods of
-AsyncClient themselves: `BlockingCalls` takes the place of Core and Dispatcher there, and hands
+AsyncClient themselves: `BlockingCalls` replaces ClientCore and Dispatcher there, and hands
 only the operation over to the event loop.
 
 A handover wakes two threads, which costs a third of a get. So a thread that calls alone blocks on a
@@ -46,7 +46,10 @@ class AskLoop(Exception):
 
 
 class BlockingCalls:
-    """Implements `KeyCalls` and `KeyDispatcher` by blocking, for all threads of one Client."""
+    """Runs the single-key operations of a `Client` by blocking in the calling thread.
+
+    Implements `KeyCallStarter` and `KeyDispatcher`. All threads of the client share one instance.
+    """
 
     def __init__(self, core: Core, background: Background) -> None:
         self._core = core
@@ -72,7 +75,10 @@ class BlockingCalls:
                 dispatcher.other_sessions.append((partition, session))
 
     def _is_alone(self, now_s: float) -> bool:
-        """Returns whether no other thread is calling. If so, this thread now owns the sockets."""
+        """Acquires the direct sockets for this thread, and returns whether it may use them.
+
+        Returns False for the first few calls, after a failure, and while other threads are calling.
+        """
         if self._calls < CALLS_BEFORE:
             self._calls += 1
             return False
@@ -83,10 +89,13 @@ class BlockingCalls:
             return False
         return True
 
-    # --- KeyCalls
+    # --- KeyCallStarter
 
     def begun(self, timeout_s: Any) -> tuple[BlockingCalls, float]:
-        """Implements `KeyCalls.begun`: returns this object and the deadline. Raises AskLoop."""
+        """Returns this object, as the dispatcher, and the deadline of the call.
+
+        Raises NeedsEventLoop if the client is not connected.
+        """
         dispatcher = self._core.dispatcher
         if dispatcher is None or not dispatcher.is_started:
             raise AskLoop
@@ -99,7 +108,7 @@ class BlockingCalls:
         return self, time.monotonic() + effective_timeout_s
 
     async def begin(self, timeout_s: Any) -> tuple[BlockingCalls, float]:
-        """Implements `KeyCalls.begin`: does the same as `begun`, and never suspends."""
+        """Returns this object, as the dispatcher, and the deadline of the call. Never suspends."""
         return self.begun(timeout_s)
 
     # --- KeyDispatcher
@@ -120,7 +129,7 @@ class BlockingCalls:
         deadline_s: float,
         bound: Bound,
     ) -> Any:
-        """Implements `KeyDispatcher.ask`: sends the request through the event loop, and blocks."""
+        """Reads the key `body` at the consistency level `kind` via the event loop, and blocks."""
         return self._ask_loop(
             partial(self._dispatcher.ask, kind, partition, query, deadline_s, bound)
         )
@@ -174,6 +183,7 @@ class BlockingCalls:
     # --- direct calls, while only one thread is calling
 
     def _read(self, key: bytes, deadline_s: float) -> bytes | None:
+        """Reads `key` over this thread's socket. Raises NotExecuted or InDoubt if that fails."""
         section = ReadSection()
         partition = self._add(section, key, deadline_s)
         result = self._sockets.ask(self._dispatcher, partition, section, deadline_s)
@@ -183,6 +193,7 @@ class BlockingCalls:
         return record
 
     def _write(self, code: int, key: bytes, argument: bytes, deadline_s: float) -> Any:
+        """Writes `key` over this thread's socket. Raises NotExecuted if the caller must retry."""
         section = WriteSection()
         partition = self._add(section, key, deadline_s)
         section.codes.append(code)

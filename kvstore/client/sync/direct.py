@@ -69,7 +69,7 @@ class InDoubt(Exception):
 
 
 class OwnSockets:
-    """The blocking connections of one Client, and the lock that gives them to one thread."""
+    """The blocking connections of one Client to the nodes, used by one thread at a time."""
 
     def __init__(self, core: Core, background: Background) -> None:
         self._core = core
@@ -80,7 +80,7 @@ class OwnSockets:
         self._connections: dict[tuple[str, tuple[str, int]], BlockingConnection] = {}
         """Keyed by a node's address and the socket address that reaches it, maybe a proxy's."""
         self.turn = RLock()
-        """The lock on the connections. The thread that acquires it must call `end_turn`."""
+        """The lock on the connections. The thread that acquires it must call `release`."""
 
     def are_usable(self, now_s: float) -> bool:
         """Returns whether a thread should try these connections now."""
@@ -93,7 +93,7 @@ class OwnSockets:
         self.turn.release()
 
     def drop_turn(self) -> None:
-        """Releases the connections if this thread holds them: an interrupt may skip `end_turn`."""
+        """Releases the connections if this thread holds them: an interrupt may skip `release`."""
         with suppress(RuntimeError):
             self.turn.release()
 
@@ -111,7 +111,7 @@ class OwnSockets:
         if self.turn.acquire(blocking=False):
             self.end_turn()
 
-    # --- for the thread that holds the `turn` lock
+    # --- for the thread that holds `lock`
 
     def ask(
         self, dispatcher: Dispatcher, partition: PartitionId, section: Section, deadline_s: float
@@ -193,9 +193,9 @@ class OwnSockets:
         return connection
 
     def _connect(self, endpoint: str, place: tuple[str, int]) -> BlockingConnection:
-        """Connects to `place`, the IP address and port that the event loop uses for `endpoint`.
+        """Connects to `peer_address`, the IP address and port that the loop uses for `endpoint`.
 
-        The connection still goes by the host name in `endpoint`.
+        The connection still identifies the server by the host name in `endpoint`.
         """
         tls = self._core.tls
         secure = None if tls is None else partial(encrypted_to_node, tls.calling())
@@ -216,6 +216,10 @@ def _leader_of(routing: Routing, partition: PartitionId) -> NodeInfo | None:
 def _answer(
     connection: BlockingConnection, opening: bytes, request: bytes, timeout_s: float
 ) -> bytes:
+    """Makes one blocking RPC, and returns the encoded response.
+
+    If the RPC ends with an error status, raises NotExecuted or InDoubt.
+    """
     try:
         return connection.call(opening, request, timeout_s)
     except NoAnswer as end:

@@ -84,7 +84,7 @@ class Handover:
     # --- threads
 
     def ask(self, begin: Callable[[], Future[Any]]) -> Any:
-        """Runs `begin` on the event loop and waits for the result.
+        """Calls `begin` on the event loop, blocks until its future is done, and returns the result.
 
         An interrupt cancels the call.
         """
@@ -99,7 +99,7 @@ class Handover:
             raise
 
     def begin(self, begin: Callable[[], Future[Any]]) -> Call:
-        """Schedules `begin` on the event loop. Raises ClientClosed."""
+        """Schedules `begin` on the event loop, and returns without waiting. Raises ClientClosed."""
         call = Call(begin)
         self._submit(call)
         return call
@@ -204,6 +204,7 @@ class Handover:
             call.future.cancel()
 
     def _end(self, call: Call, _future: Future[Any] | None = None) -> None:
+        """Wakes the thread that waits for `call`, or queues it to be woken by another thread."""
         call.is_done = True
         if self._awaited_since_s is None:
             self._awaited_since_s = monotonic()

@@ -40,7 +40,7 @@ class SyncSnapshot(Generic[V]):
     def _source(self) -> AsyncSnapshot[V]:
         if self._background.process is not self._process:
             raise RuntimeError(
-                "this snapshot is the parent's, from which the process was forked; take another"
+                "this snapshot belongs to the parent of this forked process; take another"
             )
         return self._snapshot
 

@@ -127,7 +127,7 @@ class ThreadedClient(Generic[V]):
         return repr(self._client).replace("AsyncClient", "Client", 1)
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("a Client holds connections and cannot be pickled; make one there")
+        raise TypeError("a Client cannot be pickled; create one in each process instead")
 
     def __enter__(self) -> Self:
         return self
@@ -207,7 +207,7 @@ class ThreadedClient(Generic[V]):
         return self._background.run(job(self._client))
 
     def _known(self, key: bytes | str, consistency: Level) -> tuple[V | None] | None:
-        """Looks `key` up in the near cache, in this thread. Returns None for a miss."""
+        """Returns the cached value of `key` in a 1-tuple, or None on a miss. Never blocks."""
         client = self._client
         near = client._near_cache
         if near is None:

@@ -21,6 +21,7 @@ _ASK_TIMEOUT_S: Final = 1.0
 _BACKOFF_S_MIN: Final = 0.1
 _BACKOFF_S_MAX: Final = 1.0
 IDLE_S: Final = 20.0
+"""A connection is checked with a keep-alive after this long without traffic."""
 ANSWER_S: Final = 5.0
 """The keep-alive timeout, which detects a vanished node in less than half a minute."""
 

@@ -54,7 +54,7 @@ class Connection:
         self._looking_back: asyncio.Task[bool] | None = None
         self._look_back_s = 0.0
         self._is_recognized = False
-        """Whether the expected node was verified at this address. Needed only if `_may_mislead`."""
+        """Whether the expected node was verified at this address. Needed for loopback only."""
 
     @property
     def advice(self) -> str:
@@ -139,6 +139,7 @@ class Connection:
         return self.address in self._fallback_routes and _LOOPBACK.match(self.address) is not None
 
     def _is_open(self) -> bool:
+        """Returns whether the route in use is connected. Periodically retries the direct route."""
         if self._fallback_route is None:
             return self._direct.is_ready() and (self._is_recognized or not self._may_mislead)
         loop = asyncio.get_running_loop()
@@ -148,6 +149,7 @@ class Connection:
         return self._fallback_route.is_ready()
 
     async def _reached(self, timeout_s: float) -> bool:
+        """Waits up to `timeout_s` for a route to the node, and returns whether one is open."""
         if self._reaching is None:
             self._reaching = asyncio.get_running_loop().create_task(self._reach())
         await asyncio.wait((self._reaching,), timeout=timeout_s)
@@ -164,6 +166,7 @@ class Connection:
             self._reaching = None
 
     async def _go_straight(self) -> bool:
+        """Connects to the node's own address, and switches to it. Returns whether that worked."""
         timeout_s = HEAD_START_S if self._fallback_routes.are_needed else CONNECT_TIMEOUT_S
         if not await self._direct.connected(timeout_s):
             return False
@@ -177,6 +180,7 @@ class Connection:
         return True
 
     async def _go_around(self) -> bool:
+        """Looks for the node behind the user's endpoints. Returns whether a route was found."""
         fallback_route = await self._fallback_routes.find(self.address)
         if fallback_route is None:
             return False

@@ -128,7 +128,7 @@ class FallbackRoutes:
         return address in self._replaceable
 
     def follow(self, endpoints: Collection[str], cluster_map: ClusterMap) -> None:
-        """Adopts a new cluster map.
+        """Updates the node addresses from a new cluster map, and drops routes that are outdated.
 
         The `endpoints` that are not in the map are candidates for routes.
         """

@@ -17,7 +17,10 @@ _told: Final[WeakKeyDictionary[Any, Callable[[Any], None]]] = WeakKeyDictionary(
 
 
 def tell_in_child(copied: T, on_fork: Callable[[T], None]) -> None:
-    """Registers `on_fork(copied)` to be called in every forked child, before anything else."""
+    """Registers `on_fork(owner)` to be called in every forked child, before anything else.
+
+    The registration does not keep `owner` alive.
+    """
     _told[copied] = on_fork
 
 

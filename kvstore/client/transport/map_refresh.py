@@ -73,6 +73,7 @@ class Refresher:
         return ", ".join(f"{address} ({problem})" for address, problem in tried)
 
     async def _run(self) -> bool:
+        """Asks the nodes in turn until one supplies a usable map. Returns whether one did."""
         loop = asyncio.get_running_loop()
         await asyncio.sleep(max(0.0, self._not_before_s - loop.time()))
         self.refusal = None
@@ -100,6 +101,7 @@ class Refresher:
         )
 
     async def _ask(self, address: str) -> bool:
+        """Fetches the cluster map from `address`, and returns whether it was usable."""
         connection = self._connections.to(address)
         try:
             response = await connection.call(GET_MAP, admin_pb2.GetMapRequest(), ASK_TIMEOUT_S)

@@ -39,7 +39,7 @@ _DIGITS_MAX: Final = 9
 
 @unique
 class Verdict(Enum):
-    """The next step for the operations of a failed call."""
+    """The category of a failed call, which decides whether and how its operations are retried."""
 
     UNKNOWN = auto()
     """Writes may have been applied, and may be resent only unchanged, under their request id."""
@@ -167,7 +167,7 @@ def expired_in_queue(failure: Failure | None) -> KVStoreError:
 def expired_while_held() -> KVStoreError:
     """Returns the error for a write whose key a transaction kept locked until the deadline."""
     return DeadlineExceeded(
-        "a transaction over several partitions held the key all the time; nothing was applied"
+        "a cross-partition transaction held the key until the deadline; nothing was applied"
     )
 
 

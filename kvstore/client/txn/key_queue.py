@@ -24,7 +24,7 @@ Lines = dict[bytes, deque["Turn"]]
 
 
 class Turn:
-    """One transaction's position in the queues for its keys."""
+    """One transaction's place in the per-key queues in which a client's transactions take turns."""
 
     __slots__ = ("_keys", "_lines", "_moved")
 
@@ -47,9 +47,9 @@ class Turn:
         return any(key in self._lines for key in keys)
 
     async def take(self, keys: Iterable[bytes], deadline_s: float) -> None:
-        """Waits until first in the queues of all `keys`.
+        """Waits until this transaction is first in the queues of all `keys`.
 
-        Gives up on a stall, or at the deadline.
+        Gives up and leaves the queues if they stop moving, or at the deadline.
         """
         wanted = dict.fromkeys(keys)
         if wanted.keys() <= self._keys.keys():
@@ -82,7 +82,7 @@ class Turn:
         return None
 
     def end_after(self, is_free: Future[None] | None) -> None:
-        """Leaves the per-key queues once `is_free` completes, or immediately if it is None."""
+        """Leaves the per-key queues once `released` completes, or immediately if it is None."""
         if is_free is None or is_free.done():
             self.end()
         else:

@@ -50,12 +50,12 @@ class Part:
         return self.comparisons[0].key if self.comparisons else self.anchor
 
     def key_at(self, place: int) -> bytes:
-        """Returns the key of the operation at `place`, or `key` if there are no operations."""
+        """Returns the key of the operation at `position`, or `key` if there are none."""
         return self.keys[place] if self.keys else self.key
 
     @property
     def transaction(self) -> Transaction:
-        """This part in its wire form."""
+        """This partition's conditions and operations, as the transaction to encode and send."""
         operations = Operations(bytes(self.kinds), self.keys, self.arguments)
         return Transaction(self.comparisons, operations, Operations(), self.ranges)
 
@@ -96,7 +96,7 @@ def primary_of(parts: Parts) -> PartitionId:
 def check_limits(parts: Parts, limits: Limits, cut: int) -> None:
     """Raises InvalidArgument if a node would reject a part, or if the total size is too large.
 
-    The error omits the first `cut` bytes of keys.
+    The error omits the first `prefix_bytes` bytes of keys.
     """
     primary = primary_of(parts)
     total = 0

@@ -83,7 +83,7 @@ class RangeReads:
 
 
 def bounds_of(wanted: Range) -> tuple[bytes, bytes]:
-    """Returns the start and end of the range `wanted`. An unbounded end becomes KEYS_END."""
+    """Returns the start and end of `key_range`. An unbounded end becomes KEYS_END."""
     return wanted.start, KEYS_END if wanted.end is None else min(wanted.end, KEYS_END)
 
 
@@ -96,7 +96,7 @@ def records_in(pages: Sequence[RangePage]) -> Iterator[tuple[bytes, Record]]:
 async def read_pages(
     dispatcher: Dispatcher, wanted: Range, writes: WriteBuffer, deadline_s: float
 ) -> list[RangePage]:
-    """Reads the range `wanted` in all its partitions. The commit must validate the pages.
+    """Reads `key_range` in all its partitions. The commit must validate the pages.
 
     With a limit, each partition stops after that many keys that `writes` do not affect.
     """
@@ -142,7 +142,7 @@ async def _read_partition(
 
 
 def up_to(wanted: Range, last: bytes) -> Range:
-    """Returns the part of `wanted` that a scan has covered when it reaches the key `last`."""
+    """Returns the part of `key_range` that a scan has covered once it reaches the key `last`."""
     return replace(wanted, start=last) if wanted.reverse else replace(wanted, end=last + b"\0")
 
 

@@ -49,7 +49,7 @@ async def holder_of(client: ClientView[Any], key: bytes) -> Holder | None:
 async def txn_statuses_of(
     client: ClientView, key: bytes, names: Sequence[bytes], timeout_s: float
 ) -> list[TxnStatus | None]:
-    """Returns the status of each transaction in `names` in the partition of `key`, or None."""
+    """Returns the status of each of `txn_ids` in the partition of `key`; None if unknown."""
     dispatcher, deadline_s = await client._core.begin(timeout_s)
     partition = dispatcher.partition_of(key)
     asked = [dispatcher.ask(TxnStatusReads, partition, name, deadline_s) for name in names]
@@ -57,7 +57,7 @@ async def txn_statuses_of(
 
 
 async def abort(client: ClientView, primary: bytes, name: bytes, timeout_s: float) -> TxnStatus:
-    """Aborts transaction `name` unless it is already decided, and returns its final status.
+    """Aborts transaction `txn_id` unless it is already decided, and returns its final status.
 
     `primary` is a key in the transaction's primary partition.
     """

@@ -195,7 +195,10 @@ class AsyncTransaction(TransactionWrites[V]):
         return len(await self._scan(asked_range(self._client._prefix, prefix, start, end)))
 
     async def _scan(self, wanted: Range) -> list[tuple[bytes, bytes]]:
-        """Returns the keys and values in `wanted` after the buffered writes, and notes the read."""
+        """Returns the keys and values in `key_range`, with the buffered writes applied.
+
+        Also records the range, so that the commit validates it.
+        """
         self._open()
         start, end = bounds_of(wanted)
         if wanted.is_empty or start >= end:
@@ -295,7 +298,7 @@ class AsyncTransaction(TransactionWrites[V]):
         dispatcher, _ = self._open()
         if prefix is None and start is None and end is None:
             raise InvalidArgument(
-                "delete_range needs prefix, start or end; start=b'' is for all keys there are"
+                "delete_range needs prefix, start or end; to delete all keys, pass start=b''"
             )
         first, last = bounds_of(asked_range(self._client._prefix, prefix, start, end))
         if first < last:
@@ -313,14 +316,15 @@ class AsyncTransaction(TransactionWrites[V]):
     # --- commit
 
     def _open(self) -> Begun:
+        """Returns the dispatcher and deadline. Raises InvalidArgument unless still open."""
         if self._is_committed:
             raise InvalidArgument(
-                "the transaction is over and has committed; this call is no part of it"
+                "the transaction is over and has committed; this call is not part of it"
             )
         if self._begun is None or self._is_over:
             raise InvalidArgument(
-                "the transaction is over; its reads and writes belong into the function that `run` "
-                "is given, or into `async with kv.begin() as txn:`"
+                "the transaction is over; its reads and writes belong in the function passed to "
+                "`run`, or inside `async with kv.begin() as txn:`"
             )
         return self._begun
 
@@ -380,6 +384,7 @@ class AsyncTransaction(TransactionWrites[V]):
         return parts
 
     async def _send(self, parts: Parts, *, in_order: bool) -> None:
+        """Commits `parts`: a single partition with one log entry, several by two-phase commit."""
         dispatcher, deadline_s = self._context
         if len(parts) == 1:
             (part,) = parts.values()

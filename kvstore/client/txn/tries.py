@@ -31,7 +31,7 @@ T = TypeVar("T")
 class Tries(Generic[V]):
     """Retries one transaction until it commits.
 
-    Begin each attempt with `next`. End it with `commit`, or with `retries` if it raised an error.
+    Begin each attempt with `begin_next`. End it with `commit`, or `should_retry` if it raised.
     Finally call `close`, unless `commit` has returned True.
     """
 
@@ -74,7 +74,7 @@ class Tries(Generic[V]):
         """Raises InvalidArgument if the user's transaction function has not actually run.
 
         That happens if it returns a coroutine or generator. `result` is the function's return
-        value, and `given` the transaction that was passed to it.
+        value, and `transaction` the argument that was passed to it.
         """
         if isinstance(result, CoroutineType):
             frame, kind = result.cr_frame, "a coroutine"
@@ -125,7 +125,7 @@ class Tries(Generic[V]):
                 await self._make_way(conflict)
                 return True
         except KVStoreError as failure:
-            failure.add_note(f"The last try raised {problem!r}, on reads that are not confirmed.")
+            failure.add_note(f"The last attempt raised {problem!r}; its reads are unconfirmed.")
             raise failure from problem
         return False
 
@@ -144,7 +144,7 @@ class Tries(Generic[V]):
         took_s = now_s - self._began_s
         wait_s = pause_s(self._count, took_s, self._client._core.random) if self._turn else 0.0
         if now_s + wait_s + took_s >= self._until_s:
-            words = f"no try of {self._count} took effect in time; of the last: {conflict}"
+            words = f"none of {self._count} attempts committed in time; the last: {conflict}"
             raise TransactionConflict(words, conflict.key) from None
         await asyncio.sleep(wait_s)
 

@@ -69,8 +69,8 @@ class TwoPhase:
     ) -> None:
         """`parts` must have passed `check_limits`.
 
-        `endings` collects the tasks that continue after the decision. Errors omit the first `cut`
-        bytes of keys.
+        `cleanups` collects the tasks that continue after the decision. Errors omit the first
+        `prefix_bytes` bytes of keys.
         """
         self._dispatcher = dispatcher
         self._parts = parts
@@ -140,6 +140,7 @@ class TwoPhase:
         return answers | {self._primary: await asyncio.shield(decided)}
 
     async def _prepare(self, partitions: Sequence[PartitionId]) -> dict[PartitionId, StepAnswer]:
+        """Prepares the transaction in `partitions` concurrently, and returns their results."""
         left_ms = (self._deadline_s - self._dispatcher.loop.time()) * 1000
         timeout_ms = max(1, min(TIMEOUT_MS_MAX, int(left_ms)))
         primary = self._parts[self._primary].key
@@ -212,7 +213,7 @@ class TwoPhase:
     ) -> Future[Any]:
         """Sends a cleanup request to `partition`, after the transaction has been decided.
 
-        The request has its own deadline. Such requests are batched, and sent every `beat_s`.
+        The request has its own deadline. Such requests are batched, and sent every `interval_s`.
         """
         self._dispatcher._check_open()
         deadline_s = self._dispatcher.loop.time() + _END_S
@@ -221,10 +222,7 @@ class TwoPhase:
         return self._dispatcher.write_late(kind, key, step, deadline_s, beat_s, receipts)
 
     def _checked(self, partition: PartitionId, answered: tuple[int, bytes]) -> StepAnswer:
-        """Decodes the response to a two-phase commit request.
-
-        Raises the matching error on failure.
-        """
+        """Decodes the result of a prepare or commit in `partition`, or raises its error."""
         part = self._parts[partition]
         try:
             answer = decode_step_answer(answered[1])
@@ -241,7 +239,7 @@ class TwoPhase:
         raise _conflict(part, answer, self._cut)
 
     def _begin(self, ending: Coroutine[Any, Any, None]) -> None:
-        """Runs `ending` in the background."""
+        """Runs `cleanup` as a task that the client waits for when it is closed."""
         task = self._dispatcher.loop.create_task(ending)
         self._endings.add(task)
         task.add_done_callback(self._endings.discard)
@@ -251,7 +249,7 @@ class TwoPhase:
     ) -> None:
         """Finishes a decided transaction in the partitions that have prepared it.
 
-        They apply their prepared writes, or discard them if `answers` is empty. Then the primary
+        They apply their prepared writes, or discard them if `results` is empty. Then the primary
         partition, which holds the decision, is told to forget the transaction.
         """
         with contextlib.suppress(KVStoreError):  # on failure, the nodes take over
@@ -276,13 +274,13 @@ def require_level(dispatcher: Dispatcher) -> None:
     """Raises Unavailable while any node's release lacks cross-partition transactions."""
     if dispatcher.routing.map.level < levels.ELASTIC:
         raise Unavailable(
-            "some nodes run an earlier release, which knows transactions in one partition only: "
+            "some nodes run an earlier release, which has only single-partition transactions: "
             "upgrade them first"
         )
 
 
 def not_applied(dispatcher: Dispatcher, problem: str) -> KVStoreError:
-    """Returns the error for an unanswered two-phase commit request that cannot have written."""
+    """Returns the error for an unanswered commit step that cannot have written anything."""
     return closed() if dispatcher.closed else Unavailable(f"{problem}; nothing was applied")
 
 

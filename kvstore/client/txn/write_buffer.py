@@ -21,7 +21,7 @@ class WriteBuffer:
     """Buffered writes, in order and by key. All keys include the client's prefix."""
 
     def __init__(self, fence: Fence | None, cut: int) -> None:
-        """`fence` applies to the deletes of ranges. Errors omit the first `cut` bytes of keys."""
+        """`fence` applies to range deletes. Errors omit the first `prefix_bytes` bytes of keys."""
         self._delete = Mutation(Action.DELETE, fence=fence)
         self._cut = cut
         self.operations: list[tuple[OperationKind, bytes, bytes]] = []

@@ -39,7 +39,7 @@ PAST_READERS_MAX: Final = 8
 
 
 class Following:
-    """A subscription to some key ranges, returned by `Feed.follow`."""
+    """A subscription to the changes in some key ranges, returned by `Feed.subscribe`."""
 
     def __init__(self, feed: Feed, who: Subscriber, fail: Callable[[Exception], None]) -> None:
         self._feed = feed
@@ -66,7 +66,7 @@ class Following:
             raise Unavailable(f"no changes can be watched yet: {self._feed.problem}")
 
     def note_start(self) -> None:
-        """Wakes `started` if every partition has responded, or the subscriber is full or closed."""
+        """Ends `wait_started` if all partitions responded, or the subscriber is full or closed."""
         if not self._started.done() and (not self.untold or self.who.is_full or self.is_over):
             self._started.set_result(None)
 
@@ -76,7 +76,7 @@ class Following:
         return self._feed.subscribers.progress(self.who)
 
     def resume(self) -> None:
-        """Resumes delivery where it stopped when `deliver` returned False."""
+        """Resumes delivery, which paused when the subscriber's callback returned False."""
         self._feed.resume(self)
 
     def hurry(self) -> None:
@@ -158,7 +158,7 @@ class Feed:
                 following.untold.discard(partition)
 
     def resume(self, following: Following) -> None:
-        """Implements `Following.resume`: starts a catch-up task if the subscriber is behind."""
+        """Unpauses a subscription, and starts a task that reads the history if it is behind."""
         who = following.who
         who.is_full = False
         following.note_start()
@@ -167,7 +167,7 @@ class Feed:
             self._readers[who] = self._start(self._catch_up(following))
 
     def end(self, following: Following) -> None:
-        """Implements `Following.close`: removes the subscriber and cancels its catch-up task."""
+        """Removes a subscription, and cancels the task that reads the history for it."""
         if following.is_over:
             return
         following.is_over = True
@@ -214,6 +214,7 @@ class Feed:
     def _take(
         self, replica: ReplicaId, answer: PartitionAnswer, take: Callable[[PartitionAnswer], None]
     ) -> None:
+        """Passes `response` to `deliver`. If it is malformed, another replica is polled next."""
         try:
             take(answer)
         except (CodecError, CorruptionError) as problem:
@@ -255,6 +256,7 @@ class Feed:
             self._arrange_soon(paused_s)
 
     async def _stream(self, replica: ReplicaId, long_poll: LongPoll) -> None:
+        """Long-polls one node and delivers its events, until a poll fails or leaders move."""
         while True:
             began_s = self._loop.time()
             # Rotate the partitions, because the first ones get the most space in a response.
@@ -304,11 +306,12 @@ class Feed:
                 await asyncio.sleep(max(0.0, began_s + INTERVAL_S - self._loop.time()))
 
     def _is_well_placed(self, replica: ReplicaId, partitions: Mapping[int, int]) -> bool:
+        """Returns whether `replica` is still the presumed leader of all `partitions`."""
         target = self._dispatcher.routing.target
         return all(target(PartitionId(each)).replica == replica for each in partitions)
 
     def _doubt_all(self, partitions: Iterable[int]) -> None:
-        """Handles a node's refusal of the poll that all subscribers share.
+        """Finds out which subscribers made a node refuse the poll that they all share.
 
         The refusal may concern keys in the gaps between the subscribed ranges, or the keys of one
         subscriber. So the first refusal only narrows the polled ranges. After another refusal, each
@@ -335,6 +338,7 @@ class Feed:
     # --- subscribers that are behind
 
     async def _catch_up(self, following: Following) -> None:
+        """Reads the history for one subscriber until it is up to date or its buffer is full."""
         who = following.who
         while who.behind and not who.is_full:
             before = who.seen.copy()
@@ -351,6 +355,7 @@ class Feed:
     async def _read_past(
         self, following: Following, replica: ReplicaId, partitions: list[int]
     ) -> None:
+        """Fetches one batch of missed changes from `replica`, and delivers it to one subscriber."""
         who = following.who
         positions = {partition: who.seen[partition] for partition in partitions}
         try:

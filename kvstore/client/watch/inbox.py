@@ -35,7 +35,7 @@ class Place:
 
 
 Item = tuple[Change[Any], int] | Place
-"""A change with the log index given to `Inbox.put`, or a position marker."""
+"""A change with the log index given to `WatchInbox.put`, or a position marker."""
 
 
 @dataclass(slots=True)
@@ -48,7 +48,10 @@ class Checkpoint:
 
 
 class Inbox:
-    """A bounded queue of changes for one reader, bound to the event loop that created it."""
+    """The changes that a watch has received, but that its one reader has not yet consumed.
+
+    The queue is bounded, and belongs to the event loop that created it.
+    """
 
     def __init__(self) -> None:
         self.place = Place()
@@ -96,7 +99,7 @@ class Inbox:
         return not self._is_full
 
     def mark(self, place: Place) -> None:
-        """Queues a marker that sets the reader's position to `place` after all queued items."""
+        """Queues a marker that moves the reader to `position` after all queued items."""
         self._items.append(place)
 
     def open(self) -> None:
@@ -149,7 +152,7 @@ class Inbox:
             await self._has_news.wait()
 
     def _recover(self) -> None:
-        """Resets the byte count of an empty inbox, which is wrong if Ctrl-C interrupted `took`."""
+        """Resets an empty inbox's byte count, which is wrong if Ctrl-C interrupted `consume`."""
         self._put_bytes, self._is_full = self._taken_bytes, False
         if self._is_paused:
             self._make_room()
@@ -187,7 +190,7 @@ class Inbox:
             self.place, self._taken_bytes = checkpoint.place, checkpoint.taken_bytes
 
     def took(self, change: Change[Any]) -> None:
-        """Removes `change`, which `first` returned, and advances the position past it."""
+        """Removes `change`, which `peek` returned, and advances the position past it."""
         _, index = cast("tuple[Change[Any], int]", self._items[0])
         if self.note_index is not None:
             self.note_index(PartitionId(change.partition), index)

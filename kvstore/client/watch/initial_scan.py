@@ -1,10 +1,10 @@
 """The first phase of `snapshot_and_watch`: returns all existing keys, in byte order.
 
-The keys returned so far always reflect one revision of each partition. The scan runs in *stints*.
-Each stint continues after the last key of the previous one, at later revisions, and first delivers
+The keys returned so far always reflect one revision of each partition. The scan runs in *legs*.
+Each leg continues after the last key of the previous one, at later revisions, and first delivers
 the changes between those revisions to the keys already returned. So the scan may take longer than
 the cluster keeps its history, and an expired point-in-time view of a partition ends only the
-current stint.
+current leg.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from kvstore.codec.scan import Page, Scan, encode_scan
 from kvstore.errors import ResourceExhausted, ScanExpired, Unavailable
 
 STINT_S: Final = 10.0
+"""How long the scan reads from one set of revisions before it moves on to newer ones."""
 PAUSE_S: Final = 0.2
 """The delay before an interrupted initial scan continues."""
 SMALL_BYTES: Final = 1 << 20
@@ -55,7 +56,7 @@ class Snapshot:
         place: Place,
         partitions: Sequence[int],
     ) -> None:
-        """Resumes at `place`. `partitions` are the partitions that may have keys in `wanted`."""
+        """Resumes at `position`. `partitions` are those that may have keys in `key_range`."""
         self._core = core
         self._dispatcher = dispatcher
         self._feeds = feeds
@@ -91,6 +92,7 @@ class Snapshot:
         return self._place.revisions
 
     async def _stint(self, timeout_s: float, on_begin: Callable[[], None]) -> None:
+        """Delivers more keys, all read at one revision per partition, for up to LEG_S."""
         rest = self._wanted
         if self._place.covered:
             rest = rest.beyond(self._place.covered)
@@ -172,7 +174,7 @@ class Snapshot:
         revision = record.mod_revision
         return Change(ChangeKind.PUT, key, record.value, revision, partition, is_snapshot=True)
 
-    # --- from one stint to the next
+    # --- from one leg to the next
 
     async def _go_to(
         self, revisions: dict[int, int], timeout_s: float, on_begin: Callable[[], None]
@@ -214,7 +216,7 @@ class Snapshot:
 
 
 async def _if_small(asked: list[asyncio.Future[Page]]) -> list[Page] | None:
-    """Waits for the `asked` pages. Returns None as soon as they show that the range is not small.
+    """Waits for the `pending` pages. Returns None as soon as they show that the range is large.
 
     The other pages are then cancelled, because each may hold a large value.
     """

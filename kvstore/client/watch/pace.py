@@ -48,13 +48,13 @@ class Pace:
         self._suggested_ms = min(suggested_ms, SUGGESTED_MS_MAX)
 
     def wait_ms(self, least_ms: int) -> int:
-        """Returns how long a poll waits for events: about as suggested, at least `least_ms`."""
+        """Returns how long a poll waits for events: about as suggested, at least `wait_ms_min`."""
         return max(least_ms, round(self._suggested_ms * self._random.uniform(_SHORTEST_SHARE, 1)))
 
     def timeout_s(self, wait_ms: int, *, is_paced: bool) -> float:
         """Returns the RPC timeout for a poll that waits `wait_ms` for events.
 
-        All polls that follow the nodes' suggested wait (`is_paced`) get the same timeout, because
+        All polls that follow the nodes' suggested wait (`is_throttled`) get the same timeout, as
         nodes decode equal headers only once.
         """
         longest_ms = max(wait_ms, self._suggested_ms) if is_paced else wait_ms

@@ -54,7 +54,7 @@ class PollRequests:
     ) -> list[PartitionAnswer]:
         """Polls `replica` for the partitions in `positions`, omitting any that it cannot serve.
 
-        A poll that `is_paced` waits longer than `wait_ms` if the nodes have suggested that.
+        A poll that `is_throttled` waits longer than `wait_ms` if the nodes have suggested that.
 
         Raises InvalidArgument if the node rejects the request, and Unauthenticated,
         PermissionDenied or ClusterReplaced.
@@ -106,7 +106,7 @@ class PollRequests:
         problem = failure.detail
         if isinstance(error, CallFailed) and error.code is Code.UNIMPLEMENTED:
             problem = (
-                f"{address} is of an earlier release, which does not support watches: upgrade it"
+                f"{address} runs an earlier release, which does not support watches: upgrade it"
             )
         # With very many watchers, try another replica first, so that they do not all refresh the
         # map at once.
@@ -137,6 +137,7 @@ class PollRequests:
         return await connection.call(method, request, timeout_s)
 
     def _is_helpful(self, replica: ReplicaId, partition: int, said: pb.PartitionEvents) -> bool:
+        """Returns whether `replica` served `partition`; records that and its leader hint."""
         dispatcher, sources = self._dispatcher, self.sources
         is_served = said.status in (_OK, _GONE)
         if not is_served:
@@ -159,6 +160,7 @@ class PollRequests:
 
     @staticmethod
     def _answer(partition: int, after: int, said: pb.PartitionEvents) -> PartitionAnswer:
+        """Converts one partition's part of a poll response, explaining any gap in its history."""
         gone, keeps_some = "", said.HasField("since_revision")
         if not keeps_some:
             gone = (
@@ -170,7 +172,7 @@ class PollRequests:
         elif said.status == _GONE:
             gone = (
                 f"partition {partition} keeps the changes after revision {said.since_revision}, "
-                f"and what comes next is after {after}: the watch was away for too long"
+                f"but the watch needs those after {after}: it has fallen too far behind"
             )
         progress = (said.through_revision, said.through_index)
         # Nodes of release 0.2.0 send only `through_index`, which may lag behind the events.
@@ -181,7 +183,7 @@ class PollRequests:
 def rolled_back(partition: int, revision: int, position: int) -> str:
     """Returns the message for a watch whose `position` is ahead of the partition's `revision`."""
     return (
-        f"partition {partition} is at revision {revision}, and the watch has come to {position}: "
+        f"partition {partition} is at revision {revision}, but the watch has reached {position}: "
         "the cluster's data were rolled back"
     )
 

@@ -31,7 +31,10 @@ class Sources:
         """The cause of the most recent poll failure."""
 
     def of(self, partitions: Iterable[int]) -> tuple[dict[ReplicaId, list[int]], float]:
-        """Returns the partitions to poll now, by node, and the shortest backoff of the others."""
+        """Groups `partitions` by the replica to poll, leaving out those that are backing off.
+
+        Also returns the seconds until the first backoff ends, or 0 if there is none.
+        """
         now_s = self._now_s()
         found: dict[ReplicaId, list[int]] = {}
         waits_s = 0.0
@@ -67,7 +70,7 @@ class Sources:
         self._pause(partition, 0)
 
     def _pause(self, partition: int, free: int) -> None:
-        """Counts a failure, and backs off increasingly after the first `free` failures."""
+        """Counts a failure, and backs off increasingly after the first `immediate_retries`."""
         failures = self._failures[partition] = self._failures.get(partition, 0) + 1
         if failures > free:
             pause_s = backoff_s(failures - free, self._random)

@@ -224,7 +224,7 @@ class Subscribers:
     def part_with_new(
         self, partitions: Iterable[int], ranges: Sequence[KeyRange]
     ) -> list[Subscriber]:
-        """Takes off the shared stream, and returns, the subscribers that a poll did not cover.
+        """Removes from the shared stream, and returns, the subscribers that a poll did not cover.
 
         Their keys are outside the polled `ranges` because they joined after the request was sent,
         so the response may lack their changes.
@@ -288,6 +288,7 @@ class Subscribers:
         events: Sequence[Change[bytes]],
         through: int,
     ) -> None:
+        """Passes a subscriber the `events` that it has not seen. Marks it if its buffer is full."""
         seen = who.seen[answer.partition]
         if events and events[0].revision <= seen:
             events = [each for each in events if each.revision > seen]
@@ -308,7 +309,7 @@ class Subscribers:
     ) -> dict[Subscriber, list[Change[bytes]]]:
         """Returns the events after revision `after`, by subscriber.
 
-        `whose` finds a key's subscribers.
+        `subscribers_of` finds a key's subscribers.
         """
         found: dict[Subscriber, list[Change[bytes]]] = {}
         for record in answer.records:

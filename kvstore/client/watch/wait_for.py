@@ -85,7 +85,7 @@ async def _happens(
 ) -> Record | None:
     """Watches `key` until it exists, is gone or has changed, as `until` says.
 
-    `behind` describes the caller's last read of the key: the watch starts after that read's
+    `receipt` describes the caller's last read of the key: the watch starts after that read's
     revision. Returns the key's record, or None if the key was deleted and `until` is "gone" or
     "changed".
     """

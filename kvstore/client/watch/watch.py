@@ -194,7 +194,7 @@ def asked_watch(
 ) -> WatchCursor:
     """Validates the arguments of a watch, and returns its key range and starting position.
 
-    All watched keys have the prefix `within`. Raises InvalidArgument for a bad argument.
+    All watched keys begin with `client_prefix`. Raises InvalidArgument for a bad argument.
     """
     for name, bound in (("key", key), ("prefix", prefix), ("start", start), ("end", end)):
         if bound is not None:
@@ -219,8 +219,8 @@ def asked_watch(
     wanted = asked_range(within, prefix, start, end)
     if wanted.is_empty:
         raise InvalidArgument(
-            f"no key can be watched: none begins with prefix {prefix!r}, comes from start "
-            f"{start!r} on and before end {end!r}"
+            f"no key can be watched: the range with prefix {prefix!r}, start {start!r} "
+            f"and end {end!r} is empty"
         )
     return WatchCursor("", wanted.start, wanted.end, covered)
 
@@ -243,7 +243,7 @@ def _decoded(within: bytes, cursor: object) -> WatchCursor:
         raise InvalidArgument(f"the cursor cannot be used: {problem}") from problem
     _check_size("a key in the cursor", max(map(len, (found.start, found.end or b""))))
     if not is_within(within, found.start, found.end):
-        raise InvalidArgument(f"the cursor is of a watch of more keys than those of {within!r}")
+        raise InvalidArgument(f"the cursor's watch covers keys outside the prefix {within!r}")
     return found
 
 
@@ -267,6 +267,7 @@ def make_watch(
 
 
 def _converted(codec: Codec[Any] | None, cut: int, change: Change[bytes]) -> Change[Any]:
+    """Returns `change` with the client's key prefix removed, and its value decoded by `codec`."""
     key, value = change.key[cut:], change.value
     if codec is None or value is None:
         return replace(change, key=key)

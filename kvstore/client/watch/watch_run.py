@@ -114,6 +114,7 @@ class WatchRun:
             self._begin()
 
     async def _find_beginning(self) -> None:
+        """Finds the starting revisions, runs any initial scan, and subscribes to the changes."""
         core, watched, since = self._core, self._watched, self._since
         dispatcher, deadline_s = await core.begin(watched.timeout_s)
         self.inbox.note_index = dispatcher.routing.note_index
@@ -166,7 +167,7 @@ async def _from_now(
     deadline_s: float,
     follow: Callable[[Mapping[int, int]], Following],
 ) -> Following:
-    """Subscribes with `follow` at the current revisions, and waits for the subscription to start.
+    """Subscribes at the current revisions with `subscribe`, and waits for that to start.
 
     A partition begins to keep a history when it is first polled. Writes until then count as
     preceding the watch.
@@ -192,7 +193,7 @@ def _checked(since: WatchCursor, dispatcher: Dispatcher) -> WatchCursor:
     cluster_id = dispatcher.routing.header[0]
     if since.cluster_id not in ("", cluster_id):
         raise InvalidArgument(
-            f"the cursor is of cluster {since.cluster_id}, not {cluster_id}: begin again with "
+            f"the cursor is for cluster {since.cluster_id}, not {cluster_id}: begin again with "
             "snapshot_and_watch"
         )
     count, last = dispatcher.partitions, max(since.revisions, default=0)

@@ -51,12 +51,15 @@ ROW: Final = 4
 
 @dataclass(slots=True)
 class LeadershipRequest:
-    """Asks whether the receiver follows the sender in each of the listed groups and terms."""
+    """Asks whether the receiver still follows the sender in each of the listed groups and terms.
+
+    One such message does the ReadIndex leadership check for many groups at once.
+    """
 
     sender: MemberId
     to: MemberId
     numbers: list[int]
-    """ROW integers for each group, concatenated."""
+    """ROW_LENGTH integers for each group, concatenated."""
     member_epochs: dict[int, tuple[MemberId, MemberId]] = field(default_factory=dict)
     """The member ids of sender and receiver, by row position in `numbers`, for groups in which
     either has a nonzero member epoch. In other groups, both have the same ids as in the meta
@@ -65,7 +68,8 @@ class LeadershipRequest:
 
 @dataclass(slots=True)
 class LeadershipResponse:
-    """Repeats exactly those rows of a LeadershipRequest that the sender confirms."""
+    """The response to a LeadershipRequest. It repeats the rows of exactly those groups in which
+    the responder still follows the requester."""
 
     sender: MemberId
     to: MemberId
@@ -103,7 +107,7 @@ class ReadIndexResponse:
 
 @dataclass(slots=True)
 class StateChunk:
-    """One chunk of the snapshot that `snapshot` describes (codec/peer/snapshot.py)."""
+    """One chunk of the snapshot that a leader streams to a follower (codec/peer/snapshot.py)."""
 
     sender: MemberId
     to: MemberId
@@ -130,7 +134,7 @@ class StateChunk:
 
 @dataclass(slots=True)
 class StateAck:
-    """The acknowledgement of a StateChunk."""
+    """A follower's acknowledgement of the snapshot chunks that it has received so far."""
 
     sender: MemberId
     to: MemberId
@@ -177,7 +181,7 @@ class ScrubReply:
     hash: int | None
     """The hash of the majority's state, or None if there is none or it is not known yet."""
     is_named: bool
-    """Whether the verdict lists the receiver as damaged or possibly damaged (`Verdict.named`)."""
+    """Whether the comparison found the receiver damaged or possibly damaged (cluster/scrub.py)."""
 
 
 @dataclass(slots=True)

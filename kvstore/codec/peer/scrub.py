@@ -4,7 +4,7 @@ A mark changes nothing. Every replica hashes its state as of the mark's index, s
 same state. Term and index identify a mark within its group.
 
 ```
-mark      u8 format = 2 (a command's is 3) | u8 flags: 1 = at full pace
+mark      u8 format = 2 (a command's is 3) | u8 flags: 1 = at full speed
 ```
 """
 
@@ -36,9 +36,10 @@ def is_mark(entry: Entry) -> bool:
 
 
 def is_at_full_pace(mark: bytes) -> bool:
-    """Returns whether `mark` asks to read the state as fast as allowed. Raises CodecError."""
+    """Returns whether the scrub that the log entry payload `mark` starts should read the state
+    as fast as allowed. Raises CodecError."""
     if len(mark) != _MARK_BYTES or mark[0] != MARK_FORMAT or mark[1] not in (0, _FULL_PACE):
-        raise CodecError(f"{mark.hex()} is no mark that is known here")
+        raise CodecError(f"{mark.hex()} is not a known scrub mark")
     return mark[1] == _FULL_PACE
 
 

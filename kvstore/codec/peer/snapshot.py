@@ -43,7 +43,8 @@ _HASH_BYTES: Final = 8
 
 
 def encode_records(cut: int, keys: Sequence[bytes], values: Sequence[bytes]) -> bytes:
-    """Encodes the parallel `keys` and `values`, dropping the first `cut` bytes of each key."""
+    """Encodes the parallel `keys` and `values` as snapshot records, dropping the first
+    `prefix_length` bytes of each key."""
     pack = _LENGTHS.pack
     parts: list[bytes] = []
     for key, value in zip(keys, values, strict=True):
@@ -79,7 +80,12 @@ def whole_records(buffer: bytearray) -> tuple[list[bytes], list[bytes], int]:
 def record_hashes(
     cut: int, keys: Sequence[bytes], values: Sequence[bytes], stream: int
 ) -> list[bytes]:
-    """Returns the hash of each record, ignoring the first `cut` bytes of its key."""
+    """Returns a hash of each key and value, by which a resumed snapshot transfer finds the records
+    that the receiver already has.
+
+    Ignores the first `prefix_length` bytes of each key. `stream` is the transfer's id, and seeds
+    the hashes.
+    """
     return [
         xxh3_64_digest(value, xxh3_64_intdigest(key[cut:], stream))
         for key, value in zip(keys, values, strict=True)
@@ -104,7 +110,8 @@ def decode_inventory(data: bytes) -> tuple[bytes, list[bytes]]:
 
 
 def encode_range_end(obsolete: Sequence[bytes]) -> bytes:
-    """Encodes the end of a range, with the hashes of the records that the receiver must delete."""
+    """Encodes the marker that ends a key range in a resumed snapshot transfer. `obsolete` has
+    the hashes of the records in that range that the receiver must delete."""
     return encode_records(0, [RANGE_END_KEY], [b"".join(obsolete)])
 
 
@@ -119,5 +126,5 @@ def _end_of_first(buffer: bytearray) -> int:
     lengths: tuple[int, int] = _LENGTHS.unpack_from(buffer)
     key_length, value_length = lengths
     if key_length + value_length > RECORD_BYTES_MAX:
-        raise CodecError(f"a record of {key_length} and {value_length} bytes is none")
+        raise CodecError(f"a record of {key_length} and {value_length} bytes is too large")
     return _LENGTHS.size + key_length + value_length

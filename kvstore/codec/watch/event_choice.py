@@ -9,7 +9,7 @@ from kvstore.codec.watch.events import Events, TransactionEvents, encode_events
 
 
 def encode_some(events: Events, places: Sequence[int], *, keys_only: bool, previous: bool) -> bytes:
-    """Encodes the events at the ascending indexes `places`. `keys_only` omits the values.
+    """Encodes only the events at the ascending `positions`. `keys_only` omits the values.
     `previous` includes the replaced records, if they were kept."""
     replaced = events.previous if previous else None
     return encode_events(
@@ -27,7 +27,7 @@ def encode_some(events: Events, places: Sequence[int], *, keys_only: bool, previ
 def _transactions(
     transactions: Sequence[TransactionEvents], places: Sequence[int]
 ) -> list[TransactionEvents]:
-    """Returns the transactions that have events among `places`, renumbered for that subset."""
+    """Returns the transactions that have events at `positions`, renumbered for that subset."""
     left: list[TransactionEvents] = []
     for each in transactions:
         first = bisect_left(places, each.first)

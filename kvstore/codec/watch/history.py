@@ -6,9 +6,10 @@ head     u8 format = 1 | u8 flags: 2 = previous | u32 n | n × point
 point    u64 clock ms | u64 revision | u64 bytes
 ```
 
-An *order* is the argument of a HISTORY operation. The *head* is stored in the engine, and lists one
-or more *points* of the history in order. The history starts at the first point: the events of later
-revisions are kept. The clock is the partition's clock (storage/state/expiry.py).
+An *order* (`RetentionCommand`) is the argument of a HISTORY operation. The *head* is the metadata
+that is stored in the engine. It lists, in order, one or more *points* at which the history can be
+trimmed. The history starts at the first point: the events of later revisions are kept. The clock is
+the partition's clock (storage/state/expiry.py).
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _POINT: Final = Struct("<QQQ")
 
 @dataclass(frozen=True, slots=True)
 class HistoryOrder:
-    """A leader's instruction on what history a partition keeps from now on."""
+    """A leader's command that turns a partition's watch history on or off, or trims it."""
 
     keeps: bool
     """If False, the partition keeps no history and deletes what it has."""
@@ -41,8 +42,8 @@ class HistoryOrder:
 
 @dataclass(frozen=True, slots=True)
 class HistoryPoint:
-    """A position at which the history can be trimmed, recorded when a `HistoryOrder`
-    was applied."""
+    """A position at which a partition's watch history can be trimmed. One is recorded when a
+    `RetentionCommand` is applied."""
 
     clock_ms: int
     revision: int
@@ -53,7 +54,7 @@ class HistoryPoint:
 
 @dataclass(frozen=True, slots=True)
 class HistoryHead:
-    """The stored description of the history that a partition keeps."""
+    """The stored metadata of a partition's watch history: where it starts and can be trimmed."""
 
     points: tuple[HistoryPoint, ...]
     previous: bool = False
@@ -66,7 +67,7 @@ class HistoryHead:
 
 
 def encode_order(order: HistoryOrder) -> bytes:
-    """Encodes `order` as the argument of a HISTORY operation."""
+    """Encodes a history retention `command` as the argument of a HISTORY operation."""
     flags = _KEEPS * order.keeps | _PREVIOUS * order.previous
     return _ORDER.pack(HISTORY_FORMAT, flags, order.trim_through)
 
@@ -76,25 +77,25 @@ def decode_order(data: bytes) -> HistoryOrder:
     try:
         number, flags, trim_through = _ORDER.unpack(data)
     except error as problem:
-        raise CodecError(f"{len(data)} bytes are no order about a history") from problem
+        raise CodecError(f"{len(data)} bytes are not a history retention command") from problem
     if number != HISTORY_FORMAT or flags & ~(_KEEPS | _PREVIOUS):
         raise CodecError(f"an order of format {number}, flags {flags} is not known here")
     return HistoryOrder(bool(flags & _KEEPS), trim_through, bool(flags & _PREVIOUS))
 
 
 def encode_head(head: HistoryHead) -> bytes:
-    """Encodes `head` for storage in the engine."""
+    """Encodes the metadata of a partition's watch history, for storage in the engine."""
     start = _HEAD.pack(HISTORY_FORMAT, _PREVIOUS * head.previous, len(head.points))
     return start + b"".join(_POINT.pack(p.clock_ms, p.revision, p.bytes) for p in head.points)
 
 
 def decode_head(data: bytes) -> HistoryHead:
-    """Decodes a stored history head. Raises CodecError."""
+    """Decodes the stored metadata of a partition's watch history. Raises CodecError."""
     try:
         number, flags, count = _HEAD.unpack_from(data)
         is_known = number == HISTORY_FORMAT and not flags & ~_PREVIOUS
         if not is_known or not count or len(data) != _HEAD.size + count * _POINT.size:
-            raise CodecError(f"a history's head of {len(data)} bytes makes no sense")
+            raise CodecError(f"a history's head of {len(data)} bytes is malformed")
     except error as problem:
         raise CodecError(f"a history's head of {len(data)} bytes is cut short") from problem
     points = tuple(HistoryPoint(*each) for each in _POINT.iter_unpack(data[_HEAD.size :]))

@@ -45,7 +45,7 @@ export const showBalance = (state) => {
       lines.push(`${node.name} has ${count(node.holds, "partition", "partitions")} left.`);
   }
   if (cluster.waiting) lines.push(`Waiting: ${cluster.waiting}`);
-  if (cluster.is_paused) lines.push("Balance is paused.");
+  if (cluster.is_paused) lines.push("Rebalancing is paused.");
   if (cluster.older_nodes.length)
     lines.push(`The upgrade is not complete: ${cluster.older_nodes.join(", ")}.`);
   if (missingSecret(state)) lines.push(missingSecret(state));

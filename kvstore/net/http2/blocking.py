@@ -30,7 +30,7 @@ _WINDOW_REFILL: Final = frames.WINDOW_MAX // 2
 
 
 class NoAnswer(Exception):
-    """The peer has ended the call with a status and no message."""
+    """The server ended a call with only a status, and no response message."""
 
     def __init__(self, trailers: bytes) -> None:
         super().__init__("the call failed")
@@ -100,21 +100,23 @@ class BlockingConnection:
             return  # the socket is already closed
 
     def call(self, opening: bytes, message: bytes, timeout_s: float) -> bytes:
-        """Sends `message` with the header block `opening`, and returns the response.
+        """Makes a unary call with the encoded request headers `header_block` and the request
+        `message`, and returns the encoded response.
 
-        Raises OSError if the connection ends or times out, and NoAnswer if the call fails.
+        Raises OSError if the connection ends or times out, and NoResponse if the call fails.
         """
         self._send(opening, message, timeout_s)
         return self._answer()
 
     def _send(self, opening: bytes, message: bytes, timeout_s: float) -> None:
-        """Sends a request with the header block `opening`. `_answer` reads the response."""
+        """Sends the request headers `header_block` and `message` on a new stream. `_read_response`
+        reads the response."""
         self.is_usable = False
         self._stream += 2
         data = b"\0" + len(message).to_bytes(4, "big") + message
         room = min(self._window, self._request_bytes_max)
         if len(data) > room or self._stream > frames.STREAM_MAX:
-            raise ConnectionError("there is no room on this connection")
+            raise ConnectionError("this connection has no capacity for the request")
         self._window -= len(data)
         size = frames.FRAME_BYTES_DEFAULT
         parts = [frames.headers(self._stream, opening)]
@@ -145,12 +147,12 @@ class BlockingConnection:
             self.is_usable = not self._is_going_away
             raise NoAnswer(trailers)
         if len(answer) < 5 or len(answer) != 5 + int.from_bytes(answer[1:5], "big") or answer[0]:
-            raise ConnectionError("the answer is no message")
+            raise ConnectionError("the response is not a valid gRPC message")
         self.is_usable = not self._is_going_away
         return answer[5:]
 
     def _take_control(self, kind: int, flags: int, payload: bytes) -> None:
-        """Handles a frame that concerns the whole connection."""
+        """Processes a connection-level frame: GOAWAY, WINDOW_UPDATE, PING or SETTINGS."""
         if kind == FrameType.GOAWAY:
             # Proxies end a connection after some number of calls, and still answer the last one.
             self._is_going_away = True
@@ -167,6 +169,7 @@ class BlockingConnection:
             self._socket.sendall(frames.frame(kind, frames.ACK, 0))
 
     def _frame(self) -> tuple[int, int, int, bytes]:
+        """Reads the next frame, and returns its type, flags, stream id and payload."""
         upper, lower, kind, flags, stream = frames.HEADER.unpack(self._read(frames.HEADER_BYTES))
         payload = self._read(upper << 16 | lower)
         if kind == FrameType.DATA:

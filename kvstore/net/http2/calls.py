@@ -68,7 +68,7 @@ class CallStream(Stream):
     def on_message(self, message: bytes) -> None:
         """Stores the response. Raises CallFailed if there is a second one."""
         if self._response is not None:
-            raise CallFailed(Code.INTERNAL, "a second answer came")
+            raise CallFailed(Code.INTERNAL, "a unary call received a second response")
         self._response = message
 
     def on_end(self) -> None:
@@ -91,11 +91,13 @@ class CallStream(Stream):
         self.end(reset_status(code))
 
     def on_lost(self, reason: str) -> None:
-        """Ends the call as UNAVAILABLE. The request may have been read."""
+        """Ends the call as UNAVAILABLE because the connection was lost. The peer may have read the
+        request."""
         self.end((Code.UNAVAILABLE, reason, NO_TRAILERS))
 
     def on_refused(self, reason: str) -> None:
-        """Ends the call as UNAVAILABLE. The peer has not read the request, and never will."""
+        """Ends the call as UNAVAILABLE, marked as safe to retry: the peer has not read the request,
+        and never will."""
         self.end((Code.UNAVAILABLE, reason, NOT_READ))
 
     def cancel(self) -> None:
@@ -130,7 +132,7 @@ class UnaryCall(CallStream):
         code, details, headers = status
         if code is Code.OK:
             if self._response is None:
-                future.set_exception(CallFailed(Code.INTERNAL, "the answer is missing"))
+                future.set_exception(CallFailed(Code.INTERNAL, "the response is missing"))
                 return
             try:
                 future.set_result(self._decode(self._response))
@@ -189,7 +191,7 @@ class ReadStream(CallStream, Generic[R]):
 
 
 class MessageStream(CallStream):
-    """A client-streaming call. `on_over` is called with its final status."""
+    """A client-streaming call. `on_closed` is called with its final status code and message."""
 
     __slots__ = ("_on_over", "is_over")
 
@@ -217,7 +219,8 @@ class MessageStream(CallStream):
 
 
 class ClientLink(Link):
-    """The client's end of an HTTP/2 connection. `opened` completes on the peer's settings."""
+    """The client's end of an HTTP/2 connection, which starts gRPC calls. The future `opened`
+    completes when the server's SETTINGS arrive."""
 
     def __init__(self, authority: str, *, is_direct: bool = True, scheme: str = "http") -> None:
         """With `is_direct`, the link identifies itself as kvstore's own client."""
@@ -239,7 +242,8 @@ class ClientLink(Link):
 
     @property
     def is_open(self) -> bool:
-        """Whether a call may begin."""
+        """Whether the connection can carry a new call: it is established, is not closing, and has a
+        stream to spare."""
         if self.is_closed or self._is_going_away or not self.opened.done():
             return False
         most = self.peer_streams_max
@@ -322,7 +326,7 @@ class ClientLink(Link):
         return number >= self._next or number % 2 == 0
 
     def is_spent(self) -> bool:
-        """Returns whether the link is retired and its last call has ended."""
+        """Returns whether another connection has replaced this one, and its last call has ended."""
         return self.is_retired and not self.streams
 
     def on_new_stream(self, number: int, block: bytes, *, is_last: bool) -> None:
@@ -331,12 +335,14 @@ class ClientLink(Link):
             raise ValueError(f"headers on stream {number}, which is not open")
 
     def on_settings(self) -> None:
-        """Completes `opened`."""
+        """Marks the connection as established (`opened`), since the server's SETTINGS have
+        arrived."""
         if not self.opened.done():
             self.opened.set_result(None)
 
     def on_goaway(self, last: int, reason: str) -> None:
-        """Stops new calls, and fails the calls above `last`, which the peer has not read."""
+        """Stops new calls after a GOAWAY, and fails the calls with stream ids above `last`, which
+        the peer has not read."""
         self._is_going_away = True
         sentence = f"the peer ends the connection: {reason}" if reason else "the peer is ending"
         self.farewell = reason or sentence

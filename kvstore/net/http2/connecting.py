@@ -61,11 +61,13 @@ async def connect(
     tls: Credentials | None = None,
     is_peer: bool = False,
 ) -> ClientLink:
-    """Connects and waits for the peer's settings. Raises one of FAILURES.
+    """Opens an HTTP/2 connection to `address` ("host:port"), and waits for the server's SETTINGS.
+    Raises one of CONNECT_ERRORS.
 
     With `is_direct` the link identifies itself as kvstore's own client. Leave that off for
     server-streaming calls, which a node of release 0.1.0 cannot serve on such a link. Without `tls`
-    the connection is not encrypted. With `is_peer`, a busy node makes its TLS handshake first.
+    the connection is not encrypted. `is_peer` marks a connection between nodes, whose TLS handshake
+    a busy node serves before those of clients.
     """
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
@@ -80,7 +82,7 @@ async def connect(
             return False
         return True
 
-    waits_for = f"what {host} stands for is still being looked up"
+    waits_for = f"the DNS lookup of {host} did not finish"
     try:
         async with asyncio.timeout(timeout_s):
             found = await addresses_of(host)
@@ -110,6 +112,8 @@ def _least_used_first(places: Sequence[Place]) -> Sequence[Place]:
 async def _open(
     host: str, place: Place, tls: Credentials | None, *, is_direct: bool, is_peer: bool
 ) -> ClientLink:
+    """Connects to one IP address of `host`. If TLS is optional and the server does not speak it,
+    connects again without."""
     make = partial(ClientLink, authority(host, place[1]), is_direct=is_direct)
     if tls is not None:
         link = make(scheme="https")
@@ -138,7 +142,7 @@ async def _begin(link: ClientLink, protocol: asyncio.Protocol, place: Place) -> 
         if link.farewell:
             raise ConnectionError(link.farewell)
     except BaseException:
-        link.lose("it was not wanted any more")
+        link.lose("the connection attempt was abandoned")
         raise
     _here.places[link] = place
     return link
@@ -188,7 +192,8 @@ def _look_up(key: tuple[int, str], answer: Future[Hosts]) -> None:
 
 
 async def any_succeeds(attempts: Iterable[Attempt], stagger_s: float = 0.0) -> bool:
-    """Returns whether one of `attempts` succeeds, and then cancels the others.
+    """Runs `attempts` concurrently until one succeeds, cancels the others, and returns whether any
+    succeeded.
 
     Each attempt starts when an earlier one has failed, or `stagger_s` after the previous one.
     """

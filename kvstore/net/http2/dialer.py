@@ -34,8 +34,9 @@ class Dialer:
         is_peer: bool = False,
     ) -> None:
         """An unused connection is checked every `idle_s`, and one that ignores a ping for
-        `answer_s` is dropped. Without `tls`, connections are not encrypted. With `is_peer`, a busy
-        node makes their TLS handshakes first."""
+        `ping_timeout_s` is dropped. Without `tls`, connections are not encrypted. `is_peer` marks
+        connections between nodes, whose TLS handshakes a busy node serves before those of
+        clients."""
         self._address = address
         self._connect = partial(connect, address, connect_timeout_s, tls=tls, is_peer=is_peer)
         self._backoff_s_min = backoff_s_min
@@ -74,18 +75,21 @@ class Dialer:
                 self._connecting = loop.create_task(self._dial())
 
     def expect(self) -> None:
-        """Notes that a request was sent, so that a connection that was idle gets pinged."""
+        """Pings the peer if the connection was idle, to detect a dead connection quickly. Call this
+        after sending a request."""
         watch = self._watch
         if watch is not None and watch.is_resting:
             watch.wake()
 
     def expect_slow(self, response: asyncio.Future[Any], timeout_s: float) -> None:
-        """Notes that a request was sent whose `response` may take most of `timeout_s`."""
+        """Tells the keep-alive about a request, such as a long poll, whose `response` may take most
+        of `timeout_s`. A connection with only such calls is pinged rarely."""
         if self._watch is not None:
             self._watch.add_slow_call(response, timeout_s)
 
     async def connected(self, timeout_s: float) -> bool:
-        """Connects if necessary. Returns False when an attempt fails, or after `timeout_s`."""
+        """Connects if necessary, and returns whether the connection is open. Gives up when an
+        attempt fails, or after `timeout_s`."""
         if self.link is not None:
             return True
         self.start()

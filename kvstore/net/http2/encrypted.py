@@ -21,7 +21,8 @@ TLS_BEGINS: Final = (21, 22)
 
 
 class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
-    """Encrypts a link with TLS. It is the link's transport, and the socket transport's protocol."""
+    """A TLS layer between an HTTP/2 connection (`Link`) and its socket. It acts as the link's
+    transport, and as the socket transport's protocol."""
 
     def __init__(
         self,
@@ -55,7 +56,8 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
     # --- the socket's side
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Connects the link at once. A client also starts the handshake."""
+        """Stores the socket's transport, and connects the link without waiting for the TLS
+        handshake. A client also starts the handshake."""
         self._below = transport  # type: ignore[assignment]
         self._link.connection_made(self)
         if not self._is_server:

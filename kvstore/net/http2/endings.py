@@ -49,7 +49,8 @@ def is_interim(headers: Mapping[str, str]) -> bool:
 
 
 def page_status(headers: Mapping[str, str]) -> Status | None:
-    """Returns the status for the headers of a non-gRPC response, or None for a gRPC response."""
+    """Maps the headers of a non-gRPC response, such as a proxy's error page, to a gRPC status.
+    Returns None for a gRPC response."""
     said, kind = headers.get(":status", ""), headers.get("content-type", "application/grpc")
     if said == "200" and kind.startswith("application/grpc"):
         return None

@@ -25,12 +25,13 @@ class PendingResponse:
         raise NotImplementedError
 
     def abandon(self) -> None:
-        """Called instead of `response` if `future` was cancelled."""
+        """Releases the call's resources. Called instead of `response` if `future` was cancelled."""
 
 
 @dataclass(frozen=True, slots=True)
 class Handler:
-    """The handler of one method. It raises CallFailed to end the call with an error status."""
+    """How the server serves one gRPC method: the handler function, its message codecs and its
+    limits. The function raises CallFailed to end the call with an error status."""
 
     answer: Callable[[Any, Any], Awaitable[Any]]
     """The handler function, which is called with the request and the ServedCall."""
@@ -46,5 +47,6 @@ class Handler:
     node_id: str = ""
     """The serving node, which refuses calls meant for another node. If empty, it refuses none."""
     begin: Callable[[Any, Any], PendingResponse | None] | None = None
-    """Starts a small request without a task, and has the arguments of `answer`. If it returns None,
-    it has done nothing, and `answer` serves the call. Code that guards `answer` must guard this."""
+    """An optional fast path that starts a small request without a task, with the same arguments as
+    `serve`. If it returns None, it has done nothing, and `serve` handles the call. Any check that
+    wraps `serve` must wrap this too."""

@@ -59,7 +59,7 @@ class HeadersTooLarge(ValueError):
 
 
 def encode(headers: Iterable[tuple[str, str]]) -> bytes:
-    """Encodes `headers` as a block of literals."""
+    """Encodes `headers` as an HPACK block of literals, which leaves the dynamic table unchanged."""
     parts: list[bytes] = []
     for name, value in headers:
         parts += (b"\0", _string(name.encode("ascii")), _string(value.encode()))
@@ -81,8 +81,8 @@ def _string(data: bytes) -> bytes:
 
 
 def decode(block: bytes) -> Mapping[str, str]:
-    """Decodes a block. If a name is repeated, the last value wins. Raises HeadersTooLarge or
-    ProtocolViolation."""
+    """Decodes an HPACK block that does not use the dynamic table. If a name is repeated, the last
+    value wins. Raises HeadersTooLarge or ProtocolViolation."""
     if len(block) <= _CACHED_BYTES_MAX:
         return _decode_cached(block)
     if len(block) > BLOCK_BYTES_MAX:

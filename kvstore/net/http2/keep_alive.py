@@ -15,7 +15,8 @@ SLOW_LOOKS: Final = 4
 
 
 class Pingable(Protocol):
-    """The parts of a `Link` that a keep-alive uses. `Link` documents them."""
+    """The parts of an HTTP/2 connection that a keep-alive uses. `Link` implements and documents
+    them."""
 
     transport: asyncio.Transport
     has_heard: bool
@@ -65,6 +66,8 @@ class KeepAlive:
         self._timer.cancel()
 
     def _look(self) -> None:
+        """Runs one periodic check: pings a silent peer, or drops the connection if the last ping
+        got no reply."""
         link = self._link
         if link.is_spent():
             link.lose("another connection has taken its place")
@@ -118,7 +121,8 @@ class Watch(KeepAlive):
         """The interval between checks while all calls are slow; 0 once the last one is gone."""
 
     def add_slow_call(self, response: asyncio.Future[Any], timeout_s: float) -> None:
-        """Counts a slow call until its `response` is done."""
+        """Registers a call, such as a long poll, that may take most of `timeout_s`, until its
+        `response` is done. A connection with only such calls is pinged rarely."""
         if self.is_resting and not self._slow_s:
             self.wake()
         self._slow_calls += 1
@@ -134,6 +138,8 @@ class Watch(KeepAlive):
         self._ask()
 
     def _look(self) -> None:
+        """Runs one periodic check: pings a silent peer if calls are waiting, calls `on_silence` if
+        the reply is late, and drops the connection if it never comes."""
         link = self._link
         if link.is_closed:
             return

@@ -154,10 +154,11 @@ class Link(asyncio.Protocol):
         self._rest = data[start:]
 
     def _take(self, kind: int, flags: int, number: int, payload: bytes) -> bool:
-        """Handles one frame, and returns whether the connection is still open."""
+        """Passes one frame of stream `number` to the handler for its type, and returns whether the
+        connection is still open. A protocol error closes it."""
         try:
             if self.expected is not None and kind != self.expected:
-                raise ValueError(f"a frame of type {kind} comes, not of type {self.expected}")
+                raise ValueError(f"received a frame of type {kind}, expected {self.expected}")
             if kind == _DATA:
                 self._on_data(flags, number, payload)
             else:
@@ -197,7 +198,7 @@ class Link(asyncio.Protocol):
             self._count_control()
         if is_last and number in self.streams:
             if stream.partial:
-                problem = CallFailed(Code.INTERNAL, "the last message is not whole")
+                problem = CallFailed(Code.INTERNAL, "the last message is truncated")
                 stream.on_unusable(problem)
             else:
                 stream.on_end()
@@ -226,12 +227,14 @@ class Link(asyncio.Protocol):
 
     def _on_continuation(self, flags: int, number: int, payload: bytes) -> None:
         if not number or number != self._header_stream:
-            raise ValueError("CONTINUATION continues nothing")
+            raise ValueError("CONTINUATION without an open header block")
         # An oversized header block fails its call, so the rest of the block is discarded.
         block = self._header_block
         self._take_block(number, block if len(block) > READ_BYTES_MAX else block + payload, flags)
 
     def _take_block(self, number: int, block: bytes, flags: int) -> None:
+        """Buffers the header `block` received so far or, if `flags` has END_HEADERS, passes it to
+        stream `number`."""
         if not flags & frames.END_HEADERS:
             self._count_control()
             self._header_stream, self._header_block = number, block
@@ -287,7 +290,7 @@ class Link(asyncio.Protocol):
         self.outflow.pump()
 
     def _on_push(self, _flags: int, _number: int, _payload: bytes) -> None:
-        raise ValueError("PUSH_PROMISE comes, which was forbidden")
+        raise ValueError("PUSH_PROMISE received, but push is disabled")
 
     def _on_ping(self, flags: int, number: int, payload: bytes) -> None:
         if len(payload) != _PING_BYTES:
@@ -314,7 +317,7 @@ class Link(asyncio.Protocol):
     def _on_window_update(self, _flags: int, number: int, payload: bytes) -> None:
         increment = frames.read_uint32(payload) & frames.WINDOW_MAX
         if not increment:
-            raise ValueError("WINDOW_UPDATE opens nothing")
+            raise ValueError("WINDOW_UPDATE has an increment of 0")
         outflow = self.outflow
         if not number:
             outflow.open(increment)
@@ -329,11 +332,11 @@ class Link(asyncio.Protocol):
             self._count_control()
 
     def _count_control(self) -> None:
+        """Counts a frame without data. Raises ProtocolViolation if the peer floods the connection
+        with such frames."""
         self._control_frames += 1
         if self._control_frames > _CONTROL_FRAMES_MAX:
-            raise ProtocolViolation(
-                ErrorCode.ENHANCE_YOUR_CALM, "too many frames that carry nothing"
-            )
+            raise ProtocolViolation(ErrorCode.ENHANCE_YOUR_CALM, "too many frames without data")
 
     # --- ending streams
 
@@ -343,7 +346,8 @@ class Link(asyncio.Protocol):
             self.outflow.write(frames.reset_stream(stream.number, code))
 
     def forget(self, number: int) -> Stream | None:
-        """Drops a stream that has ended; returns it if there was one."""
+        """Removes the finished stream `number` and its buffered data. Returns the stream, or None
+        if it was not open."""
         stream = self.streams.pop(number, None)
         if stream is not None:
             self.waiting_bytes -= len(stream.partial) + stream.held_bytes
@@ -427,7 +431,8 @@ class Link(asyncio.Protocol):
         return False
 
     def is_spent(self) -> bool:
-        """Returns whether the connection will carry no more calls."""
+        """Returns whether the connection has no calls and will get no more, so that it can be
+        closed."""
         return False
 
     def on_over(self, reason: str) -> None:

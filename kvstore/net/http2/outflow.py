@@ -101,7 +101,8 @@ class Outflow:
         before: bytes = b"",
         after: bytes = b"",
     ) -> bool:
-        """Sends the frames `before`, then `message` as soon as the windows allow.
+        """Writes the encoded frames `before`, then sends `message` on `stream` as soon as flow
+        control allows. `is_last` ends the stream.
 
         Returns whether the frames `after` were sent too. If not, `stream.on_sent` must send them.
         Everything goes in one write if it fits, because each write wakes the peer.
@@ -155,7 +156,8 @@ class Outflow:
         self.stream_window = size
 
     def pump(self) -> None:
-        """Sends as much waiting data as the windows allow, stream by stream."""
+        """Sends as much of the blocked streams' data as the flow-control windows allow, stream by
+        stream."""
         if self._blocked:
             for stream in list(self._blocked.values()):
                 if self._window <= 0:

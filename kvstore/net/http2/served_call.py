@@ -120,7 +120,7 @@ class ServedCall(Stream):
         return self._link.callers
 
     def end(self, problem: CallFailed) -> None:
-        """Ends the call with a status, regardless of what its handler is doing."""
+        """Fails the call with the status `problem` at once, and cancels its handler."""
         self._finish(problem)
         self._stop()
 
@@ -149,9 +149,10 @@ class ServedCall(Stream):
         return self._decoded(message)
 
     async def take_all(self, take: Callable[[Any], None]) -> None:
-        """Calls `take` with each message until the client finishes. Raises what `take` raises.
+        """Calls `callback` with each request message until the client ends its stream. Exceptions
+        from `callback` propagate.
 
-        Messages are handled as soon as they arrive, whereas `read` must first wake the handler.
+        Messages are processed as soon as they arrive, whereas `read` must first wake the handler.
         """
         while self._inbox:
             take(await self.read())
@@ -187,7 +188,7 @@ class ServedCall(Stream):
         with suppress(HeadersTooLarge):  # the trailers of a request mean nothing in gRPC
             self._link.blocks.read(block)
         if not is_last:
-            raise ValueError(f"stream {self.number} has headers in its middle")
+            raise ValueError(f"stream {self.number} has trailers that do not end it")
         self.on_end()
 
     def unpacked(self, message: bytes) -> bytes:
@@ -213,7 +214,7 @@ class ServedCall(Stream):
             sentence = f"a compressed message expands to more than {bytes_max} bytes"
             raise CallFailed(Code.RESOURCE_EXHAUSTED, sentence)
         if not unpacker.eof:
-            raise CallFailed(Code.INTERNAL, "a compressed message is not whole")
+            raise CallFailed(Code.INTERNAL, "a compressed message is truncated")
         self._unpacked_bytes += len(data)
         return data
 
@@ -234,7 +235,8 @@ class ServedCall(Stream):
             self._count(self.wanted_bytes)
 
     def _count(self, size: int) -> None:
-        """Reserves capacity for a request of `size` bytes until the call ends."""
+        """Reserves `size` bytes of the server's budget for large requests until the call ends.
+        Raises CallFailed if the budget is used up."""
         if size <= _SMALL_BYTES or self._admitted_bytes:
             return
         if not self._link.admit(self._link.peer, size):
@@ -246,7 +248,8 @@ class ServedCall(Stream):
         self._admitted_bytes = size
 
     def on_message(self, message: bytes) -> None:
-        """Passes on a streamed message, or keeps a single request until its stream ends."""
+        """Delivers a message of a request stream to the handler, or stores the only request of any
+        other call until the client ends the stream."""
         self._check_size(len(message))
         if self._handler.reads_many:
             if self._has_ended:
@@ -262,7 +265,7 @@ class ServedCall(Stream):
             self._wake()
         else:
             if self._message is not None or self._has_ended:
-                raise CallFailed(Code.INTERNAL, "a second request came")
+                raise CallFailed(Code.INTERNAL, "the call received a second request")
             self._count(len(message))
             self.held_bytes = len(message)
             self._link.waiting_bytes += len(message)
@@ -277,7 +280,8 @@ class ServedCall(Stream):
                 self._reader.set_exception(problem)
 
     def on_end(self) -> None:
-        """Handles the end of the request stream: starts the handler, or wakes a streaming one."""
+        """Records that the client has finished sending, and starts the handler, or wakes it if it
+        reads a stream."""
         if self._has_ended:
             raise ProtocolViolation(ErrorCode.STREAM_CLOSED, f"stream {self.number} ends twice")
         self._has_ended = True
@@ -301,7 +305,8 @@ class ServedCall(Stream):
         self._stop()
 
     def on_lost(self, reason: str) -> None:
-        """Releases the request's capacity and cancels the handler."""
+        """Releases the request's memory reservation and cancels the handler, because the connection
+        is lost."""
         self.on_gone()
         self._stop()
 
@@ -312,7 +317,8 @@ class ServedCall(Stream):
             self._link.release(self._link.peer, size)
 
     def begin(self) -> None:
-        """Runs the handler, unless the handler needs the whole request first."""
+        """Starts the handler of a client-streaming call. Other handlers start when the whole
+        request has arrived."""
         if self._handler.reads_many:
             self._start()
 
@@ -339,7 +345,8 @@ class ServedCall(Stream):
         self.task.add_done_callback(self._on_ready)
 
     def _begin_without_task(self) -> PendingResponse | None:
-        """Tries `Handler.begin`. Returns None if the call needs a task, or has failed."""
+        """Tries the handler's fast path (`Handler.begin`), and returns its pending response.
+        Returns None if the call needs a task, or has failed."""
         begin, message = self._handler.begin, self._message
         if begin is None or message is None or len(message) > _SMALL_BYTES:
             return None
@@ -350,7 +357,7 @@ class ServedCall(Stream):
             return None
 
     def _on_ready(self, future: asyncio.Future[Any]) -> None:
-        """Responds to a call without a task, whose future is done."""
+        """Sends the response of a call that is served without a task, once its `future` is done."""
         pending, self._pending, self.task = self._pending, None, None
         self._link.forget_task(future)
         if pending is None:
@@ -433,13 +440,13 @@ class ServedCall(Stream):
             return None
         message, self._message = self._message, None
         if message is None:
-            raise CallFailed(Code.INTERNAL, "0 messages came, not one", NOT_READ)
+            raise CallFailed(Code.INTERNAL, "the request message is missing", NOT_READ)
         return self._decoded(message)
 
     # --- ending the call
 
     def _succeed(self, response: Any) -> None:
-        """Ends the call with OK, after `response` if the method has a single one."""
+        """Sends `response`, unless the method streams its responses, and ends the call with OK."""
         if self._handler.writes_many:
             self._end(OK_TRAILERS if self._has_begun else RESPONSE_BLOCK + OK_TRAILERS)
             return

@@ -16,7 +16,8 @@ _INBOX_BYTES_MAX: Final = 8 << 20
 
 
 class ServerEnd(Link):
-    """A server's connection, as its calls use it. The subclass ServerLink opens the calls."""
+    """The part of a server's HTTP/2 connection that its calls use: the caller's identity, and
+    backpressure. The subclass ServerLink creates the calls."""
 
     def __init__(
         self,

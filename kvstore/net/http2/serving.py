@@ -62,7 +62,8 @@ class ServerLink(ServerEnd):
         self._drained: asyncio.Future[None] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Registers the link in `links`, starts the handshake timeout and notes the peer."""
+        """Registers the link in `links`, starts the handshake timeout and stores the peer's
+        address."""
         super().connection_made(transport)
         self._links[self] = None
         self._timeout = self.loop.call_later(_HANDSHAKE_S, self.refuse_idle)
@@ -186,7 +187,8 @@ class ServerLink(ServerEnd):
         self.lose("the node has stopped")
 
     def on_goaway(self, last: int, reason: str) -> None:
-        """Does nothing: the client opens no more streams, and its calls in flight continue."""
+        """Ignores a client's GOAWAY: the client opens no more streams, and its calls in flight
+        continue."""
 
     def on_over(self, reason: str) -> None:
         """Wakes `stop`, cancels the handshake timeout and removes the link from `links`."""

@@ -53,7 +53,8 @@ class Stream:
         capacity for it."""
 
     def on_unusable(self, problem: CallFailed) -> None:
-        """Called when a message cannot be accepted, which ends the call."""
+        """Called when an incoming message is malformed or exceeds a limit. Ends the call with
+        `problem`."""
 
     def on_sent(self) -> None:
         """Called when all of `unsent` has been written."""
@@ -75,8 +76,8 @@ class Stream:
         raise CallFailed(Code.INTERNAL, "a message is compressed, which was not negotiated")
 
     def take_data(self, data: bytes, message_bytes_max: int) -> None:
-        """Passes the messages that `data` completes to `on_message`. Raises CallFailed if a message
-        cannot be accepted, which ends the call."""
+        """Appends the payload `data` of a DATA frame, and passes each complete gRPC message to
+        `on_message`. Raises CallFailed if a message cannot be accepted, which ends the call."""
         if self.partial:
             self.partial += data
             if len(self.partial) < self.wanted_bytes:

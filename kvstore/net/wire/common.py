@@ -45,7 +45,8 @@ _ENTRY_KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
 class CommonRows:
-    """Collects the appends and heartbeats of one message batch, and their responses, as rows."""
+    """Encodes the Raft appends and heartbeats of one message batch, and their responses, as
+    fixed-size rows of integers."""
 
     __slots__ = ("_entries", "_member_epochs", "_numbers")
 
@@ -55,7 +56,8 @@ class CommonRows:
         self._member_epochs: list[int] = []
 
     def add(self, group: GroupId, message: PeerMessage) -> bool:
-        """Adds `message` if it is of a common kind, and returns whether it was added."""
+        """Adds `message` if it is an append, a heartbeat or a response to either, and returns
+        whether it was added."""
         put = self._numbers.extend
         if isinstance(message, AppendRequest):
             entries = message.entries
@@ -100,7 +102,8 @@ class CommonRows:
 def decode_common(
     sending: ReplicaId, receiving: ReplicaId, common: pb.CommonMessages
 ) -> list[GroupMessage]:
-    """Decodes the messages in `common`, sent from node `sending` to node `receiving`.
+    """Decodes the appends, heartbeats and responses in `common`, sent from node `sending` to node
+    `receiving`.
 
     Raises CodecError if its lists are inconsistent or contain an unknown kind.
     """
@@ -141,10 +144,12 @@ def decode_common(
 def decode_member_epochs(
     sender: ReplicaId, to: ReplicaId, member_epochs: Sequence[int], places: int
 ) -> dict[int, tuple[MemberId, MemberId]]:
-    """Returns the member ids of sender and receiver, by message index, for the messages of a batch
-    in which they differ from the plain replica ids.
+    """Returns the Raft member ids of sender and receiver, by message index, for the messages of a
+    batch in which they differ from the plain replica ids.
 
-    Raises CodecError if an index is not below `places`, the number of messages.
+    A member id combines a replica id with the map epoch at which the node joined the group.
+    `member_epochs` is a flat list of (message index, sender's epoch, receiver's epoch). Raises
+    CodecError if an index is not below `message_count`.
     """
     if not member_epochs:
         return {}

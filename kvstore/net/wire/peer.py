@@ -305,15 +305,15 @@ def _decode_leadership(
 ) -> LeadershipRequest | LeadershipResponse:
     numbers: list[int] = message.numbers[:]
     if len(numbers) % ROW:
-        raise CodecError(f"leadership is asked with {ROW} numbers each, not {len(numbers)} in all")
+        raise CodecError(f"leadership checks have {ROW} numbers each, not {len(numbers)} in all")
     rows = len(numbers) // ROW
     member_epochs = decode_member_epochs(replica_of(sender), replica_of(to), message.stays, rows)
     return made(sender, to, numbers, {row * ROW: members for row, members in member_epochs.items()})
 
 
 class _Plain:
-    """The codec of a message kind whose fields need no conversion. `fields` maps each
-    attribute to its protobuf field, in the order of the constructor's arguments."""
+    """Encodes and decodes a peer message whose attributes are copied unchanged to protobuf fields.
+    `fields` maps each attribute to its field, in the order of the constructor's arguments."""
 
     __slots__ = ("_fields", "_kind", "_made")
 
@@ -328,7 +328,7 @@ class _Plain:
         add(group_id=group, kind=self._kind, **values)
 
     def decode(self, sender: MemberId, to: MemberId, message: pb.Message) -> PeerMessage:
-        """Returns the decoded message."""
+        """Builds the peer message from the fields of the protobuf `message`."""
         values = [getattr(message, place) for place in self._fields.values()]
         made: PeerMessage = self._made(sender, to, *values)
         return made

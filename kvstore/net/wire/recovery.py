@@ -1,4 +1,5 @@
-"""A survivor's report on the wire: proto/kvstore/v1/recovery.proto."""
+"""Converts a surviving node's report for disaster recovery to and from protobuf:
+proto/kvstore/v1/recovery.proto."""
 
 from __future__ import annotations
 
@@ -13,7 +14,8 @@ from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
 
 
 def copy_to_wire(group: GroupId, copy: Copy) -> pb.ReplicaCopy:
-    """Encodes a survivor's `copy` of `group`."""
+    """Encodes the state of a surviving node's replica (`copy`) of `group`, for disaster
+    recovery."""
     return pb.ReplicaCopy(
         group_id=group,
         member_id=copy.member,
@@ -27,7 +29,8 @@ def copy_to_wire(group: GroupId, copy: Copy) -> pb.ReplicaCopy:
 
 
 def survivor_from_wire(report: pb.SurveyResponse) -> Survivor:
-    """Decodes the report of a node that belongs to a cluster."""
+    """Decodes the report in which a surviving node describes its cluster map and its replicas, for
+    disaster recovery."""
     replica, name = ReplicaId(report.replica_id), NodeId(report.node_id)
     copies = {
         GroupId(copy.group_id): Copy(

@@ -21,11 +21,13 @@ _FORMAT: Final = 2
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """Why a directory's data must not be used."""
+    """The content of the DAMAGED file: why a node's data must not be used, and what replaces
+    them.
+    """
 
     reason: str
     next_incarnation: int
-    """The id of the incarnation that will replace the damaged one."""
+    """The random id under which the node will start over with empty data."""
 
 
 def read_damage(files: FileSystem, path: str) -> Damage | None:
@@ -44,8 +46,8 @@ def read_damage(files: FileSystem, path: str) -> Damage | None:
         return Damage(fields["reason"], fields["next_life"])
     except (KeyError, Damaged) as problem:
         raise ConfigurationError(
-            f"{file_path}, which says that this node's data are damaged, is itself ({problem}):"
-            " remove it, and the damage will be found again"
+            f"{file_path}, which says that this node's data are damaged, is itself damaged"
+            f" ({problem}): remove it, and the damage will be found again"
         ) from problem
 
 

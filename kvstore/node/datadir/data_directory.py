@@ -162,8 +162,8 @@ class DataDirectory:
             if (known.cluster_id, known.replica_id) == (cluster_id, replica_id):
                 return
             raise ConfigurationError(
-                f"the data directory {self.path} is of replica {known.replica_id} in cluster"
-                f" {known.cluster_id}, not of replica {replica_id} in cluster {cluster_id}: start"
+                f"the data directory {self.path} belongs to replica {known.replica_id} in cluster"
+                f" {known.cluster_id}, not to replica {replica_id} in cluster {cluster_id}: start"
                 " this node with an empty data directory, or in the cluster that it belongs to"
             )
         self._record(replace(known, cluster_id=cluster_id, replica_id=replica_id))
@@ -176,7 +176,7 @@ class DataDirectory:
             self._record(replace(self._identity, protection_us=protection_us))
 
     def record_cluster(self, level: int, peers: Iterable[str] = ()) -> None:
-        """Saves the addresses of `peers` and the cluster's feature level.
+        """Saves the addresses of `peers` and the cluster's feature level in the IDENTITY file.
 
         A version of kvstore that is too old for that level refuses to open the directory.
 
@@ -193,6 +193,7 @@ class DataDirectory:
         self._record_if_room(replace(self._identity, requirements=requirements))
 
     def _record_if_room(self, identity: Identity) -> None:
+        """Writes `identity` to the IDENTITY file if it has changed. Does nothing on a full disk."""
         if identity == self._identity:
             return
         try:
@@ -263,7 +264,8 @@ class DataDirectory:
             raise unusable(self.path, problem) from problem
 
     def start_over(self, incarnation: int) -> None:
-        """Sets the data aside and leaves the cluster, so that the node can join as `incarnation`.
+        """Moves the data aside and forgets the cluster, so that the node can join as a new one.
+        `incarnation` is the id of its new, empty data.
 
         If the call is interrupted, repeating it completes the work. Raises ConfigurationError on
         failure.
@@ -278,7 +280,9 @@ class DataDirectory:
         self._record(Identity(self.node_id, incarnation=incarnation, requirements=requirements))
 
     def forget_rebuilds(self) -> None:
-        """Resets the count of rebuilds. Raises ConfigurationError if the write fails."""
+        """Resets the count of how often damaged data were replaced. Raises ConfigurationError if
+        the write fails.
+        """
         self._record(replace(self._identity, rebuilds=0))
 
     def _record(self, identity: Identity) -> None:

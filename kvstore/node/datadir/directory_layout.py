@@ -77,9 +77,11 @@ def lock_holder(files: FileSystem, path: str) -> str:
 
 
 def checked_identity(files: FileSystem, path: str, node_id: NodeId) -> Identity | Lost | None:
-    """Returns the checked identity of the directory at `path`, or None if the directory is new.
+    """Reads the IDENTITY file at `path`, and checks that node `node_id` may use the directory.
 
-    Changes nothing. Raises ConfigurationError, or OSError if the directory cannot be read.
+    Returns None if the directory is new, and LostIdentity if it has data but no readable identity.
+    Changes nothing. Raises ConfigurationError if the node may not use the directory, or OSError if
+    it cannot be read.
     """
     if not files.exists(path):
         return None
@@ -109,8 +111,8 @@ def checked_identity(files: FileSystem, path: str, node_id: NodeId) -> Identity 
         raise unknown_format(path, newer) from newer
     if identity.node_id != node_id:
         raise ConfigurationError(
-            f"the data directory {path} is of node {identity.node_id!r}, not of node {node_id!r}:"
-            " give each node a directory of its own"
+            f"the data directory {path} belongs to node {identity.node_id!r}, not to node"
+            f" {node_id!r}: give each node a directory of its own"
         )
     return identity
 

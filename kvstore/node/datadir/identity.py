@@ -32,11 +32,11 @@ class Identity:
     replica_id: ReplicaId | None = None
     """None until the cluster has assigned one."""
     incarnation: int = 0
-    """The random, nonzero id of the incarnation; 0 in a directory of format 1."""
+    """The random, nonzero id of the node's current data; 0 in a directory of format 1."""
     members: Mapping[ReplicaId, str] | None = None
     """The addresses of the cluster's nodes when this node joined; None for an initial node."""
     rebuilds: int = 0
-    """How many consecutive earlier incarnations ended with damaged data."""
+    """How many times in a row the node has replaced damaged data with a copy from its peers."""
     protection_us: int = 0
     """The longest lease that the node may have granted to a leader (cluster/raft/lease.py)."""
     level: int = 0

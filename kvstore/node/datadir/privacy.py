@@ -26,6 +26,7 @@ def _all_in(folder: str) -> Iterator[str]:
 
 
 def _close(path: str) -> bool:
+    """Removes group and other permissions from `path`, and returns whether that changed it."""
     with suppress(OSError):  # deleted meanwhile, or owned by another user
         found = os.stat(path)
         if stat.S_IMODE(found.st_mode) & _OTHERS and not os.path.islink(path):

@@ -22,12 +22,14 @@ _log: Final = structlog.get_logger("kvstore.node")
 
 
 def check_rebuilds(directory: DataDirectory, rebuilds_max: int) -> None:
-    """Raises ConfigurationError if the data are damaged and the limit of rebuilds is reached."""
+    """Raises ConfigurationError if the data are damaged, and damaged data were already replaced
+    `rebuilds_max` times in a row.
+    """
     damage, rebuilds = directory.damage, directory.rebuilds
     if damage is None or rebuilds < rebuilds_max:
         return
     raise ConfigurationError(
-        f"node {directory.node_id} stays out: its data in {directory.path} are damaged"
+        f"node {directory.node_id} refuses to start: its data in {directory.path} are damaged"
         f" ({damage.reason}), and were rebuilt {rebuilds} times before, without {_hours()} hours in"
         f" a row free of damage since; rebuilds-max is {rebuilds_max}. Its disk is not to be"
         " trusted: start the node with --rejoin and an empty data directory on another disk"
@@ -35,14 +37,18 @@ def check_rebuilds(directory: DataDirectory, rebuilds_max: int) -> None:
 
 
 class RebuildWatch:
-    """Resets the count of rebuilds once the node has run long enough."""
+    """Resets the count of how often damaged data were replaced, once the node has run for
+    `REBUILDS_RESET_S` without damage.
+    """
 
     def __init__(self, directory: DataDirectory, tick_ms: int) -> None:
         self._directory = directory
         self._left_ticks = REBUILDS_FORGOTTEN_S * 1000 // tick_ms
 
     def tick(self) -> None:
-        """Counts one tick. Raises ConfigurationError if the data directory cannot be written."""
+        """Advances the timer, and resets the count when it expires. Raises ConfigurationError if
+        the data directory cannot be written.
+        """
         if self._left_ticks == 0:
             return
         self._left_ticks -= 1

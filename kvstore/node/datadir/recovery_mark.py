@@ -30,7 +30,9 @@ class RecoveryMark:
 
 
 def is_frozen(files: FileSystem, path: str) -> bool:
-    """Returns whether the directory at `path` has a RECOVERY file."""
+    """Returns whether `kvstore recover` has taken the node out of service, that is, whether the
+    directory at `path` has a RECOVERY file.
+    """
     try:
         return files.exists(posixpath.join(path, RECOVERY_NAME))
     except (NotADirectoryError, PermissionError):

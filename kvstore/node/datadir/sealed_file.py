@@ -21,11 +21,11 @@ BYTES_MAX: Final = 1 << 16
 
 
 class Damaged(Exception):
-    """A checksummed file is corrupt. The message is a clause that completes a sentence."""
+    """A checksummed file is corrupt. The message is a clause, such as "it is not JSON"."""
 
 
 def seal(fields: dict[str, object]) -> bytes:
-    """Returns `fields` and their checksum as the content of a file."""
+    """Encodes `fields` as a JSON object that includes their checksum."""
     return (json.dumps({**fields, "crc32c": checksum(fields)}, indent=2) + "\n").encode()
 
 

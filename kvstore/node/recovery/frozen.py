@@ -42,7 +42,8 @@ _log: Final = structlog.get_logger("kvstore.node")
 
 
 async def finish_recovery(settings: NodeSettings, seams: Seams, required: Requirements) -> None:
-    """Returns at once unless the node is frozen, and otherwise once its data are rewritten.
+    """Completes this node's part in `kvstore recover`: waits for the recovery plan, and rewrites
+    the data. Returns at once if no recovery has frozen the node.
 
     Raises the errors of `Node.start`.
     """
@@ -71,7 +72,10 @@ class _FrozenNode:
     server: Server
 
     async def with_storage(self, step: Callable[[Storage, RecoveryMark], Awaitable[None]]) -> None:
-        """Runs `step`, unless the data are damaged. Damaged data are replaced, not recovered."""
+        """Opens the data directory, and calls `step` with it and the content of the RECOVERY file.
+
+        Skips the step if the data are damaged: such data are replaced, not recovered.
+        """
         files = self.seams.files
         with ExitStack() as cleanup:
             storage = Storage(self.settings, self.seams, cleanup)
@@ -146,7 +150,9 @@ class _FrozenNode:
 
 @dataclass(slots=True)
 class _FrozenCalls:
-    """Lets clients find a frozen node and see its state, and refuses all their other calls."""
+    """The RPC handlers of a node that `kvstore recover` has frozen. They serve the cluster map and
+    the node's status, and refuse all other calls.
+    """
 
     recovery: RecoveryService
     required: Requirements
@@ -183,7 +189,9 @@ class _FrozenCalls:
 
 
 def _apply_logs(storage: Storage, own: LocalMember, meta: MetaMachine) -> dict[GroupId, Replica]:
-    """Opens all replicas, and applies their whole logs: any entry may have been acknowledged."""
+    """Opens all replicas, applies their whole logs, and returns them. Even an entry that is not
+    known to be committed may have been acknowledged to a client.
+    """
     maker, engine = storage.maker, storage.engine
     voters = own.begins_with(own.founders)
     replicas = {META_GROUP: maker.make(META_GROUP, member_of(own.me, 0), voters)}

@@ -45,12 +45,15 @@ _EPOCH_MAX: Final = (1 << 32) - (1 << 24)
 
 @dataclass(frozen=True, slots=True)
 class Rewrite:
-    """The state from which all nodes of a recovered cluster start."""
+    """A decoded recovery plan: the state that every node writes to its disk before the recovered
+    cluster starts.
+    """
 
     map: ClusterMap
     access: Access
     term: Term
     committed: frozenset[bytes]
+    """The ids of the prepared transactions that the recovery commits."""
 
     @classmethod
     def of(cls, plan: pb.ThawRequest) -> Rewrite:
@@ -75,7 +78,7 @@ class Rewrite:
             or (old is not None and new.settings != old.settings)
             or any(max(info.members) > REPLICA_MAX or info.is_moving for info in new.partitions)
         ):
-            raise InvalidArgument("the plan has a map that no recovery makes")
+            raise InvalidArgument("the plan's cluster map is not valid for a recovery")
         index = new.recovery_index
         is_ahead = all(
             self.term > each.log.glance()[1]

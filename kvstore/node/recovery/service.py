@@ -40,7 +40,9 @@ class Frozen(KVStoreError):
 
 @dataclass(slots=True)
 class RecoveryService:
-    """Reports what the node holds, and records each step of a recovery in the data directory."""
+    """Serves the RPCs of `kvstore recover`: reports the node's replicas, and records each step of
+    the recovery in the data directory.
+    """
 
     directory: DataDirectory
     files: FileSystem
@@ -127,6 +129,9 @@ class RecoveryService:
         self.on_mark(mark)
 
     def _copy(self, replica: Replica) -> Copy:
+        """Returns the log position and membership of `replica`, and, on a frozen node, its prepared
+        and committed transactions.
+        """
         index, term = replica.log.glance()
         state = replica.state
         revision = 0 if state is None else state.revision

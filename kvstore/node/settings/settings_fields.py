@@ -326,7 +326,7 @@ class SettingsFields(BaseModel):
     @classmethod
     def _check_advertise(cls, value: str) -> str:
         if value and parse_address(value)[0] in ANY_HOST:
-            raise ValueError(f"is {value}, which is no address to connect to")
+            raise ValueError(f"is {value}, which is not an address to connect to")
         return value
 
     @field_validator("join", mode="before")
@@ -400,7 +400,7 @@ class SettingsFields(BaseModel):
                 raise ValueError(f"of {node} {problem}") from problem
             if host in ANY_HOST:
                 raise ValueError(
-                    f"of {node} {address!r} is no address to connect to: {host} is for --listen"
+                    f"of {node} {address!r} is not an address to connect to: {host} is for --listen"
                 )
             if holders.setdefault(address, node) != node:
                 raise ValueError(f"gives {address} to both {holders[address]} and {node}")
@@ -480,10 +480,10 @@ def parse_nodes(text: str) -> dict[str, str]:
 
 
 def too_many_replicas(asked: int, nodes: int) -> str:
-    """Returns a warning if there are fewer nodes than `asked` replicas, or else an empty string."""
+    """Returns a warning if there are fewer `nodes` than `replicas`, or else an empty string."""
     if asked <= nodes:
         return ""
-    return f"replicas is {asked}, and a partition has no more of them than there are nodes: {nodes}"
+    return f"replicas is {asked}, but a partition cannot have more replicas than nodes: {nodes}"
 
 
 def _checked_node_id(value: str) -> str:

@@ -19,7 +19,7 @@ def read_settings(path: Path) -> dict[str, Any]:
     except OSError as problem:
         raise ConfigurationError(f"config file {path}: {problem.strerror}") from problem
     except UnicodeDecodeError as problem:
-        raise ConfigurationError(f"config file {path} is not in UTF-8: save it so") from problem
+        raise ConfigurationError(f"config file {path} is not UTF-8: save it as UTF-8") from problem
     except tomllib.TOMLDecodeError as problem:
         raise ConfigurationError(f"config file {path} is not TOML: {problem}") from problem
     settings: dict[str, Any] = {}

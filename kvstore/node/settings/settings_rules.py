@@ -11,7 +11,7 @@ LOG_BATCH_BYTES_MAX: Final = 256 << 20
 
 
 def check_together(settings: SettingsFields) -> None:
-    """Checks all rules."""
+    """Raises ValueError if settings that are valid individually conflict with each other."""
     _check_cluster(settings)
     _check_ways(settings)
     _check_timers(settings)
@@ -20,6 +20,7 @@ def check_together(settings: SettingsFields) -> None:
 
 
 def _check_ways(settings: SettingsFields) -> None:
+    """Raises ValueError if `peer_via` names a node that is not an initial node."""
     names = ", ".join(settings.initial_nodes)
     strangers = [node for node in settings.peer_via if node not in settings.initial_nodes]
     if strangers:
@@ -48,7 +49,7 @@ def _check_cluster(settings: SettingsFields) -> None:
         )
     elif settings.advertise:
         raise ValueError(
-            f"advertise is {settings.advertise}, and counts only with join: initial-nodes has the"
+            f"advertise is {settings.advertise}, but applies only with join: initial-nodes has the"
             " address of this node"
         )
 
@@ -94,7 +95,7 @@ def _check_timers(settings: SettingsFields) -> None:
         raise ValueError(
             f"election-timeout-ms begins at {settings.election_timeout_ms_min}; it must be at "
             f"least three times heartbeat-ms, {3 * settings.heartbeat_ms}, or one late heartbeat "
-            "costs a leader"
+            "triggers an election"
         )
     if settings.election_timeout_ms_max < settings.election_timeout_ms_min + 2 * settings.tick_ms:
         raise ValueError(

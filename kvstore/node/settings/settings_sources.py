@@ -53,7 +53,7 @@ def _clause(error: Mapping[str, Any]) -> str:
             variable = PREFIX + location[0].upper()
             said = f" is missing: give --{name}, {variable} or {location[0]} in the file"
             if location[0] == "initial_nodes":
-                said += ", or give --join with a node of a cluster that runs"
+                said += ", or give --join with a node of a running cluster"
         case "extra_forbidden":
             meant = nearest(location[0], NodeSettings.model_fields)
             said = " is not a setting" + (f": did you mean {meant}?" if meant else "")

@@ -78,6 +78,9 @@ async def join_if_removed(refused: NodeSettings, seams: Seams) -> NodeSettings |
 
 
 async def _with_data(settings: NodeSettings, identity: Identity, seams: Seams) -> NodeSettings:
+    """Returns the settings for a node that has data: those of an ordinary start, or, if the cluster
+    has removed the node and admits it again, those to join with.
+    """
     cluster_map = await newest_map({*settings.other_addresses, *identity.peers}, seams.open_channel)
     if (
         cluster_map is not None

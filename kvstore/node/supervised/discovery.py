@@ -37,14 +37,14 @@ _TIMEOUT_S: Final = 2.0
 _PAUSE_S: Final = 0.25
 _ROUNDS_PER_WARNING: Final = 120
 _QUIET_ROUNDS: Final = 8
-"""Nothing is logged for this many rounds, which nodes that start together need to find
+"""Nothing is logged for this many attempts, which nodes that start together need to find
 each other."""
 
 _log: Final = structlog.get_logger("kvstore.node")
 
 
 class Peer(Enum):
-    """What the response from an address says about the node there."""
+    """The state of another node during cluster discovery, as its response to a probe shows."""
 
     SILENT = auto()
     SEARCHING = auto()
@@ -148,6 +148,9 @@ async def _ask_all(
 
 
 async def _ask(address: str, founders: int, open_channel: OpenChannel) -> Peer:
+    """Requests the status of the node at `address`, and returns its discovery state. `founders` is
+    the number of initial nodes.
+    """
     try:
         status = await call_once(open_channel(address), STATUS, pb.StatusRequest(), _TIMEOUT_S)
     except CallFailed as error:

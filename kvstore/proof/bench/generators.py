@@ -43,9 +43,9 @@ def fnv1a_64(number: int) -> int:
 
 
 def zeta(items: int, theta: float, begun: int = 0, known: float = 0.0) -> float:
-    """Returns Σ 1/i^θ for i = 1 … `items`, given the sum `known` of the first `begun` terms.
+    """Returns Σ 1/i^θ for i = 1 … `items`, given `known_sum` of the first `known_terms` terms.
 
-    Takes O(items - begun) time.
+    Takes O(items - known_terms) time.
     """
     return known + math.fsum(1.0 / i**theta for i in range(begun + 1, items + 1))
 
@@ -109,7 +109,7 @@ class ScrambledZipfian:
 
 
 class KeyCounter:
-    """Counts the keys: those that were loaded, and those that one client has inserted since.
+    """Tracks which keys exist: those that were preloaded, and those that one client inserted.
 
     Each of several client processes inserts every `stride`-th number, so their inserts never
     collide. Each draws only from the loaded keys and its own. A key may be drawn once its insert
@@ -128,18 +128,18 @@ class KeyCounter:
         """The number of keys that may be drawn."""
 
     def number(self, place: int) -> int:
-        """Returns the key number for position `place` among the keys that this client knows."""
+        """Returns the key number at `position` among the keys that this client knows."""
         beyond = place - self._loaded
         return place if beyond < 0 else self._loaded + self._first + beyond * self._stride
 
     def insert(self) -> int:
-        """Begins an insert, and returns the new key's position, for `number` and `end_insert`."""
+        """Begins an insert, and returns its position, for `key_number` and `end_insert`."""
         place = self._loaded + self._inserted
         self._inserted += 1
         return place
 
     def end_insert(self, place: int) -> None:
-        """Records that the insert at `place` has ended."""
+        """Records that the insert at `position` has ended, so that its key may be drawn."""
         self._ended.add(place)
         while self.count in self._ended:
             self._ended.remove(self.count)

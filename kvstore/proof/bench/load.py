@@ -38,8 +38,9 @@ NextOperation = Callable[[], tuple[Kind, Begin]]
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """Operation n is due n/rate after the start, whether or not earlier ones are done.
+    """The fixed start times of an open-loop load.
 
+    Operation n is due n/rate after the start, whether or not earlier ones are done.
     `first` and `stride` select one client's share: the numbers first, first + stride, and so on.
     """
 
@@ -65,7 +66,7 @@ class Schedule:
 
 @dataclass(frozen=True, slots=True)
 class LoadPlan:
-    """A load's workload, duration and settings."""
+    """The parameters of one benchmark run: its workload, concurrency, data size and duration."""
 
     workload: Workload
     callers: int
@@ -98,7 +99,7 @@ class LoadPlan:
         return [random.randbytes(self.value_bytes) for _ in range(count)]
 
     def next_operations(self, client: AsyncClient) -> list[NextOperation]:
-        """Returns each caller's source of operations."""
+        """Returns, for each concurrent caller, a function that draws its next operation."""
         counter = KeyCounter(self.keys, self.process, self.processes)
         values = cycle(self.values())
         base = (self.seed * self.processes + self.process) * self.callers
@@ -109,7 +110,10 @@ class LoadPlan:
 
 
 class Load:
-    """One run of a plan. `calls` can be read during the run, to show progress."""
+    """Runs a benchmark load in this process, and measures its latency and throughput.
+
+    `calls` can be read during the run, to show progress.
+    """
 
     def __init__(self, plan: LoadPlan, clock_ns: ClockNs = time.perf_counter_ns) -> None:
         """`clock_ns` must advance at the same rate as the event loop's clock."""
@@ -189,7 +193,7 @@ class Load:
 
 
 async def put_all(client: AsyncClient, plan: LoadPlan) -> None:
-    """Puts every key of the load. Errors of the puts propagate."""
+    """Puts every key of `plan`, so that reads find them. Errors of the puts propagate."""
     value = plan.values()[0]
     numbers = iter(range(plan.keys))
 

@@ -103,7 +103,7 @@ def _end_of(bucket: int) -> int:
 
 
 class Outcome:
-    """The measurements of one client, or of several that were combined with `add`."""
+    """The latencies, throughput and failures of one benchmark client, or the sum of several."""
 
     __slots__ = ("batch", "by_kind", "elapsed_s", "failures", "overdue", "per_second")
 

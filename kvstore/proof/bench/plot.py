@@ -37,7 +37,10 @@ _THROUGHPUT: Final = _Panel(400, 580)
 
 
 def plot(title: str, note: str, outcome: Outcome) -> str:
-    """Returns the SVG. `title` and `note` are plain text that says what was measured, and how."""
+    """Returns an SVG image with a benchmark's latency percentiles and throughput over time.
+
+    `title` and `note` are plain text that says what was measured, and how.
+    """
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}"'
         ' font-family="sans-serif" font-size="12" fill="#222">',

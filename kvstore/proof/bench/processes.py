@@ -63,7 +63,7 @@ async def run_processes(
         async with asyncio.timeout(plan.warm_up_s + plan.seconds + timeout_s + GRACE_S):
             outcomes = await asyncio.gather(*(each.outcome(count) for each in members))
     except TimeoutError:
-        raise Unavailable("a client process did not answer in time; what it did is done") from None
+        raise Unavailable("a client process timed out; its writes were not undone") from None
     finally:
         for each in members:
             await each.end()
@@ -71,7 +71,7 @@ async def run_processes(
 
 
 def together(outcomes: Sequence[Outcome]) -> Outcome:
-    """Adds all other outcomes to the first outcome, and returns the sum."""
+    """Adds the measurements of all client processes to those of the first, and returns them."""
     first, *others = outcomes
     for each in others:
         first.add(each)
@@ -88,7 +88,7 @@ async def _spawn() -> Process:
 
 
 class _Member:
-    """One client process, as its parent sees it."""
+    """The parent's handle on one benchmark client process, controlled through its pipes."""
 
     def __init__(self, process: Process, plan: LoadPlan) -> None:
         self._process = process
@@ -132,13 +132,13 @@ class _Member:
         line = await self._process.stdout.readline()
         if not line:
             code = await self._process.wait()
-            raise Unavailable(f"a client process ended with code {code}; see what it wrote")
+            raise Unavailable(f"a client process exited with code {code}; see its error output")
         said: dict[str, Any] = json.loads(line)
         return said
 
 
 def be_process() -> None:
-    """Runs one client process."""
+    """Runs a benchmark client process, which reads its plan from standard input."""
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         try:
             runner.run(_be_process())

@@ -32,7 +32,7 @@ KEY_PREFIX: Final = b"bench/"
 
 @unique
 class Kind(StrEnum):
-    """The kind of an operation."""
+    """The kinds of operation that a benchmark workload mixes."""
 
     READ = "read"
     UPDATE = "update"
@@ -45,7 +45,7 @@ class Kind(StrEnum):
 
 @unique
 class KeyChoice(StrEnum):
-    """How keys are chosen."""
+    """The distribution from which a benchmark workload draws its keys."""
 
     UNIFORM = "uniform"
     ZIPFIAN = "zipfian"
@@ -111,7 +111,7 @@ def key_of(number: int) -> bytes:
 
 
 class Operations:
-    """Generates the operations of one caller."""
+    """Draws the operations of one benchmark caller, in the proportions of its workload."""
 
     __slots__ = (
         "_bounds",

@@ -45,7 +45,7 @@ def output_of(
     """Runs `command` and returns its output.
 
     On a failure or timeout, raises Unavailable with `shown` as the command's name and its last line
-    of output. Without `hears_ctrl_c`, the command finishes even if the user presses Ctrl-C.
+    of output. Unless `hears_ctrl_c` is set, the command finishes even if the user presses Ctrl-C.
     """
     try:
         done = subprocess.run(  # noqa: S603 - no shell, and nothing of it comes from a network
@@ -59,7 +59,7 @@ def output_of(
     except (OSError, subprocess.TimeoutExpired) as problem:
         raise Unavailable(f"{shown} failed: {problem}") from problem
     if done.returncode != 0:
-        last = (done.stderr.strip() or done.stdout.strip() or "it says nothing").splitlines()[-1]
+        last = (done.stderr.strip() or done.stdout.strip() or "no output").splitlines()[-1]
         raise Unavailable(f"{shown} failed: {last}")
     return done.stdout
 
@@ -67,7 +67,7 @@ def output_of(
 def missing() -> str | None:
     """Returns the reason why network namespaces are unavailable, or None."""
     if sys.platform != "linux":
-        return "they are made by Linux only"
+        return "they exist only on Linux"
     if os.geteuid() != 0:
         return "only root may make them: run it as root"
     for name in _NEEDED:

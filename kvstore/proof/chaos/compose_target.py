@@ -31,7 +31,10 @@ class _Container:
 
 
 class ComposeTarget(Target):
-    """Runs a compose file as a separate project. KVSTORE_NODE_ID identifies each node."""
+    """A cluster under test that runs in the containers of a compose file, as its own project.
+
+    The variable KVSTORE_NODE_ID identifies each container's node.
+    """
 
     name = "compose"
 
@@ -122,7 +125,7 @@ class ComposeTarget(Target):
             asked = ["docker", "inspect", "--format", "{{.State.Status}}", container.id]
             state = (await in_thread(_run, asked, _ASK_TIMEOUT_S)).strip()
             if state == "exited":
-                return f"the container of {node} has ended though no fault ended it"
+                return f"the container of {node} exited although no fault stopped it"
         return None
 
     async def _docker(self, *words: str, node: str) -> None:

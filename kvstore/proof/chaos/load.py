@@ -112,6 +112,7 @@ class Load:
             await client.delete_range(prefix=prefix)
 
     async def _ask(self, number: int) -> None:
+        """Runs client `number`, which performs steps of random workloads until the load stops."""
         random = Random(f"chaos {self._seed} client {number}")
         near_cache_bytes = _NEAR_CACHE_BYTES if number % 2 else 0
         async with self.client(None, near_cache_bytes, number) as client:
@@ -127,6 +128,7 @@ class Load:
                     await self._pause(random.expovariate(1 / self._pause_s))
 
     async def _pause(self, pause_s: float) -> None:
+        """Sleeps for `pause_s`, or until the load stops."""
         try:
             async with asyncio.timeout(pause_s):
                 await self._stopping.wait()

@@ -95,9 +95,9 @@ class LocalTarget(ProcessTarget):
         return int(os.environ.get("KVSTORE_ELECTION_TIMEOUT_MS_MAX") or ELECTION_TIMEOUT_MS_DEFAULT)
 
     def refusal(self, part: Part) -> str | None:
-        """Refuses faults that the chosen network or this machine cannot inject."""
+        """Returns why the network or this machine cannot break `part`, or None if they can."""
         if part is Part.SPEED and not self._mesh.can_delay:
-            return "iptables lose packets and do not delay them: use --network proxy"
+            return "iptables can drop packets but not delay them: use --network proxy"
         if part is Part.MEMBERS and not isinstance(self._mesh, ProxyMesh):
             return "a new node has no namespace: use --network proxy"
         return disks_refusal() if part is Part.DISKS else None
@@ -202,11 +202,11 @@ class LocalTarget(ProcessTarget):
         await in_thread(self._disks.fill, self._folder / node)
 
     async def make_room(self, node: str) -> None:
-        """Frees the space that `fill_disk` took."""
+        """Frees the space that `fill_disk` allocated."""
         await in_thread(self._disks.make_room, self._folder / node)
 
     async def move_clocks(self, node: str, move: ClockMove) -> None:
-        """Writes `move` to the node's clock file."""
+        """Makes the node's clocks jump or change their rate, by rewriting its clock file."""
         self._clocks.move(node, move)
 
     def _node_settings(self, *, moves_clocks: bool) -> dict[str, dict[str, str]]:

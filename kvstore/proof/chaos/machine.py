@@ -22,7 +22,7 @@ _STUFFING: Final = "stuffing"
 
 
 class Clocks:
-    """Movable clocks: each running node follows its own clock file."""
+    """The clock files of a local cluster, through which faults skew each node's clocks."""
 
     def __init__(self) -> None:
         self._folder: Path | None = None
@@ -31,7 +31,7 @@ class Clocks:
     def make(self, nodes: Iterable[str], folder: Path) -> dict[str, Path]:
         """Creates `folder` with a clock file per node, set to the machine's time.
 
-        Raises OSError.
+        Returns the path of each node's file. Raises OSError.
         """
         folder.mkdir(parents=True)
         self._folder = folder
@@ -39,7 +39,7 @@ class Clocks:
         return {node: writer.path for node, writer in self._writers.items()}
 
     def move(self, node: str, move: ClockMove) -> None:
-        """Moves the clocks of `node`. Raises OSError."""
+        """Makes the clocks of `node` jump or change their rate. Raises OSError."""
         self._writers[node].move(
             ahead_ns=round(move.ahead_s * _NS_PER_S),
             rate_ppm=round(move.rate * MILLION),
@@ -99,7 +99,7 @@ class SmallDisks:
             os.close(descriptor)
 
     def make_room(self, folder: Path) -> None:
-        """Frees the space that `fill` took."""
+        """Frees the space that `fill` allocated on the disk at `folder`."""
         (folder / _STUFFING).unlink(missing_ok=True)
 
     def unmount(self) -> None:

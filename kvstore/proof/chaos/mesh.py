@@ -16,7 +16,7 @@ CLIENTS: Final = "clients"
 """The name of the load's clients in the mesh. They connect to nodes, never the reverse."""
 
 Pair = tuple[str, str]
-"""A direction: a sender and a receiver."""
+"""One direction of traffic: the names of the sender and the receiver."""
 
 
 def both_ways(one: str, other: str) -> tuple[Pair, Pair]:
@@ -25,13 +25,13 @@ def both_ways(one: str, other: str) -> tuple[Pair, Pair]:
 
 
 class Mesh(ABC):
-    """Controls each direction between local nodes, and between a node and the clients.
+    """Injects network faults between local nodes and clients, in each direction separately.
 
     Methods must be awaited one at a time, and raise Unavailable if they fail.
     """
 
     can_delay = True
-    """Whether `slow` works here."""
+    """Whether this kind of network can delay and throttle traffic."""
 
     @abstractmethod
     async def open(self) -> None:
@@ -43,7 +43,10 @@ class Mesh(ABC):
         return {}
 
     def ways(self, dialler: str) -> dict[str, str]:
-        """Returns, by node, the address at which `dialler` must connect to that node."""
+        """Returns, by node, the address at which `dialler` must connect to that node.
+
+        `dialler` is a node's name or CLIENTS. Nodes that it reaches directly are left out.
+        """
         return {}
 
     @abstractmethod

@@ -109,7 +109,10 @@ class ClockWriter:
     def move(
         self, *, ahead_ns: int = 0, rate_ppm: int = MILLION, wall_offset_ns: int = 0
     ) -> ClockState:
-        """Applies `ClockState.moved` at the current time, writes the new state and returns it."""
+        """Makes the clock jump `ahead_ns`, and sets its rate and its wall clock offset.
+
+        Writes the new state to the clock file, and returns it.
+        """
         self._state = self._state.moved(
             time.monotonic_ns(), ahead_ns=ahead_ns, rate_ppm=rate_ppm, wall_offset_ns=wall_offset_ns
         )
@@ -175,9 +178,13 @@ class MovedClock:
         return (time.time_ns() + self.state.wall_offset_ns) // 1_000_000
 
     def _first(self, path: Path) -> ClockState:
+        """Reads the clock file's state, retrying while it is being written.
+
+        Raises ConfigurationError if it is not a clock file or is damaged.
+        """
         if self._map[: len(_MAGIC)] != _MAGIC:
             raise ConfigurationError(
-                f"clock-file is {path}, which is no clock file: it begins with "
+                f"clock-file is {path}, which is not a clock file: it begins with "
                 f"{self._map[: len(_MAGIC)]!r}, not {_MAGIC!r}"
             )
         for _ in range(_TRIES):
@@ -186,12 +193,12 @@ class MovedClock:
                 return found
             time.sleep(0.001)
         raise ConfigurationError(
-            f"clock-file is {path}, whose checksum does not fit: it is damaged"
+            f"clock-file is {path}, whose checksum does not match: it is damaged"
         )
 
 
 class MovedLoop(uvloop.Loop):
-    """A uvloop event loop whose time and timers follow a MovedClock.
+    """A uvloop event loop whose time and timers follow a clock that chaos tests can skew.
 
     A timer fires when that clock reaches its time, or at once if the clock jumps past it.
     """

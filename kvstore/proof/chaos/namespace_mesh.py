@@ -42,7 +42,7 @@ def check_namespaces() -> None:
 
 
 class NamespaceMesh(Mesh):
-    """Implements `Mesh` with network namespaces and iptables.
+    """Injects network faults with iptables, with each node in its own network namespace.
 
     A process can have only one at a time, because all names are derived from its pid.
     """
@@ -81,7 +81,7 @@ class NamespaceMesh(Mesh):
         await in_thread(self._add, self._plan.cutting(pairs))
 
     async def slow(self, pairs: Sequence[Pair], *, delay_s: float, bytes_per_s: float) -> None:
-        """Raises InvariantViolation: iptables cannot delay packets, as `can_delay` says."""
+        """Raises InvariantViolation, because iptables cannot delay packets."""
         raise InvariantViolation("asked to slow links, which iptables cannot")
 
     async def reset(self, one: str, other: str) -> None:
@@ -123,8 +123,8 @@ class NamespaceMesh(Mesh):
         _remove_all(left)
         for each in left:
             self._tell(
-                f"a run that was killed (pid {each.pid}) had left its network and maybe nodes"
-                " in it: they are removed"
+                f"a run that was killed (pid {each.pid}) left its network behind, perhaps with"
+                " nodes in it; they have been removed"
             )
         plan = NetworkPlan(pid, self._nodes, free_subnet(commands.routes(), pid))
         with self._lock:
@@ -158,15 +158,19 @@ class NamespaceMesh(Mesh):
 
     def _check_going(self) -> None:
         if self._ended:
-            raise Unavailable("the network has been taken away")
+            raise Unavailable("the network has been torn down")
 
 
 def _all_remains() -> list[Remains]:
+    """Returns the namespaces and links of all chaos runs on this machine, grouped by run."""
     return remains(commands.namespaces(), commands.links())
 
 
 def _remove_all(found: Sequence[Remains]) -> None:
-    """Removes as much as possible, then raises Unavailable for the first failure, if any."""
+    """Kills the processes in the given runs' namespaces, and removes namespaces and links.
+
+    Continues after a failure, and raises Unavailable for the first one at the end.
+    """
     first: Unavailable | None = None
     for each in found:
         for namespace in each.namespaces:

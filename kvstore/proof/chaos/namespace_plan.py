@@ -52,7 +52,10 @@ class Rule:
 
 @dataclass(frozen=True, slots=True)
 class NetworkPlan:
-    """One network, with names derived from the run's `pid` and addresses from the /24 `subnet`."""
+    """Generates the `ip` and `iptables` commands for the network namespaces of one chaos run.
+
+    Names are derived from the run's `pid`, and addresses from the /24 `subnet`.
+    """
 
     pid: int
     nodes: tuple[str, ...]
@@ -60,11 +63,11 @@ class NetworkPlan:
 
     @property
     def link(self) -> str:
-        """The name of the tool's end of the link to the hub."""
+        """The name of the veth interface that connects this process's namespace to the bridge."""
         return f"{_PREFIX}{self.pid}"
 
     def namespace(self, name: str) -> str:
-        """Returns the namespace of a node or of the hub."""
+        """Returns the name of the network namespace of a node or of the bridge."""
         return f"{_PREFIX}{self.pid}-{name}"
 
     def address(self, name: str) -> str:
@@ -112,7 +115,7 @@ class NetworkPlan:
         return self._iptables("-A", alike)
 
     def removing(self, alike: Sequence[Rule]) -> Command:
-        """Returns the command that undoes `adding`."""
+        """Returns the iptables command that deletes rules that differ only in their address."""
         return self._iptables("-D", alike)
 
     def _rule(self, pair: Pair, action: tuple[str, ...]) -> Rule:

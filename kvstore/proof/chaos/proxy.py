@@ -32,7 +32,7 @@ _RESET: Final = struct.pack("ii", 1, 0)
 
 
 class Direction:
-    """One direction of all connections between two sides: clear, cut, delayed or throttled.
+    """The faults on the traffic from one sender to one receiver: cut, delayed or throttled.
 
     A cut loses no bytes. They arrive once it is cleared, as if TCP had retransmitted them.
     """
@@ -53,7 +53,7 @@ class Direction:
         return not (self._is_cut or self._delay_s or self._bytes_per_s)
 
     def cut(self) -> None:
-        """Holds back all bytes."""
+        """Holds back all bytes until `clear` is called."""
         self._is_cut = True
         self._tell()
 
@@ -86,12 +86,13 @@ class Direction:
         return max(read_at_s + self._delay_s, self._free_at_s) - self._loop.time()
 
     def _tell(self) -> None:
+        """Wakes the tasks that wait in `admit`, because the faults have changed."""
         changed, self._changed = self._changed, self._loop.create_future()
         changed.set_result(None)
 
 
 class _Connection:
-    """One proxied connection of a link."""
+    """One TCP connection that the proxy relays, subject to the faults of its two directions."""
 
     def __init__(
         self,
@@ -134,6 +135,7 @@ class _Connection:
         self._over.set()
 
     async def _until_over(self, wait: Coroutine[Any, Any, None]) -> None:
+        """Awaits `wait`, or cancels it as soon as the connection is closed or reset."""
         task = asyncio.ensure_future(wait)
         over = asyncio.ensure_future(self._over.wait())
         try:
@@ -149,6 +151,7 @@ class _Connection:
         writer: asyncio.StreamWriter,
         direction: Direction,
     ) -> tuple[asyncio.Task[None], asyncio.Task[None]]:
+        """Starts the two tasks that copy from `reader` to `writer` through a bounded queue."""
         queue: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(_CHUNKS_MAX)
         return (
             group.create_task(_take(reader, queue)),
@@ -161,6 +164,7 @@ class _Connection:
         writer: asyncio.StreamWriter,
         direction: Direction,
     ) -> None:
+        """Writes the queued chunks to `writer` as soon as the faults of `direction` allow."""
         while True:
             read_at_s, chunk = await queue.get()
             await direction.admit(len(chunk), read_at_s)

@@ -44,7 +44,7 @@ class Recorder(Journal):
         return self.endings.total()
 
     def begin(self, operation: Operation, ttl_s: float | None) -> None:
-        """Called when an operation starts. If it sets a TTL, records the key's future expiry.
+        """Records the future expiry of the key, if the starting `operation` sets a TTL.
 
         The history shows the expiry as a delete of unknown outcome. Clocks may jump, so the key may
         expire at any time from now on.
@@ -60,7 +60,11 @@ class Recorder(Journal):
             self._write(end)
 
     def end(self, operation: Operation, answer: Answer, error: str | None) -> None:
-        """Counts the operation and writes it to the history."""
+        """Counts a completed operation and writes it to the history.
+
+        `error` is the class name of its exception, if any. An auth error is recorded as a
+        violation, because the load's clients have all permissions.
+        """
         self.endings[operation.outcome] += 1
         if operation.is_read and operation.is_ok:
             self.reads[operation.level] += 1
@@ -68,7 +72,7 @@ class Recorder(Journal):
         if error is not None and error != Fenced.__name__:
             self.errors[error] += 1
         if error in _SHUT_OUT:
-            detail = f"client {operation.client} may do all, and is told {error}"
+            detail = f"client {operation.client} has all permissions, but got {error}"
             self.event("violation", promise=PERMISSIONS, detail=detail)
         self._write(operation)
 
@@ -77,7 +81,7 @@ class Recorder(Journal):
             self._history.write(line + "\n")
 
     def event(self, event: str, at_ns: int | None = None, **fields: object) -> None:
-        """Records a cluster event that happened now or at `at_ns`."""
+        """Appends an event to events.jsonl, with the time `at_ns` or else the current time."""
         record = {"at_ns": self.now_ns() if at_ns is None else at_ns, "event": event, **fields}
         self._events.write(json.dumps(record, ensure_ascii=False) + "\n")
 

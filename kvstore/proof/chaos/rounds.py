@@ -52,10 +52,11 @@ def schedule(
 
 @dataclass(slots=True)
 class Summary:
-    """The figures of a run. Recovery times are in milliseconds."""
+    """The counts and recovery times of a chaos run. The field names appear in JSON output."""
 
     operations: int = 0
     done: int = 0
+    """The number of operations that succeeded."""
     refused: int = 0
     """The number of operations that definitely had no effect."""
     unknown: int = 0
@@ -65,9 +66,9 @@ class Summary:
     """Injected faults, by kind."""
     errors: Counter[str] = field(default_factory=Counter)
     since_begin_ms: list[float] = field(default_factory=list)
-    """The times from a fault's start until all partitions took writes again, during the fault."""
+    """The times from a fault's start until all partitions accepted writes, during the fault."""
     since_end_ms: list[float] = field(default_factory=list)
-    """The times from a fault's end until all partitions took writes again."""
+    """The times from a fault's end until all partitions accepted writes again."""
     election_timeout_ms: int = 0
     permissions_checked: int = 0
     """How often a user was correctly allowed or denied access."""
@@ -78,7 +79,7 @@ class Summary:
     trouble: str | None = None
     """Why the run ended early or its result is incomplete; None if all went well."""
     read_back: bool = False
-    """Whether everything was read back."""
+    """Whether all keys were read back at the end of the run."""
 
 
 def quantile(values: Sequence[float], fraction: float) -> float | None:
@@ -115,9 +116,9 @@ class Rounds:
         """A description of the active fault, or empty if there is none."""
 
     async def run(self, round_: Round, wait: WaitUntil) -> None:
-        """Injects one fault, heals it, and waits for the cluster to recover.
+        """Injects one fault, holds it by awaiting `wait`, heals it, and waits for recovery.
 
-        Raises KVStoreError if it does not.
+        Raises KVStoreError if the cluster does not recover.
         """
         scene = Scene(self._target, round_, self._watcher.leading, self.whole, self._note)
         fault, name = round_.kind(scene), round_.kind.name
@@ -146,7 +147,10 @@ class Rounds:
         await self.heal(round_.number)
 
     async def heal(self, number: int = 0) -> None:
-        """Undoes the active fault, if any, and waits until the cluster has recovered."""
+        """Undoes the active fault, if any, and waits until the cluster has recovered.
+
+        `number` is the round for which the recovery time is recorded.
+        """
         fault, self._fault = self._fault, None
         if fault is None:
             return
@@ -164,19 +168,19 @@ class Rounds:
         self.now = ""
 
     async def whole(self) -> None:
-        """Waits until every partition has taken a new write, and every node has caught up.
+        """Waits until every partition has accepted a new write, and every node has caught up.
 
         Raises Unavailable if that takes too long.
         """
         watch = self._prober.watch()
         wholeness = Wholeness(self._target.nodes)
         deadline_s = time.monotonic() + RECOVERY_S_MAX
-        missing = "the writes of some partition"
+        missing = "a partition accepts no writes"
         while not watch.done.done() or (missing := wholeness.missing(await self._watcher.look())):
             await self.check()
             if time.monotonic() > deadline_s:
                 raise Unavailable(
-                    f"the cluster was not whole again within {RECOVERY_S_MAX:.0f} s: {missing}"
+                    f"the cluster did not recover within {RECOVERY_S_MAX:.0f} s: {missing}"
                 )
             await asyncio.sleep(_POLL_S)
         self._watcher.is_calm = self._fault is None
@@ -188,6 +192,10 @@ class Rounds:
             raise Unavailable(fallen)
 
     def _recovered(self, number: int, since: str, watch: Watch, into: list[float]) -> None:
+        """Records the recovery time that `watch` measured, as an event and in the list `into`.
+
+        `since` is "begin" or "end": the point of the fault from which it was measured.
+        """
         after_ms = round(watch.done.result(), 1)
         into.append(after_ms)
         at_ns = watch.since_ns + int(after_ms * 1e6)

@@ -37,7 +37,7 @@ _TOKENS_FOLDER: Final = "tokens"
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The options of a run."""
+    """The options of a chaos run: its workloads, kinds of fault, clients and duration."""
 
     command: tuple[str, ...]
     """The command line that repeats the run."""
@@ -93,9 +93,10 @@ class Run:
         return max(0.0, self.began_s + self.plan.duration_s - time.monotonic())
 
     async def run(self) -> Summary:
-        """Performs the run. The summary reports a cluster that does not recover.
+        """Starts the cluster, injects faults under load, cleans up, and returns the summary.
 
-        Raises ConfigurationError or OSError if the run cannot begin.
+        A cluster that does not recover is reported in the summary. Raises ConfigurationError or
+        OSError if the run cannot begin.
         """
         self._write_plan()
         parts = frozenset(kind.breaks for kind in self.plan.kinds)
@@ -117,6 +118,7 @@ class Run:
         return self.summary
 
     async def _loaded(self) -> None:
+        """Starts the clients and monitors, injects the faults, and reads all keys back."""
         plan, target = self.plan, self.target
         async with AsyncExitStack() as stack:
             self.phase = "preparing"
@@ -166,7 +168,7 @@ class Run:
             self.summary.needless_elections = watcher.needless
             if watcher.needless > _NEEDLESS_MAX * partitions:
                 self.summary.trouble = self.summary.trouble or (
-                    f"leaders were elected {watcher.needless} times while no fault was on"
+                    f"leaders were elected {watcher.needless} times while no fault was active"
                 )
 
     async def _open_users(self) -> RunUsers | None:
@@ -182,7 +184,7 @@ class Run:
 
     async def _break(self, rounds: Rounds, load: Load) -> None:
         """Injects faults until the time is up. The last one may still need healing."""
-        self.phase = "waiting for a whole cluster"
+        self.phase = "waiting for a healthy cluster"
         await rounds.whole()
         self.phase = "running"
         self.began_s = time.monotonic()
@@ -198,7 +200,7 @@ class Run:
         await rounds.check()
 
     async def _survived(self, work: Awaitable[None]) -> None:
-        """Awaits `work`, and catches any KVStoreError. The summary reports the run's first one."""
+        """Awaits `work`. A KVStoreError is not raised; the run's first one goes in the summary."""
         try:
             await work
         except KVStoreError as problem:
@@ -211,12 +213,14 @@ class Run:
                 await self._stop.wait()
 
     async def _tell(self) -> None:
+        """Records the error counts and flushes the run's files every second, until cancelled."""
         while True:
             await asyncio.sleep(_TELL_EVERY_S)
             self.recorder.tell_errors()
             self.recorder.flush()
 
     def _count(self) -> None:
+        """Copies the recorder's counts to the summary, and flags a run with incomplete results."""
         endings, summary = self.recorder.endings, self.summary
         summary.operations = self.recorder.operations
         summary.done = endings[Ending.OK]
@@ -225,7 +229,7 @@ class Run:
         summary.reads.update(self.recorder.reads)
         summary.errors.update(self.recorder.errors)
         if summary.trouble is None and not summary.done:
-            summary.trouble = "not one operation was done: there is nothing to judge"
+            summary.trouble = "no operation succeeded: there is nothing to judge"
         elif summary.trouble is None and not (summary.read_back or summary.interrupted):
             summary.trouble = "not everything could be read back in the end"
 

@@ -19,7 +19,7 @@ _OPEN_TIMEOUT_S: Final = 10.0
 
 
 class ProcessTarget(Target):
-    """A cluster of processes on this machine."""
+    """The base class of clusters under test whose nodes are processes on this machine."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -71,7 +71,7 @@ class ProcessTarget(Target):
         for node in self.nodes:
             if node not in self._ended and self.cluster.process_state(node) is ProcessState.DOWN:
                 last = self.cluster.logs(node, _LOG_LINES_SHOWN).rstrip()
-                return f"{node} has ended though no fault ended it; its log ends with:\n{last}"
+                return f"{node} exited although no fault stopped it; its log ends with:\n{last}"
         return None
 
     def logs(self) -> Sequence[Path]:
@@ -142,13 +142,13 @@ class RunningTarget(ProcessTarget):
         """
         if not self._owned:
             return (
-                f"the cluster at {self._endpoints} is not this run's own, and is harmed only with "
+                f"the cluster at {self._endpoints} was not started by this run, so faults need "
                 "--i-own-this-cluster"
             )
         if part is not Part.PROCESSES:
             return (
-                "of a running cluster only the processes are within reach, not its network, its "
-                "clocks and its data; leave --endpoints out for a cluster that this command starts "
+                "faults can reach only the processes of a running cluster, not its network, "
+                "clocks or data; leave --endpoints out for a cluster that this command starts "
                 "itself"
             )
         if self._data_dir is None:

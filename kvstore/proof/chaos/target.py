@@ -21,7 +21,7 @@ ELECTION_TIMEOUT_MS_DEFAULT: Final = 1200
 
 @unique
 class Part(Enum):
-    """A part of a cluster that faults break."""
+    """A part of a cluster that a kind of fault breaks, and that a target may support or not."""
 
     PROCESSES = auto()
     PLUGS = auto()
@@ -66,9 +66,10 @@ class ClockMove:
 
 
 class Target(ABC):
-    """The cluster under test. Faults break only the parts that `refusal` allows.
+    """The interface through which faults act on the cluster under test.
 
-    Methods must be awaited one at a time, and raise ConfigurationError or Unavailable.
+    Faults break only the parts for which `why_unsupported` returns None. Methods must be awaited
+    one at a time, and raise ConfigurationError or Unavailable.
     """
 
     name: ClassVar[str]
@@ -117,7 +118,7 @@ class Target(ABC):
 
     @abstractmethod
     async def open(self, parts: frozenset[Part], folder: Path) -> None:
-        """Prepares `parts` for faults.
+        """Prepares the cluster so that faults can break `parts`.
 
         A target that owns its cluster starts it, with its data in `folder`. The folder is created
         here and removed by `close`.
@@ -125,7 +126,7 @@ class Target(ABC):
 
     @abstractmethod
     async def close(self) -> None:
-        """Undoes `open`, and leaves nothing behind."""
+        """Stops what `open` started, and removes its data."""
 
     @abstractmethod
     def end_now(self) -> None:
@@ -152,11 +153,11 @@ class Target(ABC):
         self._cannot(f"wipe {node}")
 
     async def pause(self, node: str) -> None:
-        """Freezes a node."""
+        """Suspends a node's process, as SIGSTOP does."""
         self._cannot(f"pause {node}")
 
     async def resume(self, node: str) -> None:
-        """Resumes a frozen node."""
+        """Resumes a node that `pause` suspended."""
         self._cannot(f"resume {node}")
 
     async def cut_off(self, node: str) -> None:
@@ -172,11 +173,11 @@ class Target(ABC):
         self._cannot(f"fill the disk of {node}")
 
     async def make_room(self, node: str) -> None:
-        """Frees the space that `fill_disk` took."""
+        """Frees the space that `fill_disk` used up on a node's disk."""
         self._cannot(f"empty the disk of {node}")
 
     async def move_clocks(self, node: str, move: ClockMove) -> None:
-        """Moves the clocks of a node, relative to their current time."""
+        """Makes a node's clocks jump or change their rate, as `move` specifies."""
         self._cannot(f"move the clocks of {node}")
 
     async def renew_certificate(self, node: str) -> None:
@@ -212,4 +213,4 @@ class Target(ABC):
         return ()
 
     def _cannot(self, what: str) -> NoReturn:
-        raise InvariantViolation(f"asked to {what}, which `refusal` should have refused")
+        raise InvariantViolation(f"asked to {what}, which this target does not support")

@@ -1,8 +1,8 @@
-"""The users of a secure cluster: the load's clients, and visitors whose permissions change.
+"""The users of a secure cluster: the load's clients, and probe users whose permissions change.
 
 Each client reads its token from a file, which is rotated in the documented way. Rotation must not
-disturb any client. Node certificates are renewed too. Meanwhile, visitors lose and regain their
-permissions, and check each time that all nodes enforce the change.
+disturb any client. Node certificates are renewed too. Meanwhile, probe users lose and regain
+their permissions, and check each time that all nodes enforce the change.
 """
 
 from __future__ import annotations
@@ -61,11 +61,11 @@ class RunUsers:
 
     @property
     def checks(self) -> int:
-        """How often a test user was correctly allowed or denied access."""
+        """How often a probe user was correctly allowed or denied access."""
         return sum(sum(visitor.checked.values()) for visitor in self._visitors)
 
     async def open(self) -> None:
-        """Creates all users."""
+        """Creates the load's users with their role and token files, and the probe users."""
         self._folder.mkdir(mode=0o700)
         async with self._target.client(timeout_s=_TIMEOUT_S) as client:
             users = Users(client)
@@ -78,7 +78,7 @@ class RunUsers:
                 await insist(partial(introduce, users, visitor))
 
     async def run(self) -> None:
-        """Keeps changing permissions, tokens and certificates while test users check their access.
+        """Keeps changing permissions, tokens and certificates while probe users test their access.
 
         Runs until it is cancelled.
         """
@@ -96,6 +96,7 @@ class RunUsers:
     async def _again(
         self, every_s: tuple[float, float], work: Callable[[], Coroutine[Any, Any, None]]
     ) -> None:
+        """Runs `work` again and again, after random pauses in the range `every_s`."""
         while True:
             await asyncio.sleep(self._random.uniform(*every_s))
             await work()
@@ -130,6 +131,7 @@ class RunUsers:
         await self._target.renew_certificate(self._random.choice(self._target.nodes))
 
     async def _visit(self, visitor: Visitor) -> None:
+        """Keeps checking that the cluster enforces a probe user's current permissions."""
         while True:
             token = visitor.token
             async with self._client(token) as client:
@@ -153,4 +155,5 @@ class RunUsers:
         )
 
     def _reaches(self, _node: str, since_s: float) -> bool:
+        """Returns whether no fault has disturbed the network since the loop time `since_s`."""
         return self.connected_since_s() <= since_s

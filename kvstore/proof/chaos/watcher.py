@@ -24,7 +24,7 @@ _WATCHES_MAX: Final = 3
 
 
 class Watcher:
-    """Polls the nodes for their leaders, and records the changes.
+    """Polls which node leads each partition, records changes, and counts needless elections.
 
     A recovered cluster without an active fault has no reason to hold an election, except to return
     leadership to a partition's preferred node.
@@ -46,13 +46,16 @@ class Watcher:
         """The number of leader changes so far, over all partitions."""
 
     async def run(self) -> None:
-        """Polls until it is cancelled."""
+        """Polls the leaders periodically, until it is cancelled."""
         while True:
             await self.look()
             await asyncio.sleep(_LOOK_EVERY_S)
 
     async def look(self) -> ClusterStatus | None:
-        """Polls once, and returns the status, or None if no node responded."""
+        """Fetches the cluster's status, and records any leader changes.
+
+        Returns the status, or None if no node responded.
+        """
         try:
             status = await self._client.status(timeout_s=_LOOK_TIMEOUT_S)
         except KVStoreError:
@@ -127,7 +130,7 @@ class Wholeness:
 
 
 class Watch:
-    """Waits until every partition has acknowledged a write that began after `since_ns`."""
+    """Times a recovery: until every partition acknowledges a write that began after `since_ns`."""
 
     __slots__ = ("_waiting", "done", "since_ns")
 
@@ -138,7 +141,7 @@ class Watch:
         """Resolves to the elapsed time in milliseconds."""
 
     def on_written(self, partition: int, invoked_ns: int) -> None:
-        """Records an acknowledged write."""
+        """Records that `partition` acknowledged a write. The last partition resolves `done`."""
         if invoked_ns >= self.since_ns:
             self._waiting.discard(partition)
             if not self._waiting and not self.done.done():
@@ -162,14 +165,14 @@ class Prober:
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
-        """Starts writing."""
+        """Starts one task per partition, which keeps writing that partition's key."""
         self._tasks = [
             asyncio.create_task(self._write(partition, key))
             for partition, key in enumerate(self._keys)
         ]
 
     def watch(self) -> Watch:
-        """Starts measuring a recovery time from now."""
+        """Returns a timer that runs from now until every partition has accepted a new write."""
         watch = Watch(len(self._keys), time.monotonic_ns())
         self._watches = [each for each in self._watches if not each.done.done()][-_WATCHES_MAX:]
         self._watches.append(watch)
@@ -195,7 +198,7 @@ class Prober:
 
 
 def probe_keys(prefix: bytes, partitions: int) -> list[bytes]:
-    """Returns one key for each partition."""
+    """Returns one key with `prefix` for each partition, in order of partition number."""
     found: dict[int, bytes] = {}
     number = 0
     while len(found) < partitions:

@@ -18,24 +18,28 @@ from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.operation import Ending, Kind, Operation
 
 _MOVE: Final = re.compile(rb"(\d+) from (\d+) to (\d+)")
-"""An amount, and the positions of two accounts in a read of the bank."""
+"""The input of a transfer: the amount, and the indexes of the source and target accounts."""
 _BETWEEN_MAX: Final = 30
 """A finding lists at most this many transfers between two reads; more would not help."""
 
 Moves = dict[int, list[Valued]]
-"""By account: each transfer, with the amount that it added to the account."""
+"""By account index: each transfer, with the (signed) amount that it added to the account."""
 Read = tuple[Operation, list[int]]
 """A read of a bank, with the balance of each account."""
 
 
 def judge_bank(operations: Sequence[Operation], total: int) -> list[Finding]:
-    """Returns findings for reads that do not sum to `total`, or fit no order of transfers."""
+    """Checks the history of one bank, and returns the violations found.
+
+    A read is wrong if its balances do not sum to `total`, or if no order of the transfers can
+    produce them.
+    """
     findings = []
     reads: list[Read] = []
     for read in _reads(operations):
         numbers = _numbers(read.outputs or ())
         if numbers is None:
-            findings.append(Finding("bank", "an account holds what is no number", (read,)))
+            findings.append(Finding("bank", "an account's balance is not a number", (read,)))
         elif sum(numbers) != total:
             detail = f"the accounts add up to {sum(numbers)}, not to {total}"
             findings.append(Finding("bank", detail, (read,)))
@@ -47,9 +51,10 @@ def judge_bank(operations: Sequence[Operation], total: int) -> list[Finding]:
 
 
 def usual_total(operations: Iterable[Operation]) -> tuple[int, int, int] | None:
-    """Returns the most common total, the number of reads with it, and the number of all reads.
+    """Infers a bank's total: the sum of balances that most of its reads show.
 
-    Ties go to the total seen first. Returns None if no read gives a total.
+    Returns that total, the number of reads that show it, and the number of all reads. Ties go to
+    the total seen first. Returns None if no read gives a total.
     """
     every = [_numbers(read.outputs or ()) for read in _reads(operations)]
     sums = Counter([sum(numbers) for numbers in every if numbers is not None])
@@ -60,7 +65,7 @@ def usual_total(operations: Iterable[Operation]) -> tuple[int, int, int] | None:
 
 
 def _reads(operations: Iterable[Operation]) -> list[Operation]:
-    """Returns the successful linearizable reads, in order of invocation."""
+    """Returns the successful linearizable reads of all balances, in order of invocation."""
     reads = [
         each
         for each in operations
@@ -113,8 +118,8 @@ def _judge_account(account: int, moves: list[Valued], reads: Iterable[Read]) -> 
         elif at_least[0] > most[0] or at_most[0] < least[0]:
             earlier = most[1] if at_least[0] > most[0] else least[1]
             detail = (
-                f"account {account} held {found}; by what was transferred since an earlier read it"
-                f" can have held {least[0] + low} to {most[0] + high} only"
+                f"account {account} held {found}; given the transfers since an earlier read, it"
+                f" must have held {least[0] + low} to {most[0] + high}"
             )
             findings.append(Finding("bank", detail, _shown(earlier, moves, read)))
             least, most = at_least, at_most
@@ -128,7 +133,10 @@ def _amount(bound: tuple[int, Operation]) -> int:
 
 
 def _shown(earlier: Operation, moves: Iterable[Valued], read: Operation) -> tuple[Operation, ...]:
-    """Returns both reads, and the transfers that may lie between them if there are only a few."""
+    """Returns the operations to show for two reads of a bank that contradict each other.
+
+    These are both reads and, if there are only a few, the transfers that may lie between them.
+    """
     end_ns = read.returned_ns or read.invoked_ns
     between = [
         each

@@ -17,7 +17,7 @@ from kvstore.proof.judge.stream import Stream, position_of, stream_from_record, 
 
 @unique
 class Feature(StrEnum):
-    """The features that calls use. The values appear in history files."""
+    """A kvstore feature that a call of the mixed workload uses. Values appear in history files."""
 
     PUT = "put"
     DELETE = "delete"
@@ -84,7 +84,7 @@ class Refusal(StrEnum):
 
 @dataclass(slots=True)
 class Access:
-    """One action on one key, with its result where the caller learned it."""
+    """What a call of the mixed workload did with one key, and the result if the caller got one."""
 
     action: Action
     key: bytes
@@ -104,7 +104,10 @@ class Access:
 
 @dataclass(slots=True)
 class Call:
-    """One client call. The workload fills it in while the call is in flight."""
+    """One client call of the mixed workload, which uses all features on the same keys.
+
+    The workload fills in the results while the call is in flight.
+    """
 
     features: tuple[Feature, ...] = ()
     accesses: list[Access] = field(default_factory=list)
@@ -113,7 +116,7 @@ class Call:
     """Whether the call is a cross-partition transaction."""
     is_session_read: bool = False
     staleness_s: float | None = None
-    """The bound of a stale read."""
+    """For a stale read, the maximum age of the data that it accepts; otherwise None."""
     revisions: Mapping[int, int] = field(default_factory=dict)
     """By partition, the revision at which the call reported reading."""
     fence: Fence | None = None
@@ -126,13 +129,13 @@ class Call:
     stream: Stream | None = None
     """What a watch delivered."""
     is_reference: bool = False
-    """Whether the stream is part of the reference: the recorded change stream used for judging.
+    """Whether `stream` is part of the reference stream, against which all calls are checked.
 
     Such a stream covers all keys. Together with the earlier parts, it contains every write that
     took effect before this call began.
     """
     limit_s: float | None = None
-    """The call must succeed within this time, because the cluster is healthy."""
+    """The time within which the call must succeed; set only while the cluster is healthy."""
 
     @property
     def writes(self) -> list[Access]:
@@ -141,7 +144,7 @@ class Call:
 
     @property
     def is_linearizable(self) -> bool:
-        """Whether the call takes effect between its start and its end."""
+        """Whether the call must be linearizable, which all but session and stale reads are."""
         return not self.is_session_read and self.staleness_s is None
 
     def by_key(self) -> dict[bytes, list[Access]]:
@@ -163,9 +166,11 @@ def call_from_record(record: Record, name: str) -> Call:
 
 
 _Readers = Mapping[str, Callable[[Record, str], Any]]
+"""By field name, the function that parses that field of a JSON object."""
 
 
 def _to_record(value: object, readers: _Readers, default: object = None) -> dict[str, object]:
+    """Returns the attributes named in `readers` as JSON, except those equal to `default`'s."""
     found = {name: getattr(value, name) for name in readers}
     return {
         name: _to_json(each) for name, each in found.items() if each != getattr(default, name, None)
@@ -188,6 +193,11 @@ def _to_json(value: object) -> object:
 
 
 def _from_record(value: object, readers: _Readers, what: str, *required: str) -> dict[str, Any]:
+    """Parses the JSON object `value` with `readers`, and returns its fields by name.
+
+    Raises ValueError, calling the object a `what`, if a field is unknown or a `required` one is
+    missing.
+    """
     if not isinstance(value, dict) or not set(required) <= value.keys() <= readers.keys():
         raise ValueError(f"{fields.shown(value)} is no {what}; its fields are {', '.join(readers)}")
     return {name: readers[name](value, name) for name in value}

@@ -22,7 +22,7 @@ from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.operation import Ending, Kind, Operation
 
 Valued = tuple[Operation, int]
-"""A read with its result, or an increment with its amount."""
+"""An operation and a number: the value that a read returned, or the amount of an increment."""
 
 _BETWEEN_MAX: Final = 30
 
@@ -60,15 +60,16 @@ def explain_read(
     most, least = held + _sum(possible), held + _sum(certain)
     head = f"it held {found} after it had held {held}"
     if found > most and len(possible) <= _BETWEEN_MAX:
-        detail = f"{head}; what can have come between adds up to {most - held} only"
+        detail = f"{head}; the increments in between add up to at most {most - held}"
         return Finding("counter", detail, _shown(before, possible, operation))
     if found < least and len(certain) <= _BETWEEN_MAX:
-        detail = f"{head}; what came between for certain adds up to {least - held}"
+        detail = f"{head}; the increments in between add up to at least {least - held}"
         return Finding("counter", detail, _shown(before, certain, operation))
     return None
 
 
 def _shown(before: Operation, between: Sequence[Valued], read: Operation) -> tuple[Operation, ...]:
+    """Returns two reads and the increments between them, in order of invocation."""
     every = (before, *[each for each, _amount in between], read)
     return tuple(sorted(every, key=lambda each: each.invoked_ns))
 
@@ -82,9 +83,10 @@ def _precedes(first: Operation, second: Operation) -> bool:
 
 
 def judge_counter(operations: Sequence[Operation]) -> list[Finding]:
-    """Returns findings for reads that are too low, too high, or lower than an earlier read.
+    """Checks the history of one counter, and returns the violations found.
 
-    Raises ConfigurationError if an amount is not a decimal number.
+    A read is wrong if it is too low, too high, or lower than an earlier read. Raises
+    ConfigurationError if an increment's amount is not a decimal number.
     """
     increments = [
         (each, _amount(each))
@@ -109,7 +111,7 @@ def judge_counter(operations: Sequence[Operation]) -> list[Finding]:
             explained += 1
             finding = explain_read((read, found), reads, increments)
         held = to_cell(read.output or b"") if found is None else found
-        detail = f"it held {held}; it can have held {low} to {high} only"
+        detail = f"it held {held}; it must have held {low} to {high}"
         findings.append(finding or Finding("counter", detail, (read,)))
     if not bounds.may_fall:
         findings.extend(_fallen([*reads, *((each, came_to) for each, _by, came_to in sums)]))
@@ -123,21 +125,22 @@ def _judge_sums(sums: Sequence[tuple[Operation, int, int]], bounds: Bounds) -> l
         low, high = bounds.of(each)
         low, high = low + max(by, 0), high + min(by, 0)
         if not low <= came_to <= high:
-            detail = f"an increment came to {came_to}; it can have come to {low} to {high} only"
+            detail = f"an increment returned {came_to}; it must have returned {low} to {high}"
             findings.append(Finding("counter", detail, (each,)))
     if not bounds.may_fall:
         for one, other in pairwise(sorted(sums, key=lambda each: each[2])):
             if other[2] - other[1] < one[2]:
-                detail = f"increments came to {one[2]} and to {other[2]}: one of them is lost"
+                detail = f"increments returned {one[2]} and {other[2]}: one of them is lost"
                 findings.append(Finding("counter", detail, (one[0], other[0])))
     return findings
 
 
 def _came_to(increment: Operation) -> int:
+    """Returns the new total that an increment reported. Raises ConfigurationError if invalid."""
     number = number_of(increment.output or b"")
     if number is None:
         raise ConfigurationError(
-            f'output of increment is "{to_cell(increment.output or b"")}", which is no number'
+            f'output of increment is "{to_cell(increment.output or b"")}", not a number'
         )
     return number
 
@@ -181,7 +184,11 @@ class _Steps:
 
 
 class Bounds:
-    """The range of values that a counter starting at 0 can have during a read."""
+    """Computes the lowest and highest value that a counter can have had during a read.
+
+    The counter starts at 0. Increments acknowledged before the read began must count, and others
+    that began before it ended may count.
+    """
 
     def __init__(self, rises: Sequence[Valued]) -> None:
         self.may_fall = any(n < 0 for _each, n in rises)
@@ -200,6 +207,7 @@ class Bounds:
 
 
 def _amount(increment: Operation) -> int:
+    """Returns the amount that an increment adds. Raises ConfigurationError if it is invalid."""
     number = number_of(increment.input or b"0")
     if number is None:
         raise ConfigurationError(

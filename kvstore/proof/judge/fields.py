@@ -22,7 +22,7 @@ def integer(record: Record, name: str) -> int:
 
 
 def optional(read: Callable[[Record, str], T], record: Record, name: str) -> T | None:
-    """Returns the result of `read`, or None where the field is null or missing."""
+    """Parses the field `name` with `read`, or returns None if the field is null or missing."""
     return None if record.get(name) is None else read(record, name)
 
 
@@ -103,7 +103,10 @@ def parsed(line: str | bytes) -> dict[str, object]:
 
 
 def wrong(record: Record, name: str, kind: str) -> ValueError:
-    """Returns the error for a field that is missing or is not `kind`."""
+    """Returns the error for a field that is missing or invalid.
+
+    `kind` describes the expected value, such as "a list".
+    """
     if name not in record:
         return ValueError(f"field {name} is missing; it has to be {kind}")
     return ValueError(f"{name} is {shown(record[name])}, not {kind}")

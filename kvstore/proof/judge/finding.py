@@ -27,15 +27,15 @@ def operations_table(operations: Sequence[Operation]) -> str:
 
 
 def operation_rows(operations: Sequence[Operation]) -> list[tuple[str, ...]]:
-    """Returns the rows that go under HEADER."""
+    """Returns one table row per operation: client, request, response, start and end time."""
     start_ns = min([operation.invoked_ns for operation in operations], default=0)
     return [_row(operation, start_ns) for operation in operations]
 
 
 def question(operation: Operation) -> str:
-    """Formats the request, such as `cas "k": "1" → "2"`.
+    """Formats an operation's request for display, such as `cas "k": "1" → "2"`.
 
-    A read that is not linearizable also shows its level: `session get "k"`.
+    A read that is not linearizable also shows its consistency level: `session get "k"`.
     """
     if operation.call is not None:
         return _call(operation.call)
@@ -48,7 +48,7 @@ def question(operation: Operation) -> str:
 
 
 def short_question(operation: Operation) -> str:
-    """Formats the request without its key, such as `cas "1" → "2"`."""
+    """Formats an operation's request without its key, such as `cas "1" → "2"`."""
     if operation.call is not None:
         return _call(operation.call)
     return f"{operation.op.value} {_arguments(operation)}".rstrip()
@@ -92,7 +92,7 @@ def _access(access: Access) -> str:
 
 
 def answer(operation: Operation) -> str:
-    """Formats the response, as far as the client knows it."""
+    """Formats an operation's result for display, or "fail" or "unknown" if it has none."""
     if operation.outcome is not Ending.OK:
         return str(operation.outcome.value)
     told = "ok"
@@ -161,13 +161,14 @@ class Finding:
     """A violated guarantee, and the evidence for it in a history."""
 
     promise: str
+    """The name of the violated guarantee, such as "register" or "monotonic reads"."""
     detail: str
     operations: tuple[Operation, ...]
     """The few operations that prove the finding; empty if no counterexample was searched for."""
     key: bytes | None = None
     """The key of the object, or None if the finding is not about a single object."""
     until_ns: int | None = None
-    """The responses up to this time suffice for the violation. Later responses count as unknown."""
+    """The time by which the responses conflict, if known. Later responses count as unknown."""
     reasons: tuple[str, ...] = ()
     """Sentences that explain the contradiction, referring to operations by their position."""
 

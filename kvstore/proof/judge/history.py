@@ -42,11 +42,11 @@ _STEP_FIELDS: Final = frozenset({"op", "key", "value"})
 
 @dataclass(slots=True)
 class History:
-    """A collection of operations. Only their times matter, not their order in the list."""
+    """The recorded operations of all clients. Only their times matter, not their list order."""
 
     operations: list[Operation] = field(default_factory=list)
     missing_end: str | None = None
-    """The reason why further operations are missing; None if the history is complete."""
+    """Why the end of the history is missing, or None if the history is complete."""
 
     def add(self, operation: Operation) -> None:
         """Adds an operation."""
@@ -85,7 +85,10 @@ class History:
 
     @classmethod
     def read(cls, path: Path) -> History:
-        """Reads a file whose last line may be torn. Raises ConfigurationError or OSError."""
+        """Reads a history file, skipping a last line that was only partly written.
+
+        Raises ConfigurationError for an invalid line, or OSError.
+        """
         with path.open("rb") as file:
             return cls.parse(file, str(path), may_be_torn=True)
 
@@ -214,7 +217,7 @@ def _steps(record: Record, name: str) -> tuple[Step, ...]:
 
 def _step(value: object) -> Step:
     if not isinstance(value, dict) or value.keys() != _STEP_FIELDS:
-        raise ValueError(f"{fields.shown(value)} is no step; it has to have op, key and value")
+        raise ValueError(f"{fields.shown(value)} is not a step; it needs op, key and value")
     return Step(
         fields.member(value, "op", Kind),
         _bytes(value["key"], "key"),
@@ -247,11 +250,16 @@ def horizon_ns(operations: Iterable[Operation], clients: int) -> int:
 
 
 def before(horizon_ns: int, operations: Sequence[Operation]) -> list[Operation]:
-    """Returns `operations` as known at the horizon, the time before which nothing is missing."""
+    """Returns `operations` as they were known at `horizon_ns`, to check a truncated history.
+
+    Operations that began later are dropped. Those still in flight then get an unknown outcome, or
+    are dropped if they cannot have written anything.
+    """
     return [known for each in operations if (known := _before(horizon_ns, each)) is not None]
 
 
 def _before(horizon_ns: int, each: Operation) -> Operation | None:
+    """Returns the operation as it was known at `horizon_ns`, or None if it is to be dropped."""
     if each.invoked_ns >= horizon_ns:
         return None
     if each.returned_ns is not None and each.returned_ns < horizon_ns:

@@ -44,9 +44,9 @@ _FINDINGS_KEPT_MAX: Final = 10_000
 _UNDECIDED_MAX: Final = 100
 _EXPLAINED_MAX: Final = 3
 _PERHAPS_MISSING: Final = (
-    "its answers cannot all be right, unless by operations whose lines are missing at the end"
+    "its responses conflict, but operations missing from the end of the history may explain them"
 )
-_NO_TIME: Final = "there was no time left to look at it"
+_NO_TIME: Final = "there was no time left to check it"
 
 Progress = Callable[[int, int], None]
 """Called with the numbers of operations and keys judged so far."""
@@ -60,6 +60,7 @@ _BY_KINDS: Final = (
 )
 _OF_MANY_KEYS: Final = frozenset({Kind.SCAN, Kind.WATCH, Kind.TXN, Kind.MIXED})
 _SCANNED: Final = frozenset({Promise.REGISTERS, Promise.COUNTERS, Promise.LISTS, None})
+"""The guarantees of keys that scans can read. None stands for a key of no known data type."""
 
 
 def judge(
@@ -71,12 +72,13 @@ def judge(
     progress: Progress | None = None,
     earliest_expiry: EarliestExpiry = at_any_time,
 ) -> Judgement:
-    """Checks all of `history` against the guarantees, applying `limits` to each key.
+    """Checks `history` against all consistency guarantees, and returns the judgement.
 
-    `bank_total` is the initial total of each bank; None uses the total that most of its reads show.
-    If the end of the history is missing, anything that the missing operations could explain is
-    undecided; `clients` is then the number of clients, if known. `earliest_expiry` serves the mixed
-    workload when the nodes' clocks are known.
+    `limits` bounds the effort per key. `bank_total` is the initial total of each bank; None uses
+    the total that most of its reads show. If the end of the history is missing, anything that the
+    missing operations could explain is undecided; `clients` is then the number of clients, if
+    known. `earliest_expiry` tells how soon a TTL of the mixed workload can expire, for callers that
+    know the nodes' clocks.
 
     Raises ConfigurationError for histories that cannot be judged: list elements that are not
     unique, or increments whose amount is not a number.
@@ -89,7 +91,7 @@ def judge(
 
 
 class _Judge:
-    """Accumulates the judgement of one history."""
+    """Runs all checkers on one history, and collects their results into a `Judgement`."""
 
     def __init__(
         self,
@@ -111,6 +113,7 @@ class _Judge:
         self._bad_registers: list[tuple[bytes, list[Operation]]] = []
 
     def judge(self, history: History) -> None:
+        """Checks all operations except the calls of the mixed workload."""
         if not history.operations:
             self._cannot_say(None, None, "there is no operation in it")
         if history.missing_end is not None:
@@ -188,6 +191,7 @@ class _Judge:
             self._cannot_say(promise, None, f"transactions: {_NO_TIME}")
 
     def _judge_object(self, key: bytes, of_key: list[Operation]) -> None:
+        """Checks one key with the checker for its data type, such as register or counter."""
         promise = _promise_of(of_key)
         if promise is None:
             self._cannot_say(None, key, _no_such_object({each.op for each in of_key}))
@@ -221,6 +225,11 @@ class _Judge:
         key: bytes | None,
         of_key: Sequence[Operation],
     ) -> None:
+        """Runs a checker on the operations `of_key`, and records its findings.
+
+        In a truncated history, violations that the missing operations could explain count as
+        undecided.
+        """
         findings = judge_one(of_key)
         if findings and self._horizon_ns is not None:
             findings = judge_one(before(self._horizon_ns, of_key))
@@ -240,7 +249,7 @@ class _Judge:
         if found.verdict is Verdict.VIOLATION:
             self._bad_registers.append((key, of_key))
         elif found.verdict is Verdict.UNDECIDED:
-            why = f"no answer after {found.positions} positions of the search"
+            why = f"the search gave up after {found.positions} positions"
             self._cannot_say(Promise.REGISTERS, key, why)
 
     def _judge_bank(self, key: bytes, of_key: list[Operation]) -> None:
@@ -256,6 +265,7 @@ class _Judge:
         self._found(Promise.BANKS, key, judge_bank(of_key, total or 0))
 
     def _judge_sessions(self, history: History, objects: dict[bytes, list[Operation]]) -> None:
+        """Checks the session guarantees, and that reads match the revisions that they report."""
         told = [
             each
             for each in history.operations
@@ -308,16 +318,19 @@ class _Judge:
     # Totals
 
     def _take(self, promise: Promise, objects: int, operations: int) -> None:
+        """Adds to the numbers of objects and operations that were checked for a guarantee."""
         self._of[promise].objects += objects
         self._of[promise].operations += operations
 
     def _found(self, promise: Promise, key: bytes | None, findings: Sequence[Finding]) -> None:
+        """Counts `findings` as violations of a guarantee, and keeps the first few of them."""
         self._of[promise].violations += len(findings)
         some = findings[:_FINDINGS_OF_ONE_MAX]
         if len(self._findings) < _FINDINGS_KEPT_MAX:
             self._findings.extend([replace(finding, key=key) for finding in some])
 
     def _cannot_say(self, promise: Promise | None, key: bytes | None, why: str) -> None:
+        """Records that a key, or a whole check if `key` is None, could not be decided."""
         self._undecided_objects += 1
         if promise is not None:
             self._of[promise].undecided += 1
@@ -355,7 +368,7 @@ def _each_key_first(findings: Iterable[Finding]) -> list[Finding]:
 
 def _no_such_object(kinds: Iterable[Kind]) -> str:
     ops = ", ".join(sorted({kind.value for kind in kinds}))
-    return f"no object has all of these operations: {ops}"
+    return f"no data type has all of these operations: {ops}"
 
 
 def _promise_of(operations: Iterable[Operation]) -> Promise | None:

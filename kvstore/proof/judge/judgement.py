@@ -16,7 +16,7 @@ OPERATIONS_MAX: Final = 1000
 
 @unique
 class Ruling(Enum):
-    """A one-word verdict. The values appear in JSON."""
+    """The result of checking a history, in one word. The values appear in JSON."""
 
     FINE = "fine"
     VIOLATION = "violation"
@@ -64,7 +64,7 @@ _SENTENCES = {
 
 @dataclass(slots=True)
 class PromiseJudgement:
-    """The result for one guarantee."""
+    """How much of a history was checked against one guarantee, and how much of it failed."""
 
     promise: Promise
     objects: int = 0
@@ -95,7 +95,7 @@ class Undecided:
 
 @dataclass(frozen=True, slots=True)
 class Judgement:
-    """The judgement of a whole history."""
+    """The result of checking a whole history: the violations, and what was left undecided."""
 
     operations: int
     promises: tuple[PromiseJudgement, ...]
@@ -107,6 +107,7 @@ class Judgement:
     undecided: tuple[Undecided, ...]
     """The parts of the history that could not be decided. Truncated if there are many."""
     undecided_objects: int
+    """The number of all undecided parts, including those omitted from `undecided`."""
     notes: tuple[str, ...] = ()
     """The assumptions that the judge made."""
 

@@ -32,7 +32,7 @@ Read = tuple[Operation, bytes]
 
 
 def judge_list(operations: Sequence[Operation]) -> list[Finding]:
-    """Returns the findings for the appends and reads of one list.
+    """Checks that the appends and reads of one list are linearizable, and returns violations.
 
     Raises ConfigurationError if two operations append the same element, because a read could not
     tell them apart.
@@ -74,6 +74,7 @@ def elements_of(value: bytes | None) -> list[bytes]:
 
 
 def _forks(reads: Iterable[Read], longest: Read) -> list[Finding]:
+    """Returns a finding for each read that is not a prefix of the `longest` read."""
     findings = []
     whole = longest[1]
     for read, content in reads:
@@ -86,7 +87,7 @@ def _forks(reads: Iterable[Read], longest: Read) -> list[Finding]:
 
 
 def _rejected(read: Operation, content: bytes, appends: dict[bytes, Operation]) -> list[Finding]:
-    """Returns findings for elements that are duplicated, made up, or from a refused append."""
+    """Returns findings for elements that are duplicated, never appended, or of a failed append."""
     findings = []
     seen = set()
     for element in elements_of(content):
@@ -108,6 +109,7 @@ def _rejected(read: Operation, content: bytes, appends: dict[bytes, Operation]) 
 def _out_of_place(
     read: Operation, content: bytes, appends: dict[bytes, Operation]
 ) -> list[Finding]:
+    """Returns findings for elements that do not end at the length that their append returned."""
     findings, end = [], 0
     for element in elements_of(content):
         end += len(element) + len(SEPARATOR)
@@ -115,7 +117,7 @@ def _out_of_place(
         # A store may put the separator before the next element only.
         if append.output not in (None, b"%d" % end, b"%d" % (end - len(SEPARATOR))):
             told = to_cell(append.output or b"")
-            detail = f'"{to_cell(element)}" ends at byte {end}; its append came to {told}'
+            detail = f'"{to_cell(element)}" ends at byte {end}; its append returned {told}'
             findings.append(Finding("list", detail, (append, read)))
     return findings
 
@@ -160,7 +162,7 @@ def _misfit(ended: Operation, begun: Operation, longest: Operation) -> Finding:
     """Describes the error that `ended` finished before `begun` began, but is placed after it."""
     if ended.op is Kind.APPEND and begun.op is Kind.APPEND:
         later, earlier = to_cell(ended.input or b""), to_cell(begun.input or b"")
-        detail = f'"{later}" is out of order: it was appended before "{earlier}", and stands after'
+        detail = f'"{later}" is out of order: it was appended before "{earlier}", but follows it'
         return Finding("list", detail, (ended, begun, longest))
     if ended.op is Kind.APPEND:
         detail = f'"{to_cell(ended.input or b"")}" is lost: it was appended, and is not read'

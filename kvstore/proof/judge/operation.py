@@ -54,7 +54,7 @@ READS = READS_OF_MANY | {Kind.GET}
 
 @unique
 class Ending(Enum):
-    """The outcome as the client knows it. The values appear in history files as `outcome`."""
+    """An operation's outcome as its client knows it. History files store it as `outcome`."""
 
     OK = "ok"
     FAIL = "fail"
@@ -65,7 +65,7 @@ class Ending(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Receipt:
-    """The position of an operation in its partition's history."""
+    """The revision at which an operation took effect in its partition, as its response reported."""
 
     revision: int
     """For a write, its revision. For a read, the partition's latest revision when it was served."""
@@ -76,7 +76,7 @@ class Receipt:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A get, put or append in a transaction. Raises ValueError if the value does not fit."""
+    """A get, put or append in a transaction. Raises ValueError if a write's value is invalid."""
 
     op: Kind
     key: bytes
@@ -210,6 +210,7 @@ def _misfit(operation: Operation) -> str | None:
 
 
 def _fits_input(op: Kind, value: bytes | None) -> bool:
+    """Returns whether `value` is a valid input for an operation of kind `op`."""
     if value is None:
         return op not in _NEEDS_INPUT
     is_element = value != b"" and SEPARATOR not in value

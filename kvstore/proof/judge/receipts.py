@@ -73,6 +73,7 @@ def _take_over(session: _Session, waiting: list[Operation], now: Operation) -> N
 
 
 def _higher(known: Operation | None, operation: Operation) -> Operation:
+    """Returns whichever of the two operations has the higher revision."""
     return operation if known is None or _revision(known) < _revision(operation) else known
 
 
@@ -151,11 +152,15 @@ def _may_have_written(operation: Operation) -> bool:
 
 
 def _finding(read: Operation, last: Operation | None, later: Sequence[Operation]) -> Finding:
+    """Returns the finding for a read whose value does not match the revision that it reports.
+
+    `last` is the last write up to that revision, and `later` has the writes after it.
+    """
     at = _revision(read)
     held = "nothing" if read.output is None else f'"{to_cell(read.output)}"'
     for write in later:
         if write.input == read.output:
-            detail = f"a read at revision {at} found {held}, written at {_revision(write)} only"
+            detail = f"a read at revision {at} found {held}, not written until {_revision(write)}"
             return Finding("receipt", detail, (write, read))
     if last is None:
         return Finding("receipt", f"a read at revision {at} found {held}; nobody wrote it", (read,))

@@ -12,7 +12,7 @@ from kvstore.proof.judge.operation import Operation
 
 
 class Revisions:
-    """Bounds on the revision that a partition had at a moment."""
+    """Bounds each partition's revision at any time, from the revisions that responses report."""
 
     def __init__(self, operations: Iterable[Operation]) -> None:
         answered: dict[int, list[Operation]] = {}
@@ -22,19 +22,27 @@ class Revisions:
         self._of: Final = {partition: _Partition(those) for partition, those in answered.items()}
 
     def at_least(self, partition: int, at_ns: int) -> int:
-        """Returns a lower bound at `at_ns`: the highest revision in any earlier response."""
+        """Returns the highest revision of `partition` in any response before `at_ns`, or 0.
+
+        The partition had at least this revision at `at_ns`.
+        """
         of = self._of.get(partition)
         place = 0 if of is None else bisect_left(of.ended_ns, at_ns)
         return of.highest_before[place - 1] if of is not None and place else 0
 
     def at_most(self, partition: int, at_ns: int) -> float:
-        """Returns an upper bound at `at_ns`: the lowest revision given to any later request."""
+        """Returns the lowest revision of `partition` given to a request after `at_ns`, or inf.
+
+        The partition had at most this revision at `at_ns`.
+        """
         of = self._of.get(partition)
         place = 0 if of is None else bisect_right(of.began_ns, at_ns)
         return of.lowest_from[place] if of is not None and place < len(of.began_ns) else inf
 
 
 class _Partition:
+    """The revisions that one partition reported, indexed by the start and end of the requests."""
+
     def __init__(self, answered: list[Operation]) -> None:
         by_end = sorted(answered, key=lambda each: each.returned_ns or 0)
         self.ended_ns: Final = [each.returned_ns or 0 for each in by_end]

@@ -117,9 +117,10 @@ def gets_of_scans(
     objects: Mapping[bytes, Sequence[Operation]],
     should_stop: Callable[[], bool] = never,
 ) -> list[Operation]:
-    """Converts `scans` into reads of single keys.
+    """Converts `scans` into gets of single keys, for the keys that they found or missed.
 
-    `objects` holds the operations on every known key. Raises OutOfTime.
+    `objects` holds the operations on every known key. Raises OutOfTime once `should_stop` returns
+    True.
     """
     gets: list[Operation] = []
     busy = {key: times_of(of_key) for key, of_key in objects.items()}
@@ -156,6 +157,7 @@ def _beginning_with(prefix: bytes, known: Sequence[bytes]) -> Iterable[bytes]:
 
 
 def _get(scan: Operation, key: bytes, value: bytes | None) -> Operation:
+    """Returns a get of `key` that read `value`, with the client and the times of `scan`."""
     return Operation(
         scan.client,
         Kind.GET,

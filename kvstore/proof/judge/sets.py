@@ -34,9 +34,10 @@ _NEVER_NS: Final = 1 << 80
 def judge_set(
     operations: Sequence[Operation], should_stop: Callable[[], bool] = never
 ) -> list[Finding]:
-    """Returns the findings for one set, in the order in which its reads began.
+    """Checks the history of one set, and returns the violations in the order of its reads.
 
-    Each loss is reported once, for the first read that shows it. Raises OutOfTime.
+    Each lost element is reported once, for the first read that lacks it. Raises OutOfTime once
+    `should_stop` returns True.
     """
     elements = _elements(operations)
     intervals = sorted(
@@ -92,7 +93,7 @@ class _Ends:
 
 @dataclass(slots=True)
 class _Element:
-    """The operations on one element, without those that certainly failed."""
+    """The adds and removes of one element of a set, except those that certainly failed."""
 
     adds: list[Operation] = field(default_factory=list)
     removes: list[Operation] = field(default_factory=list)
@@ -103,7 +104,10 @@ class _Element:
     """By the number of completed removes: the time until which the element must stay absent."""
 
     def intervals(self, value: bytes) -> list[_Interval]:
-        """Returns the intervals from the end of each add to the next possible remove."""
+        """Returns the intervals in which the element must be in the set.
+
+        Each lasts from the end of an add to the start of the first remove that may follow it.
+        """
         removes = _Ends(self.removes)
         intervals = []
         for add in self.adds:
@@ -145,6 +149,7 @@ _NOTHING: Final = _Element()
 def _judge_present(
     read: Operation, counts: Counter[bytes], elements: dict[bytes, _Element]
 ) -> list[Finding]:
+    """Returns findings for elements of a read that are duplicated, never added, or resurrected."""
     findings = []
     end_ns = _end_ns(read)
     for value, count in counts.items():

@@ -31,7 +31,7 @@ class ChangeKind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One change of a key."""
+    """A put, delete or expiry of one key, as a watch delivered it."""
 
     partition: int
     revision: int
@@ -117,7 +117,7 @@ def stream_from_record(record: Record, name: str) -> Stream:
 
 
 def position_of(record: Record, name: str) -> dict[int, int]:
-    """Parses the revisions by partition in field `name`."""
+    """Parses the stream position in field `name`: a revision for each partition."""
     try:
         return {int(partition): at for partition, at in fields.counts(record, name).items()}
     except ValueError:
@@ -126,7 +126,7 @@ def position_of(record: Record, name: str) -> dict[int, int]:
 
 def _change(value: object) -> Change:
     if not isinstance(value, dict) or not value.keys() <= _CHANGE_FIELDS:
-        raise ValueError(f"{fields.shown(value)} is no change")
+        raise ValueError(f"{fields.shown(value)} is not a valid change")
     return Change(
         partition=fields.integer(value, "partition"),
         revision=fields.integer(value, "revision"),

@@ -31,12 +31,13 @@ Effect = tuple[ChangeKind, bytes | None]
 
 @dataclass(frozen=True, slots=True)
 class _Write:
-    """An operation that may have changed its key at a revision above `after`, up to `through`."""
+    """A write that may have changed its key at a revision with `after` < revision ≤ `through`."""
 
     operation: Operation
     after: int
     through: float
     is_certain: bool
+    """Whether the write is known to have changed its key."""
 
 
 def change_of(write: Operation) -> Change | None:
@@ -48,7 +49,7 @@ def change_of(write: Operation) -> Change | None:
 
 
 def _effect_of(write: Operation) -> Effect | None:
-    """Returns the effect of `write`, or None if it changed nothing."""
+    """Returns the kind of change and the new value of `write`, or None if it changed nothing."""
     if write.outcome is Ending.FAIL or write.applied is False:
         return None
     effect: Effect | None = None
@@ -73,10 +74,11 @@ def judge_writes(
     is_covered: IsCovered,
     should_stop: Callable[[], bool] = never,
 ) -> tuple[list[Finding], list[Finding]]:
-    """Returns findings for acknowledged writes without a change, and changes without a write.
+    """Matches the changes that watches delivered with the writes that clients made.
 
-    `operations` are all operations on the watched keys. `given` holds all delivered changes,
-    without duplicates. Raises OutOfTime.
+    Returns the findings for acknowledged writes without a change, and those for changes without a
+    write. `operations` are all operations on the watched keys. `given` holds all delivered changes,
+    without duplicates. Raises OutOfTime once `should_stop` returns True.
     """
     changes_of: dict[bytes, list[Change]] = {}
     for change in sorted(given, key=lambda each: each.revision):
@@ -106,6 +108,7 @@ def _partition_of(changes: Sequence[Change], operations: Sequence[Operation]) ->
 def _by_effect(
     operations: Iterable[Operation], partition: int, revisions: Revisions
 ) -> dict[Effect, list[_Write]]:
+    """Groups the writes to one key by kind of change and value, with their possible revisions."""
     writes: dict[Effect, list[_Write]] = {}
     for each in operations:
         effect = _effect_of(each)
@@ -211,12 +214,15 @@ def _assign(
 
 
 def _finding_of_change(change: Change, by_effect: dict[Effect, list[_Write]]) -> Finding:
-    """Returns a finding with the writes that would match, but already explain other changes."""
+    """Returns the finding for a delivered change that no write explains.
+
+    It shows the writes that would match, but already explain other changes.
+    """
     kind = ChangeKind.DELETE if change.kind is ChangeKind.EXPIRY else change.kind
     able = [each.operation for each in by_effect.get((kind, change.value), ())]
     value = "" if change.value is None else f' "{to_cell(change.value)}"'
     detail = (
         f"a stream gave {change.kind.value}{value} at revision {change.revision} of partition"
-        f" {change.partition}, which no write explains that has not made another change"
+        f" {change.partition}, and no unmatched write explains it"
     )
     return Finding(_PROMISE, detail, tuple(able[:3]), change.key)

@@ -28,14 +28,16 @@ from kvstore.proof.judge.stream import Change, ChangeKind, Stream
 from kvstore.proof.judge.streamed_writes import change_of, judge_writes
 
 Part = tuple[Operation, Stream]
+"""A watch operation, and the changes that it delivered."""
 _PROMISE: Final = "stream"
 
 
 @dataclass(frozen=True, slots=True)
 class StreamFindings:
-    """The judgement of all streams of a history."""
+    """The violations found in the change streams of a history."""
 
     certain: list[Finding]
+    """Violations that hold even if the end of the history is missing."""
     made_up: list[Finding]
     """Changes that no known write explains, though a write missing from the history might."""
 
@@ -158,7 +160,7 @@ def _joined(spans: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
 
 
 def _judge_order(part: Part) -> Iterator[Finding]:
-    """Checks rule 1: changes arrive in order, once, and within the stream's positions."""
+    """Checks that a stream delivers changes in order, once, and within its revision range."""
     operation, stream = part
     position = dict(stream.after)
     shown: dict[bytes, int] = {}
@@ -185,7 +187,10 @@ def _judge_order(part: Part) -> Iterator[Finding]:
 
 
 def _judge_positions(part: Part, revisions: Revisions) -> Iterator[Finding]:
-    """Checks rule 2: a stream that is ahead of its partition would miss later writes."""
+    """Checks that a stream never reports a revision that its partition had not yet reached.
+
+    A stream that is ahead of its partition would miss later writes.
+    """
     operation, stream = part
     for position, at_ns in (
         (stream.after, operation.invoked_ns),
@@ -195,8 +200,8 @@ def _judge_positions(part: Part, revisions: Revisions) -> Iterator[Finding]:
             most = revisions.at_most(partition, at_ns)
             if revision > most:
                 detail = (
-                    f"it was at revision {revision} of partition {partition}, which had not come"
-                    f" further than {most}"
+                    f"it was at revision {revision} of partition {partition}, which had only"
+                    f" reached {most}"
                 )
                 shown = replace(operation, stream=stream.near(partition, revision))
                 yield Finding(_PROMISE, detail, (shown,))
@@ -204,7 +209,7 @@ def _judge_positions(part: Part, revisions: Revisions) -> Iterator[Finding]:
 
 
 def _judge_gaps(part: Part, partition: int, known: _Known) -> Iterator[Finding]:
-    """Checks rule 4: the stream delivered every known change between its positions."""
+    """Checks that a stream delivered every known change of `partition` in its revision range."""
     operation, stream = part
     after, through = stream.after[partition], stream.through[partition]
     given = _given(stream, partition)
@@ -217,11 +222,12 @@ def _judge_gaps(part: Part, partition: int, known: _Known) -> Iterator[Finding]:
 def _judge_snapshot(
     part: Part, partition: int, known: _Known, covered: Covered, mortal: Container[bytes]
 ) -> Iterator[Finding]:
-    """Checks rule 4 for a stream that began with a snapshot.
+    """Checks that a stream that began with a snapshot missed no known change of `partition`.
 
     A key missing from the snapshot did not exist then, so its last undelivered change must have
     removed it. If that change is a put, either the snapshot lacks the key or the stream lacks its
-    removal. Keys in `mortal` are exempt: a store may hide an expired key before removing it.
+    removal. Keys in `mortal`, which may expire, are exempt: a store may hide an expired key before
+    removing it.
     """
     operation, stream = part
     given, through = _given(stream, partition), stream.through[partition]
@@ -242,7 +248,7 @@ def _judge_snapshot(
         if told.change.kind is ChangeKind.PUT and covered.has(
             partition, key, told.change.revision, until
         ):
-            detail = f"the key is missing from a snapshot, and nothing took it away up to {until}"
+            detail = f"the key is missing from a snapshot, and was not removed up to {until}"
             yield _finding(told.change, detail, told.by, operation)
 
 
@@ -256,7 +262,7 @@ def _may_come_later(operation: Operation) -> bool:
 
 
 def _judge_previous(part: Part, known: _Known) -> Iterator[Finding]:
-    """Checks that each reported previous record was the latest version of its key."""
+    """Checks that the previous record delivered with each change was the key's latest version."""
     operation, stream = part
     for change in stream.changes:
         if change.previous is None:

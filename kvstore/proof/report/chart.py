@@ -37,7 +37,7 @@ class Axis:
 
 @dataclass(frozen=True, slots=True)
 class Panel:
-    """A horizontal strip of the chart, with values from 0 (or 10 to the power `low`) to `top`."""
+    """A horizontal strip of the chart, with a linear or logarithmic y axis up to `top`."""
 
     y: float
     height: float
@@ -139,7 +139,7 @@ def _path(axis: Axis, panel: Panel, points: Iterable[Point]) -> str:
 
 
 def bar(axis: Axis, begin_s: float, end_s: float, y: float, height: float, **told: str) -> str:
-    """Draws a rectangle between two times. `told` may give its `class_` and `title`."""
+    """Draws a rectangle between two times. Keywords are SVG attributes, or a tooltip `title`."""
     x = axis.x(begin_s)
     width = max(1.5, axis.x(end_s) - x)
     title = told.pop("title", "")

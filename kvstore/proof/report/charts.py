@@ -35,7 +35,7 @@ _COLOURS: Final = 8
 
 @dataclass(slots=True)
 class _Paper:
-    """The parts drawn so far, and where the next one begins."""
+    """The SVG elements drawn so far, and the y coordinate at which the next panel begins."""
 
     axis: Axis
     parts: list[str]
@@ -72,6 +72,7 @@ def run_chart(run: RunInfo, series: Series, events: Events) -> str:
 
 
 def _seconds(run: RunInfo, fault: Fault) -> tuple[float, float]:
+    """Returns the start and end of `fault`, in seconds since the start of the run."""
     end_ns = run.ended_ns if fault.end_ns is None else fault.end_ns
     return run.second_of(fault.begin_ns), run.second_of(end_ns)
 
@@ -104,9 +105,9 @@ def _told(run: RunInfo, fault: Fault) -> str:
     if fault.detail:
         parts.append(fault.detail[:200])
     if fault.after_begin_ms is not None:
-        parts.append(f"writes went on {fault.after_begin_ms:.0f} ms after it began")
+        parts.append(f"writes resumed {fault.after_begin_ms:.0f} ms after it began")
     if fault.after_end_ms is not None:
-        parts.append(f"writes went on {fault.after_end_ms:.0f} ms after it ended")
+        parts.append(f"writes resumed {fault.after_end_ms:.0f} ms after it ended")
     return "; ".join(parts)
 
 
@@ -160,6 +161,7 @@ def _latency(paper: _Paper, series: Series) -> None:
 
 
 def _errors(paper: _Paper, series: Series) -> None:
+    """Draws the errors per second or, without error events, the operations that did not succeed."""
     are_told = any(bucket.errors for bucket in series.buckets)
 
     def all_of(bucket: Bucket) -> float:

@@ -1,4 +1,4 @@
-"""The figures of a run: by second, by fault, by error."""
+"""Computes the statistics of a chaos run: time series, latency, recovery times and errors."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def percentile(ordered: Sequence[float], share: float) -> float | None:
 
 @dataclass(slots=True)
 class Bucket:
-    """The operations that ended in one interval."""
+    """The counts and latencies of the operations that ended in one interval of a time series."""
 
     seconds: float
     """The length of the interval. The last bucket may be shorter."""
@@ -115,7 +115,10 @@ def series_of(
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """How soon all partitions took writes again after a set of faults, in milliseconds."""
+    """How soon all partitions accepted writes again after one kind of fault, in milliseconds.
+
+    The `begin_` percentiles count from a fault's start, the `end_` percentiles from its end.
+    """
 
     kind: str
     faults: int
@@ -129,7 +132,10 @@ class Recovery:
 
 
 def recoveries_of(faults: Sequence[Fault]) -> list[Recovery]:
-    """Returns the recovery of each kind of fault by name, plus a total if there are several."""
+    """Returns the recovery times per kind of fault, sorted by name.
+
+    If there are several kinds, a last entry named "all" covers all faults.
+    """
     kinds = sorted({fault.kind for fault in faults})
     found = [_recovery(kind, [each for each in faults if each.kind == kind]) for kind in kinds]
     return [*found, _recovery("all", faults)] if len(kinds) > 1 else found
@@ -172,7 +178,7 @@ def leader_changes(events: Events) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """Everything that the page shows about a run."""
+    """Everything that the HTML report and verdict.json show about a chaos run."""
 
     run: RunInfo
     events: Events

@@ -23,7 +23,7 @@ def escaped(text: object) -> str:
 
 
 def tag(name: str, *content: str, **attributes: object) -> str:
-    """Returns an element. `content` is markup, so untrusted text must be `escaped` first.
+    """Returns an HTML or SVG element. `content` is markup, so text must be `escaped` first.
 
     Attributes are escaped here. In their names, underscores become hyphens and a trailing
     underscore is dropped. Attributes that are None are omitted, and floats are rounded to a tenth.

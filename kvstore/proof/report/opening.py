@@ -58,13 +58,13 @@ def header(found: Found) -> str:
 def _meaning(judgement: Judgement) -> str:
     match judgement.verdict:
         case Ruling.FINE:
-            return "All that clients were told has an order in which it is right."
+            return "A valid order explains every response that the clients got."
         case Ruling.VIOLATION:
             shown = count(judgement.violations, "violation")
-            return f"{shown} found; what shows it stands below."
+            return f"{shown} found; the evidence is below."
         case _:
             left = count(judgement.undecided_objects, "object")
-            return f"Nothing wrong was found, but of {left} nothing can be said."
+            return f"Nothing wrong was found, but {left} could not be decided."
 
 
 def _figures(found: Found) -> str:
@@ -112,10 +112,10 @@ def counterexamples(judgement: Judgement) -> str:
         return ""
     shown = judgement.findings[:_FINDINGS_MAX]
     parts = [
-        tag("h2", "What shows it"),
+        tag("h2", "Counterexamples"),
         tag(
             "p",
-            "Answers that cannot all be right, as few of them as tell. In red: the first one of a"
+            "Small sets of responses that cannot all be right. In red: the first response of a"
             " register that no order explains.",
             class_="about",
         ),

@@ -73,7 +73,7 @@ def _without_end(run: RunInfo, history: History) -> RunInfo:
     last_ns = max([each.returned_ns or each.invoked_ns for each in history.operations], default=0)
     if not run.interrupted or last_ns <= run.ended_ns:
         return run
-    history.missing_end = history.missing_end or "the run was ended before it could end by itself"
+    history.missing_end = history.missing_end or "the run was killed before it finished"
     return replace(run, ended_ns=last_ns)
 
 
@@ -85,7 +85,7 @@ def _replace(path: Path, content: str) -> None:
 
 
 def verdict_record(found: Found) -> dict[str, object]:
-    """Returns the contents of verdict.json."""
+    """Returns the contents of verdict.json: the judgement and the statistics of the run."""
     run, events, latency, buckets = found.run, found.events, found.latency, found.series.buckets
     ok = sum([bucket.reads + bucket.writes for bucket in buckets])
     return {
@@ -150,6 +150,6 @@ def report_page(found: Found) -> str:
 def _footer(run: RunInfo) -> str:
     told = (
         f"Written by kvstore {run.version} from history.jsonl, events.jsonl and run.json beside"
-        " this page; kvstore verify of their directory judges them again."
+        " this page; run kvstore verify on their directory to check them again."
     )
     return tag("footer", escaped(clipped(told)))

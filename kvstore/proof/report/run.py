@@ -60,7 +60,7 @@ class RunInfo:
 
 @dataclass(slots=True)
 class Fault:
-    """A fault that was injected into the cluster."""
+    """A fault of a chaos run, as events.jsonl records it, with its recovery times."""
 
     id: int
     kind: str
@@ -70,8 +70,9 @@ class Fault:
     end_ns: int | None = None
     """None if the fault was still active when the run ended."""
     after_begin_ms: float | None = None
-    """The time until all partitions took writes again, or None if that was not observed."""
+    """The time from its start until all partitions accepted writes again, if observed."""
     after_end_ms: float | None = None
+    """The time from its end until all partitions accepted writes again, if observed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +156,7 @@ def _run_info(record: Record) -> RunInfo:
     if info.ended_ns < info.started_ns:
         raise ValueError(f"ended_ns is {info.ended_ns}, before started_ns {info.started_ns}")
     if info.election_timeout_ms == 0:
-        raise ValueError("election_timeout_ms is 0; it has to be above")
+        raise ValueError("election_timeout_ms is 0; it has to be positive")
     return info
 
 
@@ -194,6 +195,7 @@ class _Reader:
         self._by_id: dict[int, Fault] = {}
 
     def take(self, record: Record) -> None:
+        """Adds one parsed line of events.jsonl. Raises ValueError for an invalid field."""
         at_ns, events = fields.integer(record, "at_ns"), self._events
         match fields.text(record, "event"):
             case "fault-begins":

@@ -34,7 +34,7 @@ def timeline(found: Found) -> str:
     ]
     width_s = found.series.width_s
     each = "second" if width_s == 1 else f"{width_s} seconds"
-    about = f"Figures of each {each}, by when operations returned. Point at it for numbers."
+    about = f"Figures for every {each}, by the time operations returned. Hover to see the numbers."
     return tag(
         "section",
         tag("h2", "The run"),
@@ -51,8 +51,8 @@ def recovery(found: Found) -> str:
     if not faults:
         return ""
     about = (
-        "How long until writes of all partitions went on, since a fault began and since it ended;"
-        f" in election timeouts, of {run.election_timeout_ms} ms."
+        "Time until all partitions accepted writes again, from a fault's start and from its end,"
+        f" in election timeouts of {run.election_timeout_ms} ms."
     )
     columns = (
         *("fault", "#count", "#resumed", "#since begin p50", "#p99"),
@@ -119,7 +119,7 @@ def promises(judgement: Judgement) -> str:
         )
         for each in judgement.promises
     ]
-    about = "Each key alone, by what was done to it. An operation may count for several promises."
+    about = "Keys are checked by their data type. An operation may count for several promises."
     return tag(
         "section",
         tag("h2", "What was judged"),
@@ -132,7 +132,7 @@ def promises(judgement: Judgement) -> str:
 def errors(found: Found) -> str:
     """Renders the errors that clients got, by kind."""
     counts = errors_by_kind(found.events)
-    parts = [tag("h2", "Errors that clients met")]
+    parts = [tag("h2", "Client errors")]
     if not counts:
         return tag("section", *parts, tag("p", "None.", class_="soft"), id="errors")
     most = max(counts.values())
@@ -145,7 +145,7 @@ def errors(found: Found) -> str:
         )
         for kind, count in list(counts.items())[:_ERRORS_MAX]
     ]
-    about = "By kind. An operation that was tried again may have met several, and succeeded."
+    about = "By kind. A retried operation may have had several errors and still succeeded."
     return tag(
         "section",
         *parts,
@@ -166,8 +166,8 @@ def repeat(run: RunInfo) -> str:
         ("clients", str(run.clients)),
     ]
     about = (
-        "The same seed draws the same faults and the same requests. Real machines do not take the"
-        " same turns: what depends on them may need several tries."
+        "The same seed draws the same faults and the same requests. Timing varies on real machines,"
+        " so a bug that depends on it may take several runs to reproduce."
     )
     body = [
         tag("tr", tag("th", escaped(name), scope="row"), tag("td", escaped(clipped(value))))

@@ -75,7 +75,7 @@ class _Row:
 
 
 class _Timeline:
-    """One drawing."""
+    """Lays out and draws one SVG of operations, with a row per client and a bar per operation."""
 
     def __init__(self, operations: list[Operation], until_ns: int | None, name: str) -> None:
         self._until_ns = until_ns
@@ -118,7 +118,7 @@ class _Timeline:
         return end_ns is not None and end_ns <= operation.invoked_ns
 
     def _make_room(self) -> list[float]:
-        """Returns the x coordinate of each moment."""
+        """Returns the x coordinate of each start and end time, with space for the labels."""
         steps = [max(1, later - earlier) for earlier, later in pairwise(self._moments)]
         shortest = min(steps, default=1)
         gaps = [min(_GAP_MAX, _GAP_MIN + 16 * math.log10(step / shortest)) for step in steps]
@@ -151,9 +151,9 @@ class _Timeline:
     # Drawing
 
     def draw(self, title: str, left_out: int) -> str:
-        """Returns the whole SVG."""
+        """Returns the whole SVG. `left_out` is the number of operations that are not drawn."""
         height = _TOP + _ROW * len(self._rows) + 28
-        legend = "from invocation to return, in order but not to scale; what fades has no answer"
+        legend = "from invocation to return, in order but not to scale; faded bars got no response"
         if left_out:
             legend += f"; {left_out} more are not drawn"
         width = max(self._right + 14, *(24 + _CHARACTER * len(text) for text in (legend, title)))

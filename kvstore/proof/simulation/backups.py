@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from kvstore.proof.simulation.cluster import Cluster
 
 _OPENER: Final = "_connected"
+"""The name of the function in the client's backup module that the simulation replaces."""
 
 
 class _Link:

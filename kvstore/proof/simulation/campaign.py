@@ -20,7 +20,7 @@ from kvstore.proof.simulation.runtime.trace import Report
 
 @dataclass(slots=True)
 class Totals:
-    """The running totals of a campaign. Times are in seconds."""
+    """The running totals of a campaign, which is a run of many seeds. Times are in seconds."""
 
     seeds: int = 0
     virtual_s: float = 0.0
@@ -28,6 +28,7 @@ class Totals:
     operations: dict[str, int] = field(default_factory=dict)
     faults: dict[str, int] = field(default_factory=dict)
     meetings: dict[str, int] = field(default_factory=dict)
+    """How often concurrent calls used each pair of features on one key."""
     undecided: int = 0
     """Keys whose histories the judge could not decide within its bounds."""
     hashes: list[str] = field(default_factory=list)
@@ -70,14 +71,14 @@ class Totals:
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """One seed to run."""
+    """One simulation to run: a seed, and the name of a fault profile."""
 
     seed: int
     profile: str
 
 
 def run_task(task: Task, trace_file: TextIO | None = None) -> Report:
-    """Runs one seed under all checkers."""
+    """Simulates one seed with all invariant checkers, and returns its report."""
     profile = profile_named(task.profile)
     if profile.is_disaster:
         return run_recovery(task.seed, profile, trace_file)
@@ -91,7 +92,10 @@ def run_traced(task: Task, path: Path) -> Report:
 
 
 def run_all(tasks: Sequence[Task], jobs: int) -> Iterator[Report]:
-    """Yields reports as they finish. A single job runs in this process, in order."""
+    """Runs `tasks` in `jobs` processes, and yields their reports as they finish.
+
+    A single job runs in this process, in order.
+    """
     if jobs == 1 or len(tasks) == 1:
         yield from map(run_task, tasks)
         return

@@ -23,12 +23,13 @@ from kvstore.proof.simulation.soundness import Soundness
 from kvstore.storage.state.sessions import SESSIONS_MAX
 
 _SAME_NAME: Final = 0.7
+"""The probability that a new node reuses the name of a removed node, if there is one."""
 _SESSIONS_MAX: Final = (2, 3, 6, SESSIONS_MAX)
-"""With a low limit, partitions evict the sessions of clients."""
+"""The session limits to draw from. With a low limit, partitions evict the sessions of clients."""
 
 
 class Cluster(Roster):
-    """Builds the simulated nodes, and owns the operator and the checks of node behaviour."""
+    """A simulated cluster, with its nodes, its operator and the checks of node behaviour."""
 
     def __init__(self, kernel: Kernel, shape: Shape, checkers: Iterable[object]) -> None:
         super().__init__(kernel, shape, checkers)
@@ -75,7 +76,10 @@ class Cluster(Roster):
         return node
 
     def copy_node(self, original: SimulatedNode, *, is_clone: bool) -> CopiedNode:
-        """Returns a second machine with the data of `original`, not yet started."""
+        """Returns a second machine with the data of `original`, not yet started.
+
+        With `is_clone`, the copy advertises the original's address instead of its own.
+        """
         copy = CopiedNode(self, original, is_clone=is_clone)
         copy.process = CopiedProcess(copy, self._world_of(copy))
         self.copies[copy.name] = copy

@@ -38,6 +38,7 @@ _SMALLER: Final[tuple[tuple[ModuleType, str, tuple[Any, ...]], ...]] = (
     (feeds, "CROWD_MIN", (1,)),
     (feeds, "WAIT_MS_PER_CALL", (500, 1000)),
 )
+"""The limits that a run may lower: module, name of the constant, and values to draw from."""
 _LATE_RESOLVES: Final = {"_MANY": 0, "_PARTS_EVERY_S": 0.2}
 """The limits that make clients with many open transactions resolve intents later, in batches."""
 _BUSY_MIN: Final = {"READ_BYTES": 4000, "SIFTED_BYTES": 4000, "RECORDS_MAX": 40}
@@ -51,7 +52,10 @@ _SHARE: Final = 0.3
 
 @contextmanager
 def smaller_limits(random: Random, *, is_busy: bool) -> Iterator[None]:
-    """Lowers random limits for one run. `is_busy` says that clients send a realistic load."""
+    """Lowers a random subset of the store's size and time limits within the `with` block.
+
+    `is_busy` says that clients send a realistic load, for which some limits must stay higher.
+    """
     before = [(module, name, getattr(module, name)) for module, name, _ in _SMALLER]
     try:
         for module, name, choices in _SMALLER:

@@ -51,7 +51,7 @@ class Supervisor(Protocol):
 
     @property
     def observers(self) -> Observers:
-        """The checkers."""
+        """The dispatcher that calls the hooks of the invariant checkers."""
         ...
 
     @property
@@ -71,7 +71,7 @@ class Supervisor(Protocol):
 class SimulatedNode(Machine):
     """A machine that runs a real node, and that faults can crash, pause or damage.
 
-    Implements `Node` for checkers.
+    Implements `ObservedNode` for the invariant checkers.
     """
 
     held_ns = 0
@@ -138,7 +138,7 @@ class SimulatedNode(Machine):
 
     @property
     def host(self) -> Host:
-        """The host of the running node."""
+        """The host of the running node, which runs all of its replicas."""
         node = self.running  # hot path
         return self._started.host if node is None else node.host
 
@@ -196,7 +196,7 @@ class SimulatedNode(Machine):
         return worker.has_kept_waiting(loop.time() - ago_s)
 
     def observe(self, hook: str, *arguments: object) -> None:
-        """Calls `hook` on all checkers for this node."""
+        """Calls the method `hook` of all invariant checkers, with this node and `arguments`."""
         self._cluster.observers.tell_of(self, hook, *arguments)
 
     def caller(self) -> Caller:
@@ -298,7 +298,10 @@ class SimulatedNode(Machine):
         self.note(how, *fields)
 
     def _end(self, how: str, *, power_is_on: bool) -> bool:
-        """Ends the process without warning. Returns whether there was one."""
+        """Ends the process without warning, and returns whether there was one.
+
+        `event` names the cause in the trace.
+        """
         if self.state not in (State.RUNNING, State.PAUSED):
             return False
         self.note_change(how)
@@ -312,7 +315,7 @@ class SimulatedNode(Machine):
         return True
 
     def exit(self, loop: ProcessLoop) -> None:
-        """Handles the exit of the process that runs on `loop`."""
+        """Cleans up after the process on `loop` has exited by itself, and schedules a restart."""
         if self.loop is loop and self.state is State.RUNNING:
             self.note_change("exit")
             self.end_process()

@@ -21,6 +21,7 @@ from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.soundness import Soundness
 
 _REFUSALS: Final = 2
+"""How often a removed node is restarted and refused before its machine is destroyed."""
 
 
 class NodeProcess:
@@ -76,6 +77,7 @@ class NodeProcess:
         return False
 
     async def _find_address(self, node: Node) -> None:
+        """Runs the node's check of its own address, and fails the run if that is refused."""
         machine = self._machine
         try:
             await node.find_address()
@@ -88,7 +90,7 @@ class NodeProcess:
         self._machine.exit(loop)
 
     def _on_refused(self, problem: Exception) -> bool:
-        """Handles a node that refused to start, and returns whether to start it again at once.
+        """Checks why the node refused to start, and returns whether to start it again at once.
 
         A refusal is legitimate if the data is corrupt or may be the last copy, if the disk fails,
         or if the node was removed. Any other refusal raises Violation.
@@ -119,7 +121,7 @@ class NodeProcess:
         return False
 
     def _on_stopped_itself(self, problem: BaseException) -> None:
-        """Handles a node that stopped itself. Raises Violation if it had no good reason."""
+        """Records why the node stopped itself. Raises Violation if it had no good reason."""
         machine = self._machine
         machine.note("stop itself", type(problem).__name__)
         machine.say("stop itself", str(problem))

@@ -40,7 +40,7 @@ _FLUSH_S_MEAN: Final = 2.0
 
 
 class World:
-    """Builds the simulated dependencies of each process of one machine, and outlives them."""
+    """Provides a node with a simulated port, engine, threads and peer links, across restarts."""
 
     def __init__(
         self,
@@ -88,6 +88,7 @@ class World:
         )
 
     def _open_for(self, user: str) -> OpenChannel:
+        """Returns a function that opens channels for calls forwarded on behalf of `user`."""
         return partial(self._machine.open_channel, self._cluster, login=passed_on_for(user))
 
     def _bind(self, loop: ProcessLoop, _listen: str) -> SimulatedServer:
@@ -154,6 +155,7 @@ class World:
         return self._streams
 
     def _run_soon(self, loop: ProcessLoop, round_: Callable[[], None]) -> None:
+        """Schedules a round of the node's work, followed by the invariant checks."""
         machine = self._machine
 
         def run() -> None:
@@ -172,6 +174,7 @@ class World:
         loop.call_soon(run)
 
     def _on_round(self, host: Host) -> None:
+        """Records a finished round of the node's work in the trace, and runs the checkers."""
         machine = self._machine
         machine.note("round", host.rounds, host.messages_sent, host.pipeline.syncs)
         if isinstance(machine.server, OlderServer):
@@ -200,6 +203,7 @@ class World:
         self._roles, self._done = {}, (0, 0, 0)
 
     def _note_roles(self, host: Host) -> None:
+        """Traces each change of a replica's Raft role, and checks leaders that step down."""
         machine = self._machine
         for group, replica in host.replicas.items():
             role = replica.core.role

@@ -25,15 +25,17 @@ from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import SimulatedServer, StreamKey
 
 _KINDS: Final = frozenset({*range(1, 13), *range(15, 20)})
+"""The kinds of peer message that release 0.1.0 knows."""
 _COMMANDS: Final = frozenset(
     {"BootstrapCluster", "SetPreferredLeaders", "RecordIncarnations", "ReplaceReplica"}
 )
+"""The commands of the meta group that release 0.1.0 knows."""
 _FIELDS: Final = {pb.Round: 6, pb.CommonMessages: 4, pb.Message: 19}
 """The highest known field of each message. An introduction may have more, which are ignored."""
 
 
 class OlderServer(SimulatedServer):
-    """The server of a node with an older feature level."""
+    """The server of a node of an older release, which fails the run on input it could not read."""
 
     def __init__(self, loop: ProcessLoop, machine: str, level: int) -> None:
         super().__init__(loop, machine)
@@ -89,6 +91,7 @@ def _news(message: pb.Round) -> Iterator[str]:
 
 
 def _news_of_entry(entry: Entry, *, is_meta: bool) -> Iterator[str]:
+    """Yields the parts of a log entry that release 0.1.0 does not know."""
     if entry.kind > EntryKind.MEMBERSHIP:
         yield f"an entry of kind {entry.kind}"
     elif entry.kind is EntryKind.MEMBERSHIP:
@@ -100,6 +103,7 @@ def _news_of_entry(entry: Entry, *, is_meta: bool) -> Iterator[str]:
 
 
 def _news_of_members(configuration: bytes) -> Iterator[str]:
+    """Yields a description of an encoded Raft configuration if 0.1.0 could not read its ids."""
     members = decode_configuration(configuration).members
     if any(member > REPLICA_MAX for member in members):
         yield f"the members {sorted(members)}"

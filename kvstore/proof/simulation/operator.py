@@ -26,7 +26,10 @@ _DRAIN_S_MAX: Final = 30.0
 
 
 class Operator(Machine):
-    """The machine that runs admin commands. Its process starts with the first command."""
+    """The machine that runs admin commands, such as draining and removing nodes.
+
+    Its process starts with the first command.
+    """
 
     def __init__(self, cluster: Roster) -> None:
         super().__init__(cluster.kernel, "op")
@@ -71,7 +74,7 @@ class Operator(Machine):
             self._spawn(lambda client: self._remove(client, node, is_dead=is_dead))
 
     def watch(self, look: Callable[[ClusterStatus], None]) -> None:
-        """Polls the cluster status from now on, and passes each result to `look`."""
+        """Polls the cluster status from now on, and passes each result to `on_status`."""
         self._spawn(lambda client: self._watch(client, look))
 
     def help_the_lost(self, names: Sequence[str]) -> None:
@@ -91,6 +94,7 @@ class Operator(Machine):
         self.kernel.after(later_s, partial(self.help_the_lost, names))
 
     def _is_lost(self, node: SimulatedNode) -> bool:
+        """Returns whether `node` hears from no peer, and knows no running peer's address."""
         cluster_map, contacts = node.host.meta.map, node.host.contacts
         if cluster_map is None or any(map(contacts.is_heard, contacts.peers)):
             return False
@@ -99,6 +103,7 @@ class Operator(Machine):
         return not any(each.name in there for each in self._cluster.nodes)
 
     def _spawn(self, work: Callable[[AsyncClient], Awaitable[object]]) -> None:
+        """Runs `work` in the background with the operator's client, which is opened on demand."""
         if self.loop is None or self._client is None:
             self.new_process()
             random = self.kernel.random("operator")
@@ -112,7 +117,10 @@ class Operator(Machine):
             self.loop.spawn(run())
 
     async def _reshape(self, client: AsyncClient, change: ShapeChange, name: str = "") -> str:
-        """Retries a change until it is done. Returns the reason if it is refused, or else ""."""
+        """Requests an admin change, such as a drain of node `name`, and retries until it is done.
+
+        Returns the reason if the cluster refuses it, or else "".
+        """
         async with self._turns.setdefault(name, asyncio.Lock()):
             while True:
                 try:

@@ -1,4 +1,4 @@
-"""Checks that a node has a good reason to exit, step down, or leave a read unanswered."""
+"""Checks that a node exits, steps down or leaves a read waiting only if a fault explains it."""
 
 from __future__ import annotations
 
@@ -56,8 +56,8 @@ class Leadership:
         if not self._may_be_chance(group) and self._is_needless(node, group):
             raise Violation(
                 "leaders stay",
-                f"{node.name} leads group {group} no more, though a majority is connected to it"
-                " whose disks answer",
+                f"{node.name} stepped down as leader of group {group}, although it is connected to"
+                " a majority with responsive disks",
             )
 
     def _may_be_chance(self, group: GroupId) -> bool:
@@ -71,6 +71,7 @@ class Leadership:
         return shape.has_noisy_network and (group == META_GROUP or not is_busy)
 
     def _is_needless(self, leader: SimulatedNode, group: GroupId) -> bool:
+        """Returns whether `leader` had a healthy majority, and no recent fault or transfer."""
         cluster = self._cluster
         aftermath_s = _AFTERMATH_TIMEOUTS * cluster.shape.election_timeout_s
         since_ns = cluster.kernel.now_ns - int(aftermath_s * NS_PER_S)
@@ -125,7 +126,7 @@ def is_out_of_space(problem: BaseException | None) -> bool:
 
 
 def was_named(damage: SilentDamage | None, problem: BaseException) -> bool:
-    """Returns whether `problem` says that a scrub found `damage`."""
+    """Returns whether `problem` reports that a scrub found the injected `damage`."""
     return (
         damage is not None
         and isinstance(problem, CorruptionError)
@@ -152,6 +153,7 @@ def watch_reads(node: SimulatedNode, engine: SimulatedEngine) -> None:
 def _check_reads(
     node: SimulatedNode, engine: SimulatedEngine, refusals: int, changed_ns: int
 ) -> None:
+    """Fails the run if reads that could be served still wait, unless a new fault hit the node."""
     if node.changed_ns != changed_ns or engine.refusals != refusals or not node.is_up:
         return  # Another fault has hit the node since.
     if node.host.is_stopped:
@@ -161,7 +163,7 @@ def _check_reads(
             node.kernel.fail(
                 Violation(
                     "reads are served",
-                    f"{node.name} has applied what reads of group {group} waited for while its"
-                    " engine refused writes, and does not answer them",
+                    f"{node.name} has caught up after a write stall, but does not serve the reads"
+                    f" of group {group} that waited for it",
                 )
             )

@@ -22,21 +22,21 @@ _META_VOTERS: Final = range(3, 6)
 
 
 class Rest:
-    """Decides, from the status that the operator sees, whether the cluster has settled."""
+    """Decides from the cluster status whether rebalancing, joins and removals have finished."""
 
     def __init__(self, cluster: Cluster, healthy: list[str]) -> None:
         self._cluster = cluster
         self._healthy = healthy
         self._seen: object = None
         self._since_s = 0.0
-        self.left = "nobody has told the state of the cluster"
+        self.left = "no node has reported the cluster status"
         """What must still happen; empty once the cluster has settled."""
 
     def look(self, status: ClusterStatus) -> None:
-        """Updates `left` from the newest status."""
+        """Sets `pending` to the first condition for convergence that `status` does not meet."""
         cluster_map, shape = self._cluster.map, status.shape
         if cluster_map is None or shape is None or status.epoch != cluster_map.epoch:
-            self.left = "nobody knows the newest map and leads the meta group"
+            self.left = "the meta group has no leader with the newest map"
             return
         if not cluster_map.level:
             self.left = ""  # nodes of an old release are down, so nothing moves
@@ -44,6 +44,7 @@ class Rest:
         self.left = next(self._unrest(cluster_map, shape), "")
 
     def _unrest(self, cluster_map: ClusterMap, shape: Shape) -> Iterator[str]:
+        """Yields a message for each condition of a settled cluster that does not hold yet."""
         cluster = self._cluster
         there = set(self._healthy) - cluster.soundness.unsound().keys()
         for info in cluster_map.partitions:
@@ -56,18 +57,18 @@ class Rest:
         wanted = cluster_map.settings.replication_factor
         if not shape.is_settled:
             if not reasons:
-                yield "partitions are not where they should be, and nothing is said to wait"
+                yield "partitions are misplaced, and the status gives no reason"
             if not self._may_wait(cluster_map, there):
-                yield f"nothing is in the way, and yet it waits: {reasons}"
+                yield f"rebalancing waits although nothing blocks it: {reasons}"
             seen = cluster_map.epoch, reasons
             if seen != self._seen:
                 self._seen, self._since_s = seen, cluster.now_s
             if cluster.now_s - self._since_s < _STABLE_S:
-                yield f"the reasons are new: {reasons}"
+                yield f"the reasons for waiting changed recently: {reasons}"
         elif any(len(info.members) < wanted for info in cluster_map.partitions):
-            yield f"partitions do not have {wanted} replicas, and nothing is said to wait"
+            yield f"partitions do not have {wanted} replicas, and the status gives no reason"
         elif any(node.is_draining and node.partitions for node in shape.nodes.values()):
-            yield "a drained node holds partitions, and nothing is said to wait"
+            yield "a drained node holds partitions, and the status gives no reason"
         if (
             len([node for node in active if node.node_id in there]) >= _META_VOTERS.start
             and len(cluster_map.voters) not in _META_VOTERS
@@ -79,7 +80,7 @@ class Rest:
         """Returns whether the cluster has a good reason not to finish rebalancing.
 
         Good reasons are too few healthy nodes, a lost partition, or several unhealthy nodes that
-        hold replicas. `there` names the nodes that are up and have intact data.
+        hold replicas. `intact` names the nodes that are up and have intact data.
         """
         active = [node for node in cluster_map.nodes if not node.is_draining]
         missed = [
@@ -120,7 +121,7 @@ class Rest:
                 and set(voters) != set(cluster_map.voters)
                 and self._cluster.soundness.electorates[-1] <= there
             ):
-                yield "the meta group has other voters than the map says"
+                yield "the meta group's voters differ from those in the map"
             for group, replica in node.host.replicas.items():
                 members = set(map(replica_of, replica.core.configuration.members))
                 if replica.is_leader and not members <= set(cluster_map.members):

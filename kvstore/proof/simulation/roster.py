@@ -23,9 +23,10 @@ _RESTART_S_MAX: Final = 5.0
 
 
 class Roster:
-    """All machines of a cluster, seen from outside.
+    """All machines of a simulated cluster, with their addresses and the network between them.
 
-    Implements `Cluster` for checkers, `Reachable` for machines, and `Supervisor` for nodes.
+    Implements `ObservedCluster` for checkers, `ReachableCluster` for client machines, and
+    `NodeSupervisor` for nodes.
     """
 
     def __init__(self, kernel: Kernel, shape: Shape, checkers: Iterable[object]) -> None:
@@ -69,7 +70,7 @@ class Roster:
 
     @property
     def client_timeout_s(self) -> float:
-        """The timeout of clients."""
+        """The default timeout of a client operation."""
         return self.shape.load.timeout_s
 
     def leader_names(self) -> list[str]:
@@ -105,7 +106,7 @@ class Roster:
         delay_s = self.random.uniform(_RESTART_S_MIN, _RESTART_S_MAX)
         self.kernel.after(delay_s, node.start)
 
-    # Directory
+    # MachineDirectory
 
     def machine_at(self, address: str) -> str:
         """Returns the name of the machine at `address`."""

@@ -43,6 +43,7 @@ from kvstore.proof.simulation.upgrade import Upgrade
 LIVENESS_TIMEOUTS: Final = 10
 """Within this many maximum election timeouts, all requests must end and new ones must succeed."""
 _REST_TIMEOUTS: Final = 4
+"""How long the cluster idles before the final checks, in maximum election timeouts."""
 _REST_S_MAX: Final = 180.0
 """The time allowed for replacing dead nodes and moving all partitions, one after another."""
 _JUDGE_POSITIONS_MAX: Final = 100_000
@@ -80,7 +81,10 @@ class Run:
         self._undecided = 0
 
     def run(self) -> None:
-        """Runs both phases and checks the history. Raises the first violation."""
+        """Runs the fault phase and the liveness phase, then checks the history of operations.
+
+        Raises the first violation.
+        """
         kernel = self.kernel
         for node in self.cluster.machines.values():
             node.start()
@@ -231,6 +235,7 @@ class Run:
         return int(count * self.shape.election_timeout_s / self._slowest * NS_PER_S)
 
     def _judge(self) -> None:
+        """Checks the history of all client operations, and raises Violation for an anomaly."""
         history = self.journal.history(self._fastest, self.cluster.jumps)
         judgement = judge(
             history,
@@ -245,7 +250,7 @@ class Run:
         self._undecided = judgement.undecided_objects
 
     def report(self, seed: int, profile: Profile, violation: Exception | None) -> Report:
-        """Returns the report of the run."""
+        """Returns the run's trace hash, its counts of operations and faults, and any failure."""
         trace = self.kernel.trace
         operations: dict[str, int] = {}
         for each in self.journal.operations:
@@ -309,7 +314,7 @@ def _limits(run: Run, profile: Profile) -> ExitStack:
 
 @contextmanager
 def logs_into(kernel: Kernel) -> Iterator[None]:
-    """Sends the logs of nodes to the trace."""
+    """Redirects the log output of nodes to the run's trace within the `with` block."""
 
     def into_trace(_logger: object, level: str, event: Any) -> Any:
         words = " ".join(f"{name}={value}" for name, value in event.items() if name != "event")

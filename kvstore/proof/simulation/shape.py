@@ -1,4 +1,4 @@
-"""The shape of a run, drawn from its seed: cluster, settings, network and load."""
+"""The configuration of a run, drawn from its seed: cluster, settings, network and load."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ PORT: Final = 7001
 DRIFT_PPM: Final = 250_000
 """The maximum clock drift, in ppm."""
 _SAFETY_S: Final = (15.0, 30.0)
+"""The range from which the duration of the fault phase is drawn."""
 _OPERATIONS_PER_S: Final = (1, 2, 4, 8)
 """The operation rate of all clients together. Operations cost far more real time than ticks."""
 _BUSY_SAFETY_S: Final = (6.0, 10.0)
@@ -25,6 +26,7 @@ _BUSY_OPERATIONS_PER_S: Final = (60.0, 250.0)
 _ELASTIC_SAFETY_S: Final = (30.0, 60.0)
 _SHARED_SAFETY_S: Final = (5.0, 6.0)
 _CROWD_DEFAULTS: Final = ("pending_requests_max", "inflight_messages_max")
+"""The settings that keep their default values in the contention workload."""
 _SLOW_SNAPSHOTS: Final = {
     "snapshot_chunk_bytes": 256,
     "snapshot_bytes_per_s": 20_000,
@@ -33,6 +35,7 @@ _SLOW_SNAPSHOTS: Final = {
 }
 """Settings with which most new replicas need a snapshot, of many chunks and several ticks."""
 _USERS_S: Final = 15.0
+"""The extra time in the fault phase for creating and changing users."""
 _ZONES: Final = (("",), ("",), ("a", "b"), ("a", "b", "c"), ("", "a"))
 _WEIGHTS: Final = (1, 1, 1, 2)
 _ONLY_WRITES: Final = 0.5
@@ -53,12 +56,12 @@ class Guests(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """A named selection of faults and conditions."""
+    """A named selection of faults, conditions and workloads, as in `kvstore simulate --profile`."""
 
     name: str
     kinds: tuple[str, ...]
     always: tuple[str, ...] = ()
-    """The kinds of fault, out of `kinds`, that every seed includes."""
+    """The kinds of fault, out of `fault_kinds`, that every seed includes."""
     noisy_network: bool = False
     """Messages are constantly lost, duplicated and reordered."""
     drifting_clocks: bool = False
@@ -86,7 +89,7 @@ class Profile:
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """The load that the clients generate. Times are in seconds."""
+    """The load that the simulated clients generate. Times are in seconds."""
 
     clients: int
     workers: int
@@ -204,12 +207,12 @@ def draw_shape_of(
 
 
 def with_guards(shape: Shape) -> Shape:
-    """Returns `shape` with auth on, and with extra time to create and change users."""
+    """Returns `config` with auth on, and with extra time to create and change users."""
     return _with_settings(replace(shape, safety_s=shape.safety_s + _USERS_S), {"auth": "on"})
 
 
 def with_leases(shape: Shape, random: Random) -> Shape:
-    """Returns `shape` with lease reads enabled on all, some or none of the nodes."""
+    """Returns `config` with lease reads enabled on all, some or none of the nodes."""
     share = random.choice((0.0, 0.0, 0.7, 1.0))
     own = {
         name: each.model_copy(update={"lease_reads": DRIFT_PPM * (random.random() < share)})
@@ -219,7 +222,7 @@ def with_leases(shape: Shape, random: Random) -> Shape:
 
 
 def _for_shared_keys(random: Random, shape: Shape) -> Shape:
-    """Returns a short run in which the guests do most of the work.
+    """Returns `config` shortened for workloads in which all guest clients use the same keys.
 
     The history checker needs the whole change stream, so the cluster retains it, and any majority
     of the nodes serves all partitions.
@@ -258,7 +261,7 @@ def _for_shared_keys(random: Random, shape: Shape) -> Shape:
 
 
 def _for_crowds(shape: Shape) -> Shape:
-    """Adapts `shape` to the starvation workload: default limits and a slow network.
+    """Adapts `config` to the contention workload: default limits and a slow network.
 
     On a slow network, a few concurrent calls are enough to keep a key busy.
     """
@@ -274,7 +277,7 @@ def _for_crowds(shape: Shape) -> Shape:
 
 
 def _make_elastic(random: Random, shape: Shape) -> Shape:
-    """Returns `shape` with enough time to replace a node, and few partitions to move."""
+    """Returns `config` with enough time to replace a node, and few partitions to move."""
     settings = {
         "partitions": random.choice((1, 2, 3, 4, 8)),
         "replicas": random.choice((1, 2, 3, 3, 3, 3)),
@@ -298,7 +301,7 @@ def _with_settings(shape: Shape, changes: Mapping[str, float | str]) -> Shape:
 
 
 def _make_busy(random: Random, shape: Shape) -> Shape:
-    """Returns `shape` with so much load that every fault hits requests in flight."""
+    """Returns `config` with so much load that every fault hits requests in flight."""
     clients = random.choice((3, 40, 40))
     election_ms = random.choice((500, 600, 600, 800))
     load = replace(

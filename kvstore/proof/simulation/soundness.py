@@ -25,7 +25,10 @@ from kvstore.storage.apply.meta_machine import MetaMachine
 
 
 class Soundness:
-    """An outside view of all nodes that decides which faults are allowed and what must heal."""
+    """Tracks which nodes have intact data, and which Raft groups still have a quorum.
+
+    The simulation uses this to decide which faults are allowed, and what must recover afterwards.
+    """
 
     def __init__(self, cluster: Roster, operator: Operator) -> None:
         self._operator = operator
@@ -160,7 +163,7 @@ class Soundness:
         self.rebuilding[name] = self._cluster.machines[name].replica_id
 
     def do_all_know(self, name: str) -> bool:
-        """Returns whether all other nodes have durably recorded the id of this node's data."""
+        """Returns whether all other nodes have durably recorded the incarnation of node `name`."""
         me = self._cluster.machines[name].replica_id
         others = [node for each, node in self._cluster.machines.items() if each != name]
         for node in others:
@@ -229,7 +232,7 @@ class Soundness:
     ) -> list[PartitionId]:
         """Returns the partitions that have a majority on `healthy` nodes with intact data.
 
-        Records the other partitions in `given_up`.
+        Records the other partitions in `unavailable_partitions`.
         """
         there = {name for name in healthy if name not in self.unsound()}
 

@@ -15,6 +15,7 @@ _ALL: Final = 0.7
 """Share of upgrade runs in which all nodes start with the older release."""
 _DOWN_S: Final = (0.1, 2.0)
 _POLITE: Final = 0.5
+"""Share of upgrades that stop the node gracefully instead of killing it."""
 
 _Route = tuple[int, list[tuple[int, float, float]]]
 """A node's initial feature level and its upgrades.
@@ -54,6 +55,7 @@ class Upgrade:
                 self._cluster.kernel.after(delay_s, partial(self._replace, node, level))
 
     def _replace(self, node: SimulatedNode, level: int) -> None:
+        """Stops or kills `node`, so that it restarts with the release of feature level `level`."""
         node.level = level  # takes effect on restart
         node.note("upgrade")
         is_polite = node.state is State.RUNNING and self._random.random() < _POLITE
@@ -64,9 +66,9 @@ class Upgrade:
             self._cluster.kernel.after(self._random.uniform(*_DOWN_S), node.start)
 
     def left(self, healthy: list[str]) -> list[str]:
-        """Lists what must still happen after the faults have ended.
+        """Lists the newest feature level if the cluster has yet to reach it, or else nothing.
 
-        The cluster's feature level must rise if all nodes are up and intact.
+        The level must rise only if all nodes are among the `healthy` ones and have intact data.
         """
         cluster_map = self._cluster.newest_map()
         soundness = self._cluster.soundness

@@ -32,5 +32,5 @@ def workloads_named(text: str) -> tuple[str, ...]:
             known = ", ".join(WORKLOADS)
             raise ConfigurationError(f"workload names {name!r}; it must be one of {known}")
     if not names:
-        raise ConfigurationError("workload names none; without one there is nothing to judge")
+        raise ConfigurationError("workload names none; give at least one workload")
     return names

@@ -15,7 +15,7 @@ _LOOKS_EVERY_S: Final = 0.5
 
 
 class Ttls(Workload):
-    """Writes keys with a TTL, renews it, and reads them."""
+    """Writes keys with a TTL, renews their TTLs, and reads them."""
 
     name = "lifetime"
     objects = 2

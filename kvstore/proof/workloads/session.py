@@ -47,7 +47,7 @@ def draw_level(random: Random) -> Level | None:
 
 @dataclass(slots=True)
 class Answer:
-    """The response to one operation. It stays empty if the response only confirms success."""
+    """What one operation returned, for the history. It stays empty for a plain success."""
 
     output: bytes | None = None
     outputs: tuple[bytes, ...] | None = None
@@ -57,7 +57,7 @@ class Answer:
 
 
 class Journal(ABC):
-    """Records operations, with unique timestamps from one clock."""
+    """Records the start and end of client operations, with unique timestamps from one clock."""
 
     def __init__(self, clock_ns: Callable[[], int]) -> None:
         self._clock_ns = clock_ns
@@ -81,7 +81,10 @@ class Journal(ABC):
 
 
 class Session:
-    """A client that makes one request at a time. Several sessions may share one AsyncClient."""
+    """A workload's client, which makes one request at a time and records each in the history.
+
+    Several sessions may share one AsyncClient.
+    """
 
     def __init__(
         self,
@@ -91,7 +94,7 @@ class Session:
         open_client: Callable[[], AsyncClient],
         hang: Callable[[float], Awaitable[None]] | None = None,
     ) -> None:
-        """`hang` pauses the whole process, where that is possible."""
+        """`pause_process` suspends the whole process for some seconds, where that is possible."""
         self.number: Final = number
         """The client's number in the history."""
         self.client: Final = client
@@ -134,7 +137,7 @@ class Session:
         steps: Sequence[Step] | None = None,
         call: Call | None = None,
     ) -> Iterator[Answer]:
-        """Records the operation that the block performs. The block fills in the yielded Answer.
+        """Records the operation that the block performs. The block fills in the yielded result.
 
         A failed condition is the normal response to a `cas`. Other store errors propagate, and mean
         that the operation failed or has an unknown outcome. The block adds the `steps` of a `txn`
@@ -181,7 +184,10 @@ class Session:
         return answer.output
 
     async def record(self, key: bytes, level: Level = Consistency.LINEARIZABLE) -> Record | None:
-        """Reads a key with its revision."""
+        """Reads a key with its revision, and records the read in the history.
+
+        Raises Violation if a stale read is older than `level` allows.
+        """
         with self.asking(Kind.GET, key) as answer:
             found = await self.client.read(key, consistency=level)
             answer.output, answer.receipt = found.value, found.receipt
@@ -189,7 +195,7 @@ class Session:
         if isinstance(level, Stale) and (
             age_s is None or age_s > level.max_staleness_s + _AGE_ROUNDING_S
         ):
-            detail = f"an answer is {age_s} s old; {level.max_staleness_s} s is the limit"
+            detail = f"a stale read is {age_s} s old; {level.max_staleness_s} s is the limit"
             raise Violation("levels of reads", detail)
         return found.record
 

@@ -49,6 +49,7 @@ async def _write(session: Session, key: bytes) -> None:
 
 
 async def _hand_on(giver: Session, taker: Session) -> None:
+    """Merges the session token of `source` into `target`. Raises Violation if it is refused."""
     try:
         await taker.client.merge_token(giver.client.token())
     except InvalidArgument as problem:
@@ -56,6 +57,7 @@ async def _hand_on(giver: Session, taker: Session) -> None:
 
 
 async def _forge(session: Session, random: Random) -> None:
+    """Merges a forged session token, and raises Violation if it is accepted."""
     cluster_map = await session.client.cluster_map()
     cluster_id = random.choice((cluster_map.cluster_id, "another"))
     partition = random.randrange(len(cluster_map.partitions))
@@ -63,4 +65,4 @@ async def _forge(session: Session, random: Random) -> None:
         await session.client.merge_token(encode_session_token(cluster_id, {partition: _TOO_FAR}))
     except InvalidArgument:
         return
-    raise Violation("tokens are taken", f"client {session.number} was believed a forged one")
+    raise Violation("tokens are taken", f"client {session.number} merged a forged token")

@@ -1,8 +1,8 @@
-"""Visitors: users who check that changes to their permissions are enforced while they work.
+"""Probe users, who check that changes to their permissions are enforced while they work.
 
-An operator revokes or restores a visitor's permission through its role, the role's keys, its token
-or the user itself. Every node must enforce the change within `LATE_S` of its acknowledgement. Like
-sessions, visitors work with any clock.
+An operator revokes or restores a probe user's permission through its role, the role's keys, its
+token or the user itself. Every node must enforce the change within `PROPAGATION_S` of its
+acknowledgement. Like sessions, probe users work with any clock.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ LATE_S: Final = 1.0
 """The time within which a change must take effect (docs/security.md)."""
 INVARIANT: Final = "permissions"
 PREFIX: Final = b"visitor/"
-"""The prefix of all visitors' keys."""
+"""The prefix of all probe users' keys."""
 _AGAIN_S: Final = 0.1
 
 OpenClient = Callable[[str], AsyncClient]
@@ -40,12 +40,12 @@ Reaches = Callable[[str, float], bool]
 
 @dataclass(slots=True)
 class Visitor:
-    """A user, and the acknowledged state of its permission."""
+    """A test user whose permission is revoked and restored, and its acknowledged state."""
 
     name: str
     token: str = ""
     may: bool | None = None
-    """Whether the visitor may use its keys; None while that is being changed."""
+    """Whether the user may use its keys; None while that is being changed."""
     since_s: float = math.inf
     """When the last change was acknowledged."""
     taken: Way | None = None
@@ -55,7 +55,7 @@ class Visitor:
 
     @property
     def prefix(self) -> bytes:
-        """The prefix of the visitor's keys."""
+        """The prefix of the user's keys."""
         return PREFIX + self.name.encode() + b"/"
 
     def role(self, *, is_its_own: bool = True) -> Role:
@@ -112,7 +112,7 @@ async def insist(change: Callable[[], Awaitable[None]]) -> None:
 
 
 async def change(users: Users, visitor: Visitor, random: Random) -> None:
-    """Revokes or restores the visitor's permission, and waits for the acknowledgement."""
+    """Revokes or restores the user's permission, and waits for the acknowledgement."""
     way, taken = visitor.taken or random.choice(WAYS), visitor.taken is not None
     step = way.give if taken else way.take
     visitor.may = None
@@ -124,7 +124,11 @@ async def change(users: Users, visitor: Visitor, random: Random) -> None:
 async def visit(
     client: AsyncClient, visitor: Visitor, random: Random, reaches: Reaches, late_s: float = LATE_S
 ) -> None:
-    """Uses a key once. Raises Violation if the response contradicts the acknowledged permission."""
+    """Reads or writes a key as `user`, and raises Violation if the permission is not enforced.
+
+    A change need not be enforced until `propagation_s` after its acknowledgement, nor by a node for
+    which `must_know` returns False.
+    """
     now_s, may, since_s = asyncio.get_running_loop().time, visitor.may, visitor.since_s
     if now_s() - since_s < late_s:
         may = None

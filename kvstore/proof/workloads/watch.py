@@ -138,7 +138,7 @@ class Watches(Workload):
 def _watch(
     session: Session, prefix: bytes, begin: Bookmark | None, random: Random
 ) -> AsyncWatch[bytes]:
-    """Returns a watch that resumes at `begin`, or else a new one, with or without a snapshot."""
+    """Returns a watch that resumes at `start`, or else a new one, with or without a snapshot."""
     previous, keys_only = random.random() < 0.2, random.random() < 0.15
     if begin is not None:
         return session.client.watch(cursor=begin.cursor, previous=previous, keys_only=keys_only)
@@ -202,6 +202,7 @@ async def _taken_down(
 
 
 def _told(change: Change[bytes]) -> stream.Change:
+    """Converts `change` for the history. Raises Violation if an expiry is reported as a delete."""
     if change.kind is ChangeKind.DELETE and change.key.rpartition(b"/")[2] in _MORTALS:
         detail = f"{change.key!r} was not deleted at revision {change.revision}: it expired"
         raise Violation("kinds of changes", detail)

@@ -54,7 +54,10 @@ class Workload(ABC):
 
     @staticmethod
     async def at_once(random: Random, operate: Callable[[], Awaitable[None]]) -> None:
-        """Runs `operate`, usually several times at once, so that transactions overlap."""
+        """Runs `operate`, usually several times at once, so that transactions overlap.
+
+        Waits for all calls, and then raises the first KVStoreError among them, if any.
+        """
 
         async def ended() -> KVStoreError | None:
             try:
@@ -86,6 +89,6 @@ class Workload(ABC):
     async def read_back(self, session: Session, key: bytes) -> None:
         """Reads everything stored for `key`, a key or a key prefix, after the load has ended.
 
-        Raises KVStoreError.
+        These reads let the history checker detect lost writes. Raises KVStoreError if one fails.
         """
         await session.get(key)

@@ -15,7 +15,7 @@ S = TypeVar("S", bound=Structure)
 
 
 def place(txn: Transaction, key: bytes) -> Place:
-    """Returns where `key` is stored."""
+    """Returns where the collection under the Redis key `key` is stored in the cluster."""
     database = txn.stored_key(b"")
     return Place(database, txn.stored_key(key)[len(database) :])
 
@@ -36,7 +36,9 @@ def _open(txn: Transaction, key: bytes, structure: type[S], payload: bytes | Non
 
 
 async def save(txn: Transaction, changed: Structure) -> None:
-    """Stores a collection, which must not be used afterwards. Only streams may exist empty."""
+    """Writes a changed collection to its key, or deletes the key if the collection is empty and not
+    a stream. The collection must not be used afterwards.
+    """
     collection = changed.collection
     payload = collection.save()
     if len(changed) or changed.KIND is Kind.STREAM:

@@ -72,8 +72,8 @@ def parse_multi_pop(arguments: list[bytes], ends: tuple[bytes, bytes]) -> MultiP
 def counted_keys(at: int, *, with_first: bool = False) -> Callable[[list[bytes]], Sequence[bytes]]:
     """Returns a function that extracts the keys from the arguments of a command like ZUNION.
 
-    The argument at index `at` is the number of keys that follow it. With `with_first`, the first
-    argument is a key too.
+    The argument at `numkeys_index` is the number of keys that follow it. With `with_first`, the
+    first argument is a key too.
     """
 
     def find(arguments: list[bytes]) -> Sequence[bytes]:

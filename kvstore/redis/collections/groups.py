@@ -1,4 +1,4 @@
-"""This package's rows of the command table."""
+"""Lists the groups of Redis commands that this package defines."""
 
 from __future__ import annotations
 

@@ -73,10 +73,10 @@ async def _ltrim(txn: Transaction, arguments: list[bytes]) -> Reply:
 async def _search(
     elements: List, wanted: bytes, count: int, *, from_end: bool = False, among: int = 0
 ) -> list[int]:
-    """Returns the positions of the first `count` matches in the first `among` elements.
+    """Returns the positions of the first `count` elements that equal `wanted`.
 
-    A `count` or `among` of 0 means no limit. The list is read in growing batches, so an early match
-    costs few reads.
+    Searches at most `scanned_max` elements. For both limits, 0 means none. The list is read in
+    growing batches, so an early match costs few reads.
     """
     length = len(elements)
     among = min(among or length, length)

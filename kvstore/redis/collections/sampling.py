@@ -58,7 +58,7 @@ def parse_signed(data: bytes) -> int:
 
 
 def parse_sample(words: list[bytes], keyword: bytes) -> Sample:
-    """Parses `count [keyword]`."""
+    """Parses the arguments `count [keyword]`, where `keyword` is WITHVALUES or WITHSCORES."""
     size, options = parse_signed(words[0]), words[1:]
     if [word.upper() for word in options] not in ([], [keyword]):
         raise syntax_error()

@@ -28,7 +28,9 @@ def _names(items: Iterable[Item]) -> list[bytes]:
 
 
 def _listed(members: Collection[bytes]) -> list[bytes]:
-    """Sorts a small set of integers, because Redis does so and programs rely on that order."""
+    """Returns `members` as a list, sorted if they are a small set of integers. Redis does the same,
+    and programs rely on that order.
+    """
     try:
         is_small = len(members) <= _SORTED_INTEGERS_MAX
         return sorted(members, key=parse_int) if is_small else list(members)

@@ -32,6 +32,8 @@ _WEIGHTED: Final = (b"WEIGHTS", b"AGGREGATE")
 
 @dataclass(slots=True)
 class _Input:
+    """A source set of a command such as ZUNION, and the factor for its scores."""
+
     members: Set | SortedSet
     weight: float = 1.0
 
@@ -46,6 +48,8 @@ class _Input:
 
 @dataclass(slots=True)
 class _Request:
+    """The parsed arguments of a union, intersection or difference of sorted sets."""
+
     inputs: list[_Input]
     aggregate: Aggregate = operator.add
     with_scores: bool = False
@@ -56,7 +60,7 @@ class _Request:
 
     @property
     def smallest_first(self) -> list[_Input]:
-        """The order in which Redis adds scores, which decides how they are rounded."""
+        """The inputs by ascending size. Redis adds scores in this order, which affects rounding."""
         return sorted(self.inputs, key=lambda each: len(each.members))
 
 

@@ -152,12 +152,12 @@ async def _zscan(txn: Transaction, arguments: list[bytes]) -> Reply:
 
 
 def by_score(members: list[Scored]) -> list[Scored]:
-    """Returns `members` in the order of a sorted set."""
+    """Returns `members` sorted by score, and by member where scores are equal."""
     return sorted(members, key=lambda scored: scored[::-1])
 
 
 def scored_reply(members: list[Scored], *, with_scores: bool) -> Reply:
-    """Returns the reply that lists `members`."""
+    """Returns the reply that lists `members`, each with its score if `with_scores` is set."""
     return Pairs(members) if with_scores else [member for member, _ in members]
 
 

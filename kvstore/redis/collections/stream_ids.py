@@ -15,7 +15,9 @@ _ID: Final = re.compile(rb"\s*\+?([0-9]{1,60})(?:-\s*\+?([0-9]{1,60}))?")
 
 
 def parse_id(data: bytes, missing_sequence: int = 0) -> int:
-    """Parses `milliseconds-sequence`, or only `milliseconds`."""
+    """Parses a stream id, `milliseconds-sequence`, into one number. If only the milliseconds are
+    given, the sequence is `missing_sequence`.
+    """
     if match := _ID.fullmatch(data):
         milliseconds, sequence = int(match[1]), int(match[2] or missing_sequence)
         if milliseconds <= PART_MAX and sequence <= PART_MAX:
@@ -36,5 +38,5 @@ def parse_bound(data: bytes, *, is_end: bool) -> int:
 
 
 def format_id(entry_id: int) -> bytes:
-    """Returns `milliseconds-sequence`."""
+    """Formats a stream entry's id as `milliseconds-sequence`."""
     return b"%d-%d" % (entry_id >> PART_BITS, entry_id & PART_MAX)

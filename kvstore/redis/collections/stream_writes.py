@@ -33,7 +33,10 @@ class _Options:
     creates_stream: bool = True
 
     def parse(self, words: list[bytes], *, is_add: bool) -> list[bytes]:
-        """Takes the options from the start of `words`, and returns the other words."""
+        """Parses the options at the start of `words`, and returns the remaining words.
+
+        `is_add` is true for XADD, and false for XTRIM.
+        """
         index = 0
         while index < len(words):
             option, following = words[index].upper(), words[index + 1 : index + 3]

@@ -76,7 +76,7 @@ async def sweep(kv: AsyncClient, database: bytes) -> bool:
 async def _may_be_garbage(kv: AsyncClient, database: bytes, record: bytes, value: bytes) -> bool:
     """Returns whether the bookkeeping key `record` may point to pages that can be deleted.
 
-    That is so for a list of discarded pages, and for the register entry of a collection whose key
+    That is so for a list of discarded pages, and for the registry entry of a collection whose key
     no longer seems to hold it.
     """
     if not record.startswith(database + layout.OWNERS):
@@ -102,7 +102,7 @@ async def _mirror_state_key(kv: AsyncClient, database: bytes) -> bytes | None:
 async def _sweep_collection(kv: AsyncClient, database: bytes, record: bytes) -> None:
     """Deletes all pages of a collection, if the collection was deleted or overwritten.
 
-    `record` is the collection's register entry, which names the key that should hold it.
+    `record` is the collection's registry entry, which names the key that should hold it.
     """
     collection_id = record.removeprefix(database + layout.OWNERS)
 

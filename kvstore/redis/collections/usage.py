@@ -45,7 +45,7 @@ async def _memory_usage(txn: Transaction, arguments: list[bytes]) -> Reply:
 
 
 async def _estimate(tree: Tree, samples: int) -> int:
-    """Extrapolates from evenly spaced entries. 0 samples means all entries."""
+    """Estimates the size of `tree` from `samples` evenly spaced entries, or from all if it is 0."""
     length = len(tree)
     if 0 < samples < length:
         entries = await tree.pick([index * length // samples for index in range(samples)])

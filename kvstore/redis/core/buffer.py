@@ -39,7 +39,7 @@ TtlMs = int | Keep | None
 
 
 class Write(NamedTuple):
-    """What a key will hold after the commit."""
+    """The value and TTL that a key will have after the commit. A value of None deletes the key."""
 
     value: bytes | None
     ttl_ms: TtlMs
@@ -50,7 +50,10 @@ Savepoint = tuple[int, int, int]
 
 
 class Buffer:
-    """Reads through a kvstore transaction (`native`), and holds the writes until `flush`."""
+    """Buffers the reads and writes of the Redis commands that share one kvstore transaction.
+
+    Reads go through the transaction `kv_txn`, and writes are held back until `flush`.
+    """
 
     def __init__(self, store: Store, native: AsyncTransaction) -> None:
         self.store = store
@@ -89,6 +92,7 @@ class Buffer:
         return await self._changed_confirmed(self.store.client) or await self.native.changed()
 
     async def _changed_confirmed(self, reader: AsyncClient | AsyncTransaction) -> bytes | None:
+        """Rereads the key that `fetch_linearizable` read, and returns it if it has changed."""
         for key in self._confirmed:
             if _revision((await reader.get_many_records([key])).get(key)) != self.revision(key):
                 return key
@@ -107,7 +111,7 @@ class Buffer:
         return _revision(self._found[key])
 
     async def read(self, key: bytes) -> bytes | None:
-        """Returns the stored value of `key` after the writes so far."""
+        """Returns the value of the cluster key `key`, including buffered writes; None if absent."""
         if (write := self.writes.get(key)) is not None:
             return write.value
         if key not in self._found:
@@ -129,7 +133,9 @@ class Buffer:
         return self._stored_ttls_ms[key]
 
     def write(self, key: bytes, value: bytes | None, ttl_ms: TtlMs) -> None:
-        """Stores `value`, or deletes the key if it is None. To keep a TTL, read the key first."""
+        """Buffers a put of `value`, or a delete if it is None. To keep a TTL, read the key
+        first.
+        """
         earlier = self.writes.get(key)
         if ttl_ms is KEEP_TTL:
             if earlier is not None:
@@ -140,7 +146,7 @@ class Buffer:
         self.writes[key] = Write(value, ttl_ms)
 
     def savepoint(self) -> Savepoint:
-        """Returns the current state, for `roll_back` and `written_since`."""
+        """Returns a marker of the writes so far, for `roll_back` and `written_since`."""
         return len(self._undo), len(self.messages), len(self.pages.edits)
 
     def written_since(self, savepoint: Savepoint) -> list[bytes]:
@@ -186,7 +192,7 @@ class Buffer:
 
     async def flush(self) -> None:
         """Passes the writes to the kvstore transaction, which is then ready to commit."""
-        # The commit confirms only what the native transaction itself has read.
+        # The commit confirms only what the kvstore transaction itself has read.
         if self.needs_commit and (changed := await self._changed_confirmed(self.native)):
             raise has_changed(changed)
         if self.pages.edits:

@@ -1,4 +1,4 @@
-"""A row of the command table, and the groups in which modules declare their rows."""
+"""Declares Redis commands, groups them by topic, and finds the command that a request names."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Flag(enum.Flag):
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """One command, or one subcommand such as "CLIENT SETNAME"."""
+    """The definition of a Redis command, or of a subcommand such as "CLIENT SETNAME"."""
 
     name: str
     arity: int
@@ -88,7 +88,7 @@ class Group(Generic[C]):
     """The commands of one topic, such as "string"."""
 
     def __init__(self, name: str, flags: Flag = Flag.NONE) -> None:
-        """All commands of the group have `flags`, in addition to their own."""
+        """Creates an empty group, whose commands all get `flags` in addition to their own."""
         self.name = name
         self.commands: list[Command] = []
         self._flags = flags
@@ -101,7 +101,12 @@ class Group(Generic[C]):
         keys: Keys = FIRST_KEY,
         difference: str = "",
     ) -> Callable[[Function[C]], Function[C]]:
-        """Returns a decorator that adds a function to the group. See `Command` for the fields."""
+        """Returns a decorator that registers a function as the Redis command `name`.
+
+        `arity` counts the words of a request, and is a minimum if negative. `keys` finds the keys
+        among the arguments. `difference` says how the command differs from Redis, for the
+        documentation.
+        """
 
         def add(function: Function[C]) -> Function[C]:
             row = Command(name, arity, flags | self._flags, keys, function, self.name, difference)
@@ -112,10 +117,10 @@ class Group(Generic[C]):
 
 
 class Table:
-    """Finds the command that a request names."""
+    """Looks up Redis commands by name, and checks the arity of requests."""
 
     def __init__(self, groups: Iterable[Group[Any]], missing: dict[str, str]) -> None:
-        """`missing` has the Redis commands that the gateway lacks, each with its topic."""
+        """`unsupported` maps each Redis command that the gateway lacks to its topic."""
         self._commands = {row.name.encode(): row for group in groups for row in group.commands}
         self._containers = {name.split()[0] for name in self._commands if b" " in name}
         self._missing = missing

@@ -29,7 +29,7 @@ def parse_cursor(data: bytes) -> int:
 
 
 class Cursors:
-    """Converts between positions and cursors for one user."""
+    """Maps the numeric cursors of SCAN to the keys at which the scans resume, for one user."""
 
     def __init__(self, client: AsyncClient, layout: Layout) -> None:
         self._client = client
@@ -39,7 +39,7 @@ class Cursors:
         self._remembered_bytes = 0
 
     async def save(self, database: int, position: bytes) -> bytes:
-        """Returns the cursor for `position`, as the digits to reply with."""
+        """Stores `position`, the key at which a scan resumes, and returns its cursor as digits."""
         digest = hashlib.blake2b(position, digest_size=8).digest()
         number = int.from_bytes(digest) >> (64 - _CURSOR_BITS) or 1
         with suppress(PermissionDenied):

@@ -3,7 +3,7 @@
 ```
 redis/0/NAME              the key NAME of database 0; a leading byte FF is stored as FF 00
 redis/0/ FF 01 NUMBER     the position of a cursor
-redis/0/ FF FF ...        the pages of large collections, and their register (tree/layout.py)
+redis/0/ FF FF ...        the pages of large collections, and their registry (tree/layout.py)
 redis/{channels}/NAME     the last message to a channel
 redis/scripts/SHA1        the text of a script
 ```
@@ -43,7 +43,9 @@ _HEADER_BYTES: Final = len(MARKER) + 1
 
 
 def pack(kind: Kind, payload: bytes) -> bytes:
-    """Returns the bytes to store for a string, or for the root of a collection."""
+    """Returns the bytes to store for a value of type `kind`. `payload` is a string, or the encoded
+    root of a collection.
+    """
     if kind is Kind.STRING and not payload.startswith(MARKER):
         return payload
     return MARKER + kind.value + payload
@@ -62,13 +64,13 @@ class Layout:
     prefix: bytes = PREFIX_DEFAULT
 
     def key(self, database: int, name: bytes) -> bytes:
-        """Returns the stored key for `name`. Stored keys sort as their names do."""
+        """Returns the cluster key for the Redis key `name`. Both sort in the same order."""
         if name.startswith(_RESERVED):
             name = _ESCAPED + name[1:]
         return b"%b%d/%b" % (self.prefix, database, name)
 
     def name(self, database: int, key: bytes) -> bytes:
-        """Returns the name that is stored under `key`."""
+        """Returns the Redis key that is stored under the cluster key `key`."""
         name = key.removeprefix(self.key(database, b""))
         return _RESERVED + name[2:] if name.startswith(_ESCAPED) else name
 

@@ -53,7 +53,7 @@ def parse_database(data: bytes) -> int:
 
 
 def add_ints(number: int, increment: int) -> int:
-    """Returns the sum, which must fit in 64 bits."""
+    """Returns the sum. Raises RedisError if it does not fit in a signed 64-bit integer."""
     if not INT_MIN <= number + increment <= INT_MAX:
         raise RedisError("ERR increment or decrement would overflow")
     return number + increment

@@ -36,7 +36,7 @@ class NullArray(Enum):
 
 
 class Members(list[Any]):
-    """Distinct replies in no particular order."""
+    """A reply of distinct items in no particular order: a set in RESP3, an array in RESP2."""
 
 
 class Pairs(list[tuple[Any, Any]]):
@@ -79,7 +79,9 @@ def wrong_arity(name: str) -> RedisError:
 
 
 def text(data: bytes) -> str:
-    """Converts a client's bytes for use in a status or an error. Encoding restores the bytes."""
+    """Decodes a client's bytes for use in a status or error reply. Invalid UTF-8 is escaped, so
+    that encoding the reply restores the bytes.
+    """
     return data.decode(errors="surrogateescape")
 
 

@@ -17,7 +17,9 @@ TTL_MS_MAX: Final = 36_500 * 86_400_000
 
 
 class Store:
-    """A user's client, with what commands need to know about the cluster and the gateway."""
+    """One gateway user's access to the cluster: a kvstore client, the key layout, the size limits,
+    and the user's caches.
+    """
 
     def __init__(
         self,
@@ -37,7 +39,7 @@ class Store:
         """The prefixes of the databases that are known to have large collections."""
 
     def key(self, database: int, name: bytes) -> bytes:
-        """Returns the stored key for `name`. Raises RedisError if it is too long."""
+        """Returns the cluster key for the Redis key `name`. Raises RedisError if it is too long."""
         return checked_key(self.layout.key(database, name))
 
     def check_size(self, size: int) -> None:
@@ -50,7 +52,7 @@ class Store:
 
 
 def checked_key(key: bytes) -> bytes:
-    """Returns the stored `key`. Raises RedisError if the cluster would refuse it."""
+    """Returns the cluster key `key` unchanged. Raises RedisError if it is too long."""
     if len(key) > KEY_BYTES_MAX:
         raise RedisError(
             f"ERR the name has {len(key)} bytes with the gateway's prefix; the limit is "

@@ -11,14 +11,14 @@ from kvstore.redis.core.replies import NULL_ARRAY, Reply, wrong_type
 
 
 class Value(NamedTuple):
-    """What a key holds: a string, or the root of a collection."""
+    """The value of a Redis key: its type, and the string or the collection's encoded root."""
 
     kind: Kind
     payload: bytes
 
 
 class Blocked(Exception):
-    """A command has nothing to return until one of its keys changes. See `Transaction.block`."""
+    """Raised when a blocking command, such as BLPOP, must wait until one of its keys changes."""
 
     def __init__(
         self, keys: list[bytes], timeout_s: float | None, arguments: list[bytes] | None
@@ -65,7 +65,7 @@ class Transaction:
         await self.buffer.fetch(map(self.stored_key, keys))
 
     async def lookup(self, key: bytes) -> Value | None:
-        """Returns what `key` holds, of whatever type."""
+        """Returns the type and payload of `key`, or None if the key is absent."""
         stored = await self.buffer.read(self.stored_key(key))
         return None if stored is None else Value(*unpack(stored))
 
@@ -87,7 +87,9 @@ class Transaction:
         return await self.buffer.ttl_ms(self.stored_key(key))
 
     def put(self, key: bytes, kind: Kind, payload: bytes, ttl_ms: TtlMs = KEEP_TTL) -> None:
-        """Replaces what `key` holds. To keep its TTL, the transaction must have read the key."""
+        """Sets `key` to a value of type `kind`. To keep the key's TTL, the transaction must have
+        read the key.
+        """
         stored = pack(kind, payload)
         self.store.check_size(len(stored))
         self.buffer.write(self.stored_key(key), stored, ttl_ms)

@@ -99,7 +99,7 @@ class Scripting:
 
 
 def _split(arguments: list[bytes]) -> tuple[list[bytes], list[bytes]]:
-    """Returns KEYS and ARGV."""
+    """Splits the arguments of EVAL or EVALSHA into the script's KEYS and ARGV."""
     count, rest = parse_int(arguments[1]), arguments[2:]
     if count > len(rest):
         raise RedisError("ERR Number of keys can't be greater than number of args")

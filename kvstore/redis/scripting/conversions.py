@@ -57,7 +57,9 @@ def _from_resp3(reply: Any) -> Any:
 
 
 def from_script(result: Any) -> Reply:
-    """Returns the reply for a script's result, in which a tuple is a type and its content."""
+    """Converts the result that a script's worker sent to a Redis reply. A tuple in the result is a
+    pair of a reply type, such as b"map", and its content.
+    """
     if isinstance(result, list):
         return [from_script(each) for each in result]
     if not isinstance(result, tuple):

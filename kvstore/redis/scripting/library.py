@@ -50,7 +50,7 @@ class Library:
         return script
 
     async def load(self, store: Store, script: Script) -> None:
-        """Keeps `script` until SCRIPT FLUSH."""
+        """Stores `script` in the cluster and the cache until SCRIPT FLUSH, as SCRIPT LOAD does."""
         with suppress(PermissionDenied):
             await store.client.put(store.layout.script(script.sha1), script.source)
         self._remember(script)

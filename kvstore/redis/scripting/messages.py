@@ -31,7 +31,7 @@ class Kind(IntEnum):
 
 
 def frame(*fields: Any) -> bytes:
-    """Returns the message that consists of `fields`."""
+    """Encodes `fields` as a message between gateway and worker, with a length header."""
     body = marshal.dumps(fields)
     return len(body).to_bytes(HEADER_BYTES) + body
 

@@ -29,7 +29,7 @@ def stopped(reason: str) -> RedisError:
 
 
 class Worker:
-    """The gateway's end of a worker process."""
+    """The gateway's handle on a child process that runs Lua scripts, one at a time."""
 
     def __init__(self, process: asyncio.subprocess.Process) -> None:
         assert process.stdin and process.stdout  # noqa: S101, PT018
@@ -42,7 +42,10 @@ class Worker:
 
     @classmethod
     async def start(cls, cpu_s_max: float) -> Self:
-        """Starts a process. Raises RedisError if that is not possible."""
+        """Starts a worker process that allows each script `cpu_s_max` of CPU time.
+
+        Raises RedisError if the process cannot be started.
+        """
         if not all(map(find_spec, _REQUIRED)):
             raise RedisError(
                 "ERR scripts need kvstore's extra `redis` on the gateway: pip install lupa msgpack"
@@ -83,7 +86,7 @@ class Worker:
         return message
 
     def kill(self, verdict: RedisError) -> None:
-        """Kills the process. The running script's caller gets `verdict` as the reply."""
+        """Kills the process. The running script's caller gets `error` as the reply."""
         if self.is_usable:
             self._verdict = verdict
             with suppress(ProcessLookupError):
@@ -106,7 +109,7 @@ def _explain(status: int) -> str:
 
 
 class Pool:
-    """The workers of a gateway. They start on demand."""
+    """The processes that run a gateway's Lua scripts. They start on demand, and are reused."""
 
     def __init__(self) -> None:
         self._idle: list[Worker] = []

@@ -35,7 +35,10 @@ def _compile_error(message: bytes) -> RedisError:
 
 
 class Run:
-    """Runs a script's commands. Its SELECT and `redis.setresp` do not affect the caller."""
+    """One execution of a Lua script, whose `redis.call` commands run in the caller's transaction.
+
+    The script's SELECT and `redis.setresp` do not affect the caller.
+    """
 
     def __init__(self, txn: Transaction, table: Table, script: Script, *, may_write: bool) -> None:
         self._txn = txn.in_database(txn.database)

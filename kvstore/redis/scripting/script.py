@@ -13,7 +13,7 @@ _FLAGS: Final = frozenset(
 
 
 class Script(NamedTuple):
-    """A script whose shebang, if it has one, is valid."""
+    """A Lua script's source, its SHA-1, and the flags that its `#!lua` line declares."""
 
     source: bytes
     sha1: bytes

@@ -26,7 +26,7 @@ RETRY_S: Final = 0.2
 
 
 class Waiter:
-    """One blocked command."""
+    """A blocking command, such as BLPOP, that runs again whenever one of its keys changes."""
 
     def __init__(self, work: Work, blocked: Blocked, scheduler: Scheduler) -> None:
         (call,) = work.calls
@@ -79,6 +79,7 @@ class Waiter:
             asyncio.get_running_loop().call_later(RETRY_S, self.wake)
 
     def _is_in_vain(self, result: Result) -> bool:
+        """Returns whether the command stays blocked after an attempt with this `result`."""
         if isinstance(result, Exception):
             return isinstance(result, Blocked) or is_temporary(result)
         # A value of another type under a key does not end the wait.
@@ -93,6 +94,8 @@ class Waiter:
 
 @dataclass(slots=True)
 class _WatchedKey:
+    """The task that watches one key for changes, and the blocked commands that wait for it."""
+
     task: asyncio.Task[None]
     waiters: dict[Waiter, None] = field(default_factory=dict)
     will_wake: bool = False

@@ -27,7 +27,7 @@ class Connection(asyncio.Protocol):
     """Serves a connection in a task, until the client or the gateway ends it."""
 
     def __init__(self, shared: Shared, connections: set[Connection]) -> None:
-        """The connection is in `connections` for as long as its task runs."""
+        """Creates a connection, which keeps itself in `connections` while its task runs."""
         self.task: asyncio.Task[None]
         self._shared = shared
         self._connections = connections
@@ -81,7 +81,7 @@ class Connection(asyncio.Protocol):
         return self._session.transport.get_extra_info("sslcontext") is None
 
     def connection_lost(self, _problem: Exception | None) -> None:
-        """Lets the connection's task finish."""
+        """Ends the input and unblocks writing, so that the connection's task can finish."""
         self._end_input()
         self._may_write.set()
 

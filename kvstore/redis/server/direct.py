@@ -12,7 +12,7 @@ from kvstore.redis.core.store import Store, ttl_s
 
 
 def is_direct(call: Call) -> bool:
-    """Returns whether `run_direct` can run `call`."""
+    """Returns whether `call` needs no transaction: GET, or SET with at most EX or PX."""
     name, arguments = call.command.name, call.arguments
     if name == "SET":
         return len(arguments) == 2 or (
@@ -22,7 +22,10 @@ def is_direct(call: Call) -> bool:
 
 
 async def run_direct(store: Store, key: bytes, call: Call) -> Reply:
-    """Runs `call` on the stored `key`. Raises RedisError and the client's errors."""
+    """Runs a GET or a plain SET as one get or put of the cluster key `key`.
+
+    Raises RedisError, or the errors of the kvstore client.
+    """
     arguments = call.arguments
     if call.command.name == "GET":
         stored = await store.client.get(key)

@@ -54,7 +54,7 @@ async def run_together(session: Session, calls: list[Call]) -> list[Reply]:
 
 
 async def run_one(session: Session, call: Call) -> Reply:
-    """Runs a command, or queues it after MULTI."""
+    """Runs a command and returns its reply, which may be an error. After MULTI, queues it."""
     name = call.command.name
     try:
         if session.login is None and name not in _BEFORE_LOGIN:

@@ -31,7 +31,7 @@ def is_temporary(problem: Exception) -> bool:
 
 
 def is_unknown(problem: Exception) -> bool:
-    """Returns whether the writes may have been applied."""
+    """Returns whether a request that failed with `problem` may still have applied its writes."""
     return isinstance(problem, KVStoreError) and problem.outcome is Outcome.UNKNOWN
 
 

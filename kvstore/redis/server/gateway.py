@@ -40,7 +40,10 @@ class GatewaySettings:
 
 
 class Gateway:
-    """A Redis server on a cluster. Use it with `async with`, and call `listen`."""
+    """A server that speaks the Redis protocol, and keeps its data in a kvstore cluster.
+
+    Use it with `async with`, and call `listen`.
+    """
 
     def __init__(self, connect: Connect, settings: GatewaySettings) -> None:
         statistics = Statistics()
@@ -96,7 +99,7 @@ class Gateway:
         return any(server.is_serving() for server in self._servers)
 
     def new_connection(self) -> asyncio.Protocol:
-        """Returns the protocol for one more connection."""
+        """Returns the asyncio protocol that serves a newly accepted connection."""
         return Connection(self.shared, self._connections)
 
     async def _close_idle_users(self) -> None:

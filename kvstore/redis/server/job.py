@@ -18,7 +18,7 @@ _LONG_FROM_WORDS: Final = 4096
 
 
 class Work(NamedTuple):
-    """The commands that a connection submits as one job."""
+    """Commands that a connection submits to run in one transaction, with the connection's state."""
 
     calls: Sequence[Call]
     database: int
@@ -31,7 +31,7 @@ class Work(NamedTuple):
 
 
 class Done(NamedTuple):
-    """The result of a job that ran."""
+    """The replies of commands that ran together in one transaction."""
 
     replies: list[Reply]
     database: int
@@ -55,7 +55,9 @@ Result = Done | Exception
 
 
 class Job:
-    """Submitted commands, with their state in the scheduler."""
+    """Commands that must run in one transaction, with the keys, size and attempts that the
+    scheduler tracks for them.
+    """
 
     def __init__(self, work: Work, layout: Layout, loop: asyncio.AbstractEventLoop) -> None:
         self.work = work
@@ -83,11 +85,14 @@ class Job:
 
     @property
     def is_read_only(self) -> bool:
-        """Whether its commands only read, and it watches no keys."""
+        """Whether the job's commands only read, and no keys are under WATCH."""
         calls = self.work.calls
         return not self.work.watched and all(Flag.READONLY in each.command.flags for each in calls)
 
     def _expect(self, call: Call, layout: Layout) -> None:
+        """Adds the keys and size of `call` to the job's, and decides whether the job must run
+        alone.
+        """
         flags = call.command.flags
         is_read = Flag.NO_PREFETCH not in flags
         for name in call.keys:

@@ -34,7 +34,7 @@ _PAUSE_S_MAX: Final = 0.05
 
 
 class _Batch:
-    """The jobs of one transaction."""
+    """The jobs (commands of one connection each) that share a transaction, with their keys."""
 
     def __init__(self, first: Job) -> None:
         self.jobs: list[Job] = []
@@ -61,7 +61,10 @@ class _Batch:
 
 
 class Scheduler:
-    """Groups jobs into transactions, and retries them after conflicts."""
+    """Runs one user's commands in transactions, and retries them after conflicts.
+
+    Jobs (the commands of one connection) that use the same keys share a transaction or take turns.
+    """
 
     def __init__(self, store: Store, timeout_s: float, statistics: Statistics) -> None:
         self.on_written: Callable[[Iterable[bytes]], None] = lambda _keys: None
@@ -87,13 +90,15 @@ class Scheduler:
         return key in self._busy
 
     def submit(self, work: Work) -> asyncio.Future[Result]:
-        """Schedules `work`, and returns its future result."""
+        """Schedules the commands in `work` to run in a transaction, and returns their future
+        result.
+        """
         job = Job(work, self._store.layout, self._loop)
         self._admit([job])
         return job.result
 
     async def aclose(self) -> None:
-        """Abandons all jobs."""
+        """Drops the waiting jobs, and cancels the running transactions."""
         self._waiting.clear()
         for task in self._tasks:
             task.cancel()
@@ -151,6 +156,9 @@ class Scheduler:
                 self._defer(job)
 
     async def _run(self, batch: _Batch) -> None:
+        """Makes one attempt at `batch`, delivers its results, and starts the jobs that are to be
+        retried or that waited for its keys.
+        """
         began_s = self._loop.time()
         again: list[Job] = []
         turns = 0.0

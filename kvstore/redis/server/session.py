@@ -94,11 +94,11 @@ class Session:
 
     @property
     def subscriptions(self) -> int:
-        """The number of channels and patterns."""
+        """The number of channels and patterns to which the connection subscribes."""
         return len(self.channels) + len(self.patterns)
 
     def become(self, user: User | None) -> None:
-        """Changes the login.
+        """Logs the connection in as `user`, or out if that is None, and releases the previous user.
 
         If the user changes, subscriptions end: they used the old permissions.
         """
@@ -145,7 +145,7 @@ class Session:
             self.transport.write(output)
 
     def push(self, message: Push) -> None:
-        """Sends a message, or drops a subscriber that does not keep up."""
+        """Sends a pub/sub message, or closes the connection if too much output is still unread."""
         if self.transport.is_closing():
             return
         if self.transport.get_write_buffer_size() > SUBSCRIBER_BYTES_MAX:

@@ -21,7 +21,7 @@ class Subscriber(Protocol):
     """The interface of a connection that receives published messages."""
 
     def push(self, message: Push) -> None:
-        """Sends a message."""
+        """Sends a published message to the client."""
 
     def drop(self, reason: str) -> None:
         """Closes the connection."""
@@ -48,9 +48,10 @@ class Subscriptions:
 
     @asynccontextmanager
     async def joining(self) -> AsyncIterator[int]:
-        """A context in which to `add` subscriptions. Starts the watch of all channels if needed.
+        """Returns a context in which to `add` subscriptions, and starts the watch that receives the
+        messages of all channels if needed.
 
-        Yields the current revision, after which a new subscriber gets messages.
+        The context yields the current revision. A new subscriber gets the messages after it.
         """
         self._joining += 1
         try:
@@ -65,7 +66,7 @@ class Subscriptions:
             self._stop_if_idle()
 
     def add(self, subscriber: Subscriber, name: bytes, revision: int, *, is_pattern: bool) -> None:
-        """Subscribes to a channel or a pattern. Call it within `joining`."""
+        """Subscribes to a channel or a pattern. Call it within `subscribing`."""
         if is_pattern and name not in self._matchers:
             self._matchers[name] = matcher(name)
         table = self.patterns if is_pattern else self.channels

@@ -40,7 +40,9 @@ def wrong_password() -> RedisError:
 
 
 class User:
-    """Everything that connections with the same token share."""
+    """The state that all connections with the same login token share: kvstore client, scheduler,
+    blocked commands and subscriptions.
+    """
 
     def __init__(self, store: Store, timeout_s: float, statistics: Statistics) -> None:
         self.store = store
@@ -67,7 +69,7 @@ class User:
 
 
 class Users:
-    """The users of a gateway, by token. None stands for anonymous connections."""
+    """Logs connections in, and keeps one GatewayUser per token (None for anonymous connections)."""
 
     def __init__(
         self,

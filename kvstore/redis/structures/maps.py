@@ -20,7 +20,7 @@ Item = tuple[bytes, bytes]
 
 
 class Map:
-    """Maps names to values, in a tree.
+    """Maps names to values in a B+ tree that is sorted by the hash of each name.
 
     Each tree entry consists of the name's hash, the name's length, the name and the value.
     """
@@ -102,7 +102,7 @@ def _item(entry: bytes) -> Item:
 
 
 class Mapped(Structure):
-    """A collection type whose first tree maps names to values (a `Map`)."""
+    """The base of the types that look up members by name: hashes, sets and sorted sets."""
 
     SEPARATORS: ClassVar[tuple[int, ...]] = (HASH_BYTES,)
 
@@ -163,7 +163,7 @@ class Hash(Mapped):
 
     @staticmethod
     def decoded(items: Iterable[Item]) -> list[Item]:
-        """Converts the stored name-value pairs to fields and values."""
+        """Returns the fields and values of stored `items`, without their serial numbers."""
         return [(field, stored[_ORDER_BYTES:]) for field, stored in items]
 
     @classmethod

@@ -35,7 +35,7 @@ class SortedSet(Mapped):
         return None if stored is None else await self._order.rank(stored + member)
 
     async def count_below(self, score: float, *, or_equal: bool) -> int:
-        """Returns the number of members with a lower score."""
+        """Returns how many members have a score below `score`, or up to it with `or_equal`."""
         bound = int.from_bytes(_encode(score)) + or_equal
         return await self._order.rank(bound.to_bytes(_SCORE_BYTES))
 

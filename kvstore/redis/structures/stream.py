@@ -43,7 +43,9 @@ class Stream(Structure):
 
     @property
     def history(self) -> History:
-        """The metadata, all zeros for a new stream."""
+        """The stream's last id, highest deleted id and count of added entries; zeros if it is
+        new.
+        """
         stored = self.collection.metadata
         starts = range(0, len(History._fields) * _ID_BYTES, _ID_BYTES)
         return History(*[int.from_bytes(stored[start : start + _ID_BYTES]) for start in starts])

@@ -18,7 +18,7 @@ def is_bulk(count: int, tree: Tree) -> bool:
 
 
 class Structure:
-    """A collection of one Redis type."""
+    """The base of the Redis collection types. Each interprets the B+ trees stored under a key."""
 
     KIND: ClassVar[Kind]
     SEPARATORS: ClassVar[tuple[int, ...]]

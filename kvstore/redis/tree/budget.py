@@ -18,14 +18,17 @@ _BYTES_PER_TURN: Final = 128 << 10
 
 
 class Budget:
-    """A transaction's use of memory and time. Its methods raise TooMuchWork beyond the limits."""
+    """Limits the memory and time that one transaction spends on Redis collections.
+
+    Its methods raise BudgetExceeded beyond the limits.
+    """
 
     def __init__(self) -> None:
         self._page_bytes = 0
         self._visited_bytes = 0
 
     def hold(self, size: int) -> None:
-        """Counts a page of `size` bytes."""
+        """Counts a page of `size` bytes that the transaction keeps in memory against the limit."""
         self._page_bytes += size
         if self._page_bytes > PAGE_BYTES_MAX:
             raise _exceeded(f"needs more than {PAGE_BYTES_MAX >> 20} MiB of pages")

@@ -15,7 +15,10 @@ _OBJECT_BYTES: Final = 64
 
 
 class Page(NamedTuple):
-    """One version of a page. Its node is shared, and must not be modified."""
+    """One version of a B+ tree node, with its stored bytes and their checksum.
+
+    The node is shared, and must not be modified.
+    """
 
     node: Node
     data: bytes

@@ -36,7 +36,9 @@ class Edit(NamedTuple):
 
 
 class Changes:
-    """All of a transaction's edits to one collection."""
+    """The page writes and deletions of one transaction in one collection, merged from the edits of
+    its commands.
+    """
 
     def __init__(self, edits: Sequence[Edit]) -> None:
         self.id, self._registered = edits[0].id, edits[0].registered
@@ -50,7 +52,7 @@ class Changes:
         }
 
     def key(self, page: int) -> bytes:
-        """Returns the key of a page."""
+        """Returns the cluster key of this collection's page with the number `page`."""
         return layout.page_key(self.place.database, self.id, page)
 
     def write_within(self, txn: AsyncTransaction[bytes]) -> None:
@@ -89,6 +91,7 @@ class Changes:
             await kv.put_many({self.key(number): self.written[number].data for number in batch})
 
     def _register(self, txn: AsyncTransaction[bytes]) -> None:
+        """Updates the registry entry that tells the sweeper which key holds this collection."""
         entry = self.place.database + layout.OWNERS + self.id
         if not self.payload:
             txn.delete(entry)
@@ -96,6 +99,7 @@ class Changes:
             txn.put(entry, self.place.key)
 
     def _lists(self, numbers: Sequence[int]) -> Iterator[tuple[bytes, bytes]]:
+        """Yields the names and values of new garbage lists that contain the page `numbers`."""
         for start in range(0, len(numbers), _PAGES_PER_LIST):
             pages = layout.encode_list(numbers[start : start + _PAGES_PER_LIST])
             yield layout.new_list_name(self.id), pages

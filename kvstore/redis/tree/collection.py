@@ -1,4 +1,4 @@
-"""A collection while one command works on it."""
+"""Opens the B+ trees of a Redis collection for one command, and saves their changes."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Collection:
     ) -> None:
         """Opens the collection whose encoded root is `payload`, or a new one if that is None.
 
-        `separators` gives, for each tree, how many leading bytes of an entry its branches store.
+        `separator_bytes` has, for each tree, how many leading bytes of an entry its branches store.
         """
         root = decode_root(payload) if payload else Root(b"", b"", [Node() for _ in separators])
         if len(root.nodes) != len(separators):

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 
 class CollectionError(Exception):
-    """One command has failed. Other commands of the transaction are not affected."""
+    """A command on a collection has failed. The transaction's other commands are unaffected."""
 
 
 class UnreadableCollection(CollectionError):
-    """A root is malformed, or a newer release wrote it."""
+    """A collection's stored root is malformed, or a newer release wrote it."""
 
 
 class ElementTooLarge(CollectionError):
-    """An element does not fit in a value."""
+    """An element of a collection exceeds the cluster's limit on the size of a value."""
 
 
 class AttemptFailed(Exception):
-    """The whole transaction cannot continue."""
+    """A problem with a collection has ended the whole transaction attempt, not just one command."""
 
 
 class StalePage(AttemptFailed):
@@ -28,4 +28,4 @@ class StalePage(AttemptFailed):
 
 
 class TooMuchWork(AttemptFailed):
-    """The transaction has exceeded its budget."""
+    """A transaction has exceeded the limit on the collection data that it may load or visit."""

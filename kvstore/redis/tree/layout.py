@@ -34,7 +34,7 @@ class Place(NamedTuple):
 def guides_sweeper(key: bytes) -> bool:
     """Returns whether `key` is a bookkeeping key by which the sweeper finds unused pages.
 
-    These are the register entries and garbage lists, under any prefix. A copy of a database must
+    These are the registry entries and garbage lists, under any prefix. A copy of a database must
     write them last, or a sweeper would act on half of the data.
     """
     return _SWEPT_RECORD.search(key) is not None
@@ -61,7 +61,7 @@ def new_page() -> int:
 
 
 def page_key(database: bytes, collection_id: bytes, page: int) -> bytes:
-    """Returns the key of a page."""
+    """Returns the cluster key of a collection's page (a stored B+ tree node)."""
     return b"%b%b%b%016x" % (database, PAGES, collection_id, page)
 
 
@@ -76,7 +76,7 @@ def id_of_list(name: bytes) -> bytes:
 
 
 def encode_list(pages: Sequence[int]) -> bytes:
-    """Returns the value of a garbage list."""
+    """Encodes the numbers of `pages` that the sweeper is to delete, as a garbage list's value."""
     return struct.pack(f">{len(pages)}Q", *pages)
 
 

@@ -61,7 +61,10 @@ class Pages:
     async def read(
         self, database: bytes, collection_id: bytes, links: Sequence[Link]
     ) -> list[Page]:
-        """Returns the pages that `links` refer to, or raises StalePage."""
+        """Returns the collection's pages that `links` name by number and checksum.
+
+        Raises StalePage if a page is missing or has another checksum.
+        """
         wanted = [(layout.page_key(database, collection_id, n), checksum) for n, checksum in links]
         missing = [version for version in wanted if not self._has(*version)]
         for start in range(0, len(missing), _PAGES_PER_READ):
@@ -77,6 +80,9 @@ class Pages:
         return [self._seen[version] for version in wanted]
 
     def _has(self, key: bytes, checksum: int) -> bool:
+        """Returns whether this version of a page is loaded, loading it from the cache if it is
+        there.
+        """
         if (key, checksum) in self._seen:
             return True
         page = self._cache.get(key, checksum)
@@ -89,7 +95,9 @@ class Pages:
         self._seen[key, page.checksum] = page
 
     def write(self, edit: Edit) -> None:
-        """Buffers `edit`, or raises ElementTooLarge."""
+        """Buffers one command's page changes. Raises ElementTooLarge if a page exceeds the
+        cluster's limit on the size of a value.
+        """
         if any(len(page.data) > self._value_bytes_max for page in edit.written.values()):
             raise ElementTooLarge(
                 f"element exceeds maximum allowed size ({self._value_bytes_max} bytes with its "

@@ -21,7 +21,8 @@ ReadPages = Callable[[Sequence[Link]], Awaitable[list[Page]]]
 
 
 class Tree:
-    """One tree of a collection. Changes stay private until `seal`.
+    """A B+ tree of byte strings whose branches count their entries, which allows access by
+    position. Changes stay private until `finalize`.
 
     Branches store only the first `separator_bytes` of an entry, so entries may be of any length.
     """
@@ -40,7 +41,7 @@ class Tree:
 
     @property
     def has_pages(self) -> bool:
-        """False while all entries are in the root."""
+        """Whether the tree has nodes stored outside its root."""
         return self.root.height > 0
 
     # --- reading
@@ -180,10 +181,10 @@ class Tree:
         node.replace(first, last + 1, parent)
 
     async def _merge(self, rest: Node, branch: Node, first: int, last: int) -> tuple[int, int]:
-        """Merges the small node `rest` with a neighboring child of `branch`, if both fit one page.
+        """Merges the small node `combined` with an adjacent child of `branch`, if both fit a page.
 
-        `rest` replaces the children `first` to `last`. Returns that range, extended by any neighbor
-        that was merged.
+        `combined` replaces the children `first` to `last`. Returns that range, extended by any
+        neighbor that was merged.
         """
         index = first - 1 if first else last + 1
         if index == len(branch.pages):
@@ -208,7 +209,7 @@ class Tree:
             branch.entries.append(child.entries[0][: self._separator_bytes])
             branch.counts.append(child.count)
             branch.pages.append(number)
-            branch.checksums.append(0)  # `seal` computes it
+            branch.checksums.append(0)  # `finalize` computes it
         return branch
 
     async def _delete_below(self, branch: Node, index: int) -> None:

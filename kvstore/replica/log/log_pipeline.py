@@ -82,7 +82,7 @@ class Pending:
 
 @dataclass(slots=True)
 class PendingRecords:
-    """Records that await their write and belong to no `Ready`."""
+    """Commit log records that wait to be written, and did not come from a Raft `Ready`."""
 
     records: list[LogRecord]
     on_persisted: Callable[[], None]
@@ -142,9 +142,9 @@ class LogPipeline(Part):
         return waiting + sum(map(len, self._held.values())) if self._held else waiting
 
     def add(self, group: GroupId, ready: Ready) -> Pending | None:
-        """Queues what `ready` must persist, and returns None.
+        """Queues the entries and hard state of `ready` for the next log write, and returns None.
 
-        If `ready` has nothing to write and no earlier write to wait for, returns its `Pending`
+        If `ready` has nothing to write and no earlier write to wait for, returns a `PendingReady`
         instead, for the caller to complete at once. A change of the commit index alone is not
         written: it is only a hint, and would cost a sync.
         """
@@ -199,7 +199,7 @@ class LogPipeline(Part):
         self._votes.pop(group, None)
 
     def hold(self, group: GroupId) -> None:
-        """Holds back each new `Ready` of `group` until `resume`."""
+        """Suspends the log writes of `group`: its new `Ready` bundles wait until `resume`."""
         self._held[group] = []
 
     def resume(self, group: GroupId) -> None:

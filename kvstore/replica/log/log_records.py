@@ -4,14 +4,14 @@
 kind 1, entries      u64 first index | u32 n | n × u64 term | n × u8 kind | list of n payloads
 kind 2, hard state   u64 term | u64 vote (0: none) | u64 commit                           sticky
 kind 3, bounds       u64 index | u64 term                                                 sticky
-kind 4, stay         u64 member | u8 1: it has left                                       sticky
+kind 4, member epoch u64 member | u8 1: it has left                                       sticky
 ```
 
 All numbers are little-endian. Only the latest sticky record of a kind counts for its group. An
 entries record replaces its group's log from `first index` on. A bounds record names the last entry
-that the log no longer contains. A stay record starts or ends a member epoch (one period of this
-node's membership in the group): it names the member that writes from there on, and voids the
-group's earlier records. Without one, the epoch is 0.
+that the log no longer contains. A member epoch record starts or ends one period of this node's
+membership in the group: it names the member that writes from there on, and voids the group's
+earlier records. Without one, the epoch is 0.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ from kvstore.replica.log.run_index import RunIndex
 
 
 class RecordReader(Protocol):
-    """Reads one record's payload back."""
+    """Reads records back from the commit log on disk."""
 
     def read(self, position: LogPosition) -> bytes:
         """Returns the payload at `position`. Raises CorruptionError if it is damaged."""

@@ -22,11 +22,14 @@ class RunIndex:
 
     @property
     def first_segment(self) -> int | None:
-        """The segment of the first run, which is the earliest; None if there are no runs."""
+        """The commit log segment with the group's oldest entries; None if the index is empty."""
         return self._segments[0] if self._segments else None
 
     def add(self, first: Index, position: LogPosition) -> None:
-        """Adds the run that begins at `first`; it replaces all runs from there on."""
+        """Records that the log record whose entries begin at index `first` is stored at `position`.
+
+        It replaces all records that begin at or after `first`.
+        """
         if first <= self.last_first:
             self.cut(first)
         self.last_first = first
@@ -36,21 +39,21 @@ class RunIndex:
         self._lengths.append(position.length)
 
     def cut(self, first: int) -> None:
-        """Forgets the runs that begin at or after `first`."""
+        """Forgets the log records whose entries begin at or after index `first`."""
         while self._firsts and self._firsts[-1] >= first:
             for column in (self._firsts, self._segments, self._offsets, self._lengths):
                 column.pop()
         self._note_last()
 
     def drop(self, through: int) -> None:
-        """Forgets the runs that end at or before `through`. The last run is always kept."""
+        """Forgets the log records that end at or before index `through`, but keeps the last one."""
         count = max(0, bisect_right(self._firsts, through + 1) - 1)
         for column in (self._firsts, self._segments, self._offsets, self._lengths):
             del column[:count]
         self._note_last()
 
     def clear(self) -> None:
-        """Forgets all runs."""
+        """Forgets all log records."""
         for column in (self._firsts, self._segments, self._offsets, self._lengths):
             del column[:]
         self._note_last()
@@ -59,7 +62,7 @@ class RunIndex:
         self.last_first = self._firsts[-1] if self._firsts else 0
 
     def first_from(self, segment: int) -> int | None:
-        """Returns the first index of the first run in `segment` or later, if any."""
+        """Returns the index of the first entry stored in `segment` or a later one, if any."""
         run = bisect_left(self._segments, segment)  # what follows in the log was written later
         return self._firsts[run] if run < len(self._firsts) else None
 

@@ -79,7 +79,7 @@ class LocalSnapshot:
 
 
 class ClusterSnapshots(Part):
-    """The snapshots in which this node takes part, by user and snapshot id."""
+    """Manages this node's part of each open cluster-wide snapshot, by user and snapshot id."""
 
     def __init__(self, shared: Shared) -> None:
         self._shared = shared
@@ -115,7 +115,11 @@ class ClusterSnapshots(Part):
     def pause(
         self, user: str, snapshot_id: int, ticket: int, groups: Sequence[GroupId]
     ) -> LocalSnapshot:
-        """Pauses the writes of `groups`. Raises Unavailable and ResourceExhausted."""
+        """Starts this node's part of a cluster-wide snapshot by pausing the writes of `groups`.
+
+        `ticket` tells this pause from a duplicate with the same id. Raises Unavailable if this node
+        does not lead all groups or the id is in use, and ResourceExhausted if a limit is reached.
+        """
         replicas = [self._led(group) for group in groups]
         if (user, snapshot_id) in self._snapshots:
             raise Unavailable("a snapshot with this id exists; each attempt needs a new id")
@@ -177,7 +181,7 @@ class ClusterSnapshots(Part):
             raise Unavailable("the node cannot read its data now")
 
     def resume(self, snapshot: LocalSnapshot) -> None:
-        """Ends the pause of `snapshot`, if it has not ended yet."""
+        """Resumes the writes that `snapshot` has paused, unless they have already resumed."""
         if not snapshot.is_pausing:
             return
         snapshot.is_pausing = False
@@ -209,7 +213,7 @@ class ClusterSnapshots(Part):
         return view
 
     def answer(self, group: GroupId, request: SnapshotRead) -> SectionResult:
-        """Reads keys or a page from a snapshot."""
+        """Serves a get or a page of a scan from the cluster-wide snapshot that `request` names."""
         try:
             view = self.view(request.user, request.snapshot_id, group)
             if request.scan is None:
@@ -244,7 +248,7 @@ class ClusterSnapshots(Part):
                 snapshot.views.pop(group).close()
 
     def tick(self) -> None:
-        """Releases the snapshots that have reached a limit."""
+        """Releases the snapshots that have timed out, or were open when disk space ran short."""
         if not self._snapshots and not self._user_budgets:
             return
         now_s, has_space = self._monotonic_s(), not self._shared.space.is_short

@@ -50,7 +50,7 @@ _NO_REPLICA: Final = SectionResult(
     Status.UNAVAILABLE, detail="this node has no replica of the partition"
 )
 _LEFT: Final = SectionResult(
-    Status.UNAVAILABLE, detail="this node's replica is no member of the partition's group"
+    Status.UNAVAILABLE, detail="this node's replica is not a member of the partition's group"
 )
 _INSTALLING: Final = SectionResult(
     Status.UNAVAILABLE, detail="this replica is installing a snapshot"
@@ -126,17 +126,17 @@ class _Reader:
         return True
 
     def refuse(self, request: LevelRead, problem: str) -> None:
-        """Refuses `request` as BEHIND. `problem` says why the replica has not caught up."""
+        """Fails `request` because this replica is too far behind. `problem` gives the reason."""
         if self._is_new_enough(request) and self.meets_intent(request):
             request.settle(_HELD)
             return
         if isinstance(request, SessionRead):
             applied = self.state.applied_index
-            has = f"has applied entry {applied}, and {request.min_index} is asked for"
+            has = f"has applied entry {applied}, but the read needs entry {request.min_index}"
         else:
             age_s = self._age_s(request)
             age = "of unknown age" if math.isinf(age_s) else f"up to {age_s:.3f} s old"
-            has = f"has a state {age}, and {request.max_staleness_s:g} s is the most asked for"
+            has = f"has a state {age}, but the read allows at most {request.max_staleness_s:g} s"
         request.settle(SectionResult(Status.BEHIND, detail=f"this replica {has}; {problem}"))
 
     def _age_s(self, request: StaleRead) -> float:
@@ -168,7 +168,7 @@ class FollowerReads(Part):
         self._closed = False
 
     def read(self, group: GroupId, request: LevelRead, expires_in_ticks: int) -> None:
-        """Serves a read within `expires_in_ticks`, and usually within a few ticks."""
+        """Serves or refuses a session or stale read within `expires_in_ticks`, usually sooner."""
         replica = self._replicas.get(group)
         if replica is None or replica.state is None:
             request.settle(STOPPED if self._closed else _NO_REPLICA)
@@ -210,7 +210,7 @@ class FollowerReads(Part):
         return False
 
     def receive(self, group: GroupId, message: ReadIndexRequest | ReadIndexResponse) -> None:
-        """Handles a read index request or response from a peer."""
+        """Answers a peer's read index request, or passes its response to the waiting reads."""
         self._exchange.receive(group, message)
 
     def on_applied(self, replica: Replica) -> None:

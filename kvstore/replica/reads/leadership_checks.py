@@ -74,7 +74,7 @@ class LeadershipChecks:
         self._open = {}
 
     def receive(self, message: LeadershipRequest | LeadershipResponse) -> None:
-        """Handles a leadership request or response from a peer."""
+        """Answers a peer's leadership check, or counts its response and serves confirmed reads."""
         if isinstance(message, LeadershipResponse):
             self._take(message)
             return

@@ -12,7 +12,7 @@ OVERHEAD_S: Final = 0.01
 
 
 class PauseBudget:
-    """Tracks how long writes must run freely (the *rest*) to make up for past snapshot pauses.
+    """Tracks how long writes must run freely (the *cooldown*) to make up for past snapshot pauses.
 
     Pauses that overlap count once, so concurrent snapshots share their cost.
     """

@@ -39,7 +39,8 @@ class PromptPeers:
         self._asks_all = True
 
     def of(self, configuration: Configuration, peers: Sequence[MemberId]) -> Sequence[MemberId]:
-        """Returns which of `peers` to ask, in a group that this node leads."""
+        """Returns the `peers` to send a leadership check to: usually the fastest voters that form a
+        majority with this node, and sometimes all of them."""
         if self._asks_all or configuration.outgoing:
             return peers
         voters = [
@@ -54,7 +55,7 @@ class PromptPeers:
         return voters[:enough]
 
     def on_asked(self, nodes: Sequence[ReplicaId]) -> None:
-        """Records that requests are being sent to `nodes`."""
+        """Records that leadership checks are being sent to `nodes`, to measure their latency."""
         now_s = self._monotonic_s()
         self._rounds += 1
         self._asks_all = self._rounds % _ALL_EVERY == 0
@@ -71,7 +72,10 @@ class PromptPeers:
             self._usual_s[node] = usual_s + _WEIGHT * (took_s - usual_s)
 
     def _rank(self, peer: MemberId) -> tuple[int, int]:
-        """Ranks by log2 of the latency. Each node breaks ties differently, to spread the load."""
+        """Returns a sort key that orders peers by log2 of their latency.
+
+        Each node breaks ties differently, to spread the load.
+        """
         node = replica_of(peer)
         usual_us = int(1e6 * self._usual_s.get(node, 0.0))
         return usual_us.bit_length(), (node - self._me) & 0xFFFF

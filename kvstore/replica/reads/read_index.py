@@ -39,8 +39,10 @@ Read = Callable[[GroupId, ReadRequest, int], None]
 
 
 class Points:
-    """Tracks how fresh one replica is: its read index requests, and the latest index it has
-    applied."""
+    """Tracks how up to date a replica is, to bound the staleness of its reads.
+
+    A replica that has applied a read index has everything committed before it requested that index.
+    """
 
     def __init__(self) -> None:
         self._asked: dict[int, float] = {}
@@ -52,7 +54,7 @@ class Points:
         """The read index that was requested at `asked_s`."""
 
     def is_asking(self, tick: int) -> bool:
-        """Whether a recent request still awaits its response."""
+        """Whether a read index request sent shortly before `tick` still awaits its response."""
         return bool(self._asked) and tick - self._asked_tick < RESEND_TICKS
 
     def ask(self, number: int, now_s: float, tick: int) -> None:
@@ -63,7 +65,10 @@ class Points:
             del self._asked[next(iter(self._asked))]
 
     def answered(self, number: int, index: Index | None) -> bool:
-        """Records a response; returns False if its request is unknown or forgotten."""
+        """Records the read index that the leader returned for request `number`; None if it failed.
+
+        Returns False if the request is unknown or was superseded.
+        """
         asked_s = self._asked.get(number)
         if asked_s is None:
             return False
@@ -148,7 +153,8 @@ class ReadIndexExchange:
         return self._number
 
     def receive(self, group: GroupId, message: ReadIndexRequest | ReadIndexResponse) -> None:
-        """Handles a request or response from a replica of `group`, which may be this one."""
+        """Starts confirming leadership for a read index request, or passes a response to its
+        callback. The sender is a replica of `group`, and may be the local one."""
         if isinstance(message, ReadIndexResponse):
             self._on_answer(group, message)
             return

@@ -95,7 +95,7 @@ IDLE_TICKS_MAX: Final = 600
 
 GONE: Final = SectionResult(
     Status.EXPIRED,
-    detail="the view that the scan reads from is gone: it was not asked for in time, the node "
+    detail="the view that the scan reads from is gone: it was idle for too long, the node "
     "restarted, or another one leads now. Restart the scan",
 )
 _NOTHING: Final = Page((), (), more=False)

@@ -6,7 +6,7 @@
 ```
 
 One such comparison (a round) ends without a verdict if its leader loses leadership. The next leader
-schedules its rounds from the last verdict that it has heard of.
+schedules its rounds from the last verdict that it has received.
 """
 
 from __future__ import annotations
@@ -129,7 +129,7 @@ class ScrubRounds:
             self._begin_due()
 
     def on_hash(self, group: GroupId, message: ScrubHash) -> None:
-        """Records a member's hash, which may be this node's own, and acknowledges it."""
+        """Records and acknowledges the state hash of a member, which may be this node itself."""
         round_, replica = self._rounds.get(group), self._replicas[group]
         if round_ is None or (round_.term, round_.index) != (message.term, message.index):
             if message.sender != replica.me:
@@ -233,7 +233,7 @@ class ScrubRounds:
             self._reply(group, message, Outcome.FORGOTTEN)
 
     def _reply(self, group: GroupId, message: ScrubHash, outcome: Outcome) -> None:
-        """Sends a reply without a verdict."""
+        """Replies to a member's hash when the scrub's result is still pending or is forgotten."""
         me, to, term, index = message.to, message.sender, message.term, message.index
         self._say(group, ScrubReply(me, to, term, index, outcome, None, is_named=False))
 

@@ -137,7 +137,7 @@ class Scrubber(Part):
             self._open(replica, entry)
 
     def receive(self, group: GroupId, message: ScrubHash | ScrubReply) -> None:
-        """Handles a scrub message from a peer."""
+        """Records a member's state hash (on the leader), or acts on the leader's reply to ours."""
         if group not in self._replicas:
             return
         if isinstance(message, ScrubHash):

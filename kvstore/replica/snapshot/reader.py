@@ -23,12 +23,13 @@ _PAGE_KEYS_MAX: Final = 512
 
 
 class StateReader:
-    """Cuts a snapshot into chunks: pages of whole records, or pieces of a large record."""
+    """Reads a Raft snapshot for sending, in chunks: whole records, or pieces of a large record."""
 
     def __init__(
         self, view: EngineView, prefix: bytes, chunk_bytes: int, resumable_stream: int | None = None
     ) -> None:
-        """`resumable_stream` is the number of the stream, if the receiver may send inventories."""
+        """`resumable_stream` is the stream's id if the receiver may list the records that it
+        already has (in *inventories*), so that they are skipped; otherwise None."""
         self._pages = ViewPages(view, prefix, _PAGE_KEYS_MAX)
         self._chunk_bytes = chunk_bytes
         self._seed = resumable_stream or 0
@@ -64,9 +65,9 @@ class StateReader:
         return data, self._digest.intdigest() if self._pages.is_read and is_page_sent else None
 
     def take_inventory(self, encoded: bytes) -> None:
-        """Takes the receiver's next inventory, which is empty if it has no further records.
+        """Loads the receiver's next inventory: the hashes of records that need not be sent again.
 
-        Raises CodecError if the inventory is malformed.
+        It is empty if the receiver has no further records. Raises CodecError if it is malformed.
         """
         self._digest.update(encoded)
         self._asks = self.is_waiting = False
@@ -87,7 +88,8 @@ class StateReader:
         return data
 
     def _read_differences(self) -> bytes:
-        """Reads a page of the inventory's range, and encodes the records that the receiver lacks.
+        """Reads a page of the key range that the receiver last listed (its inventory), and encodes
+        the records that the receiver lacks.
 
         The page may be twice as large as the inventory's, so that it usually covers the range.
         """

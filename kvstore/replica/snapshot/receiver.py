@@ -175,7 +175,7 @@ class SnapshotReceiver(Part):
         self._shared.scheduler.touch(replica)
 
     def _take(self, group: GroupId, stream: _Stream, chunk: StateChunk) -> None:
-        """Writes the records that `chunk` completes. If the engine refuses, nothing changes."""
+        """Writes the stream's next chunk. If the engine refuses the write, nothing changes."""
         writer = stream.writer
         if stream.resumes and not chunk.sequence:
             writer.list_first_range()

@@ -110,7 +110,7 @@ class SnapshotSender(Part):
         self._fill(group, stream)
 
     def on_ack(self, group: GroupId, ack: StateAck) -> None:
-        """Handles an acknowledgement, and sends the next chunks."""
+        """Releases the chunks that `ack` acknowledges and sends more, or ends a refused stream."""
         key = (group, ack.sender)
         stream = self._streams.get(key)
         if stream is None or stream.number != ack.stream:
@@ -135,7 +135,10 @@ class SnapshotSender(Part):
         self._fill(group, stream)
 
     def hurry(self, group: GroupId, to: MemberId) -> None:
-        """Stops a stream from yielding to clients, because it holds back much of the log."""
+        """Sends the snapshot for member `to` without yielding to client traffic from now on.
+
+        Used when the transfer keeps too much of the log from being compacted.
+        """
         stream = self._streams.get((group, to))
         if stream is not None:
             stream.window.hurry()

@@ -19,8 +19,8 @@ class Window:
     then sends one chunk. So an idle machine copies at full speed, and a busy machine copies slowly.
 
     For each minute that a snapshot takes, the stream sends one more chunk after a pause. The log
-    cannot be compacted until the transfer ends, so the transfer must not drag on. After `hurry`,
-    the stream no longer pauses.
+    cannot be compacted until the transfer ends, so the transfer must not drag on. After
+    `expedite`, the stream no longer pauses.
 
     A distant node makes all acknowledgements equally slow, so none of them counts as late.
     """
@@ -47,7 +47,7 @@ class Window:
         self._size = least if self._rests else max(least, CHUNKS_MAX)
 
     def hurry(self) -> None:
-        """Treats all later acknowledgements as prompt."""
+        """Stops pausing after slow acknowledgements, so that the stream runs at full speed."""
         self._hurries = True
 
     def tick(self) -> None:

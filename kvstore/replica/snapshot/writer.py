@@ -32,7 +32,8 @@ class StateWriter:
     def __init__(
         self, engine: Engine, group: GroupId, generation: int, stream: int, page_bytes: int
     ) -> None:
-        """An inventory covers at most `page_bytes` of records."""
+        """`stream` is the stream's id. Each inventory (a list of hashes that tells the sender which
+        records are already here) covers at most `page_bytes` of records."""
         self._engine = engine
         self.generation: Final = generation
         self._prefix = replica_prefix(group, generation)
@@ -52,12 +53,16 @@ class StateWriter:
         """The approximate size of the records that were received or listed."""
 
     def list_first_range(self) -> None:
-        """Lists the first records that are present, in response to a resumable stream's first
-        chunk. Without this call, the copy that is being written must be empty."""
+        """Sets `inventory` to the hashes of the first records that an interrupted transfer left, so
+        that the sender can skip them.
+
+        Call this for the first chunk of a resumable stream. Without this call, the copy that is
+        being written must be empty.
+        """
         self._list(self._read_from(self._prefix))
 
     def write(self, data: bytes) -> None:
-        """Writes the records that `data` completes.
+        """Appends the chunk `data` to the stream, and writes every record that is now complete.
 
         After ResourceExhausted the call can be repeated. Raises CodecError if the stream is
         malformed, and CorruptionError if the records that are present cannot be read.
@@ -86,7 +91,8 @@ class StateWriter:
             raise CorruptionError("a snapshot was corrupted in transit")
 
     def _write_records(self, keys: list[bytes], values: list[bytes]) -> EnginePage | None:
-        """Writes one batch. If it ends a range, returns the records for the next inventory."""
+        """Writes the records in one batch. If they end a key range that was being compared with the
+        sender, returns the next page of existing records to compare."""
         batch = self._engine.new_batch()
         put, prefix, listed = batch.put, self._prefix, self._listed
         following = None

@@ -21,7 +21,10 @@ ANSWER_BYTES_MAX: Final = 4 << 20
 
 @unique
 class EventsStatus(IntEnum):
-    """The outcome for one partition. The numbers match PartitionEvents.Status in proto/."""
+    """The outcome of a watcher's long poll for one partition.
+
+    The numbers match PartitionEvents.Status in proto/.
+    """
 
     OK = 1
     GONE = 2
@@ -33,7 +36,7 @@ class EventsStatus(IntEnum):
 
 @dataclass(slots=True)
 class FoundEvents:
-    """One partition's part of a response."""
+    """One partition's part of the response to a watcher's long poll: events, and progress."""
 
     status: EventsStatus = EventsStatus.OK
     events: list[bytes] = field(default_factory=list)
@@ -87,7 +90,8 @@ class EventsCall:
         keys_only: bool = False,
         previous: bool = False,
     ) -> None:
-        """`done` is called once `answer` is set."""
+        """`done` is called once `response` is set. `keys_only` omits the values from events, and
+        `previous` adds the values that were replaced."""
         self.after: Final = after
         """The revision up to which the caller already has all events, by group."""
         self.ranges: Final = ranges

@@ -37,7 +37,7 @@ class PartitionFeed:
         """The tick of the last check that this replica can serve parked calls."""
         self._group = replica.group
         self._state = state
-        # Takers want all events as stored; pickers need filtering.
+        # The calls that want all events as stored, and the calls that need filtering.
         self._takers: dict[EventsCall, None] = {}
         self._pickers: dict[EventsCall, None] = {}
         self._through = state.revision
@@ -73,7 +73,7 @@ class PartitionFeed:
 
     def is_known(self, after: int, ticks: int) -> bool:
         """Whether a long poll for events after revision `after` can start waiting right away,
-        without a look at the partition's history.
+        without reading the partition's history.
 
         This shortcut matters because there are many watchers, and each polls again after every
         event.
@@ -99,7 +99,7 @@ class PartitionFeed:
     def read_on(self, waiters: PrefixIndex[EventsCall], told: dict[EventsCall, None]) -> None:
         """Reads the partition's new events, and gives each waiting long poll those that it wants.
 
-        Adds the polls that got something to `told`. `waiters` indexes the polls by key prefix.
+        Adds the polls that now have results to `ready`. `waiters` indexes the polls by key prefix.
         """
         state = self._state
         revision, index = state.revision, state.settled_index

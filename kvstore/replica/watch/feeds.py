@@ -1,8 +1,8 @@
 """Serves long polls for events: at once if there are events, or else as soon as one arrives.
 
 ```
- ask ──▶ read the history after the caller's revisions ──▶ events, or no use to wait: answer
-                                                      └──▶ none: parked
+ poll ──▶ read the history after the caller's revisions ──▶ events, or an error: answer
+                                                       └──▶ none: parked
  applied ──▶ after the round's other answers: read once for all parked calls ──▶ answer matches
  timeout, leader change, replica closed or node stopping ──▶ answer
 ```
@@ -114,7 +114,7 @@ class PartitionFeeds(Part):
     # Arriving and departing calls
 
     def ask(self, call: EventsCall, wait_ticks: int) -> None:
-        """Answers `call` at once, or within `wait_ticks`."""
+        """Serves a watcher's long poll: at once if it has events, or else within `wait_ticks`."""
         if not self._is_closed:
             with self._participation:
                 self._take(call, wait_ticks)
@@ -239,7 +239,7 @@ class PartitionFeeds(Part):
     # Notifications from the host
 
     def on_applied(self, replica: Replica) -> None:
-        """Schedules delivery after a watched partition has applied entries or a snapshot."""
+        """Schedules delivery of new events after `replica` has applied entries or a snapshot."""
         if not self._news:
             # A round's responses go out in the next turn of the event loop. Deliver after them.
             self._call_soon(self._deliver_next)

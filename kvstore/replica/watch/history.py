@@ -81,7 +81,7 @@ def next_order(
 
 
 def _beginning(head: HistoryHead, here: HistoryPoint, limits: HistoryLimits) -> HistoryPoint:
-    """Returns the oldest point that the history should keep."""
+    """Returns the recorded position up to which the history can be trimmed under `limits`."""
     first, *others = head.points
     for point in others:
         is_old = here.clock_ms - point.clock_ms >= limits.age_ms

@@ -54,7 +54,7 @@ class PrefixIndex(Generic[T]):
         self._lengths: dict[int, int] = {}
 
     def add(self, subscriber: T, prefixes: Iterable[bytes]) -> None:
-        """Subscribes `subscriber` to the prefixes `prefixes`."""
+        """Subscribes `subscriber` to the keys that start with any of `prefixes`."""
         for prefix in prefixes:
             wanting = self._of.get(prefix)
             if wanting is None:

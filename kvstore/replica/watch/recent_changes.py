@@ -86,7 +86,7 @@ class _Index:
 
 
 class RecentChanges:
-    """The indexes of a node's partitions."""
+    """Indexes each partition's recently changed keys, so that watchers can skip other changes."""
 
     def __init__(self, replicas: Sized) -> None:
         """`replicas` are those of the node, which share the memory for indexes equally."""

@@ -31,7 +31,8 @@ class AccessService:
     def __init__(
         self, view: NodeView, calls: MetaCalls, levels: Callable[[], Mapping[ReplicaId, int]]
     ) -> None:
-        """`levels` returns the feature levels that other nodes have announced to this one."""
+        """`calls` runs requests on the leader of the meta group. `levels` returns the feature
+        levels that other nodes have announced to this one."""
         self._view = view
         self._calls = calls
         self._levels = levels
@@ -70,6 +71,11 @@ class AccessService:
     async def _decide(
         self, cluster_map: ClusterMap, request: pb.ChangeAccessRequest
     ) -> pb.ChangeAccessResponse:
+        """Proposes the requested change of users or roles, and waits until it is in effect.
+
+        Changes nothing, and sets `is_outdated`, if the request is based on an older version
+        (epoch).
+        """
         require_elastic(cluster_map, self._levels())
         meta = self._view.host.meta
         seen = request.seen_epoch if request.HasField("seen_epoch") else None
@@ -95,6 +101,7 @@ def _change_of(access: Access, request: pb.ChangeAccessRequest) -> AccessChange 
 
 
 def _token(token_id: str, token_hash: bytes) -> TokenHash:
+    """Validates the id and hash of a token from a request. Raises InvalidArgument."""
     if not rules.is_token_id(token_id) or len(token_hash) != _HASH_BYTES:
         raise InvalidArgument(
             f"a token has an id of 16 hexadecimal digits, and a hash of {_HASH_BYTES} bytes"

@@ -59,8 +59,8 @@ class AdminService:
         data_bytes: Callable[[], int] = lambda: 0,
         open_for: Callable[[str], OpenChannel] | None = None,
     ) -> None:
-        """`data_bytes` estimates the size of the engine's data. `open_for` opens channels for calls
-        that are forwarded on behalf of a user."""
+        """`data_bytes` estimates the size of the engine's data. `opener_for_user` returns a
+        function that opens channels for calls that are forwarded on behalf of the given user."""
         self._view = view
         self._data_bytes = data_bytes
         self.calls: Final = MetaCalls(view, open_channel, tick_s, open_for)
@@ -73,8 +73,8 @@ class AdminService:
         return service(ADMIN, self, self._rejoining, *others)
 
     def show(self, shape: Callable[[], pb.Shape | None]) -> None:
-        """Sets the function that tells the status where partitions are placed and which moves are
-        pending."""
+        """Sets the callback that supplies the `shape` field of the node's status: the placement of
+        partitions on nodes, and the pending moves."""
         self._shape = shape
 
     async def status(self, _request: pb.StatusRequest, _context: Context) -> pb.StatusResponse:
@@ -161,6 +161,8 @@ class AdminService:
         return pb.PreferLeadersResponse(map=self._view.map_message())
 
     async def _prefer(self, node_id: str) -> None:
+        """Proposes `node_id` as the preferred leader of its partitions or, if it is empty, an even
+        spread of leaders. Waits until the cluster map shows the change."""
         host = self._view.host
         if not host.replicas[META_GROUP].is_leader:
             raise Unavailable("this node does not lead the meta group")
@@ -174,6 +176,8 @@ class AdminService:
         )
 
     def _scrub(self, group: GroupId, begin: bool) -> pb.ScrubProgress:
+        """Returns the progress of the scrub (comparison of replicas) of `group`. With `begin`,
+        first requests a new scrub. The result is empty unless this node leads the group."""
         host = self._view.host
         replica, rounds = host.replicas.get(group), host.scrubber.rounds
         if replica is None or not replica.is_leader:

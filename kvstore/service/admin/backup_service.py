@@ -41,9 +41,10 @@ BACKUPS_OF_ALL_MAX: Final = 8
 BEGIN_S_MAX: Final = 2.0
 """The timeout for confirming leadership before a backup starts."""
 SILENCE_S_MAX: Final = 30.0
-"""If the caller accepts no chunk for this long, the node closes the view."""
+"""If the caller accepts no chunk for this long, the node aborts the backup."""
 _ANYTHING: Final = Scan(b"", None, limit=1, bytes_max=1, count=True)
-"""A scan that waits for every write intent of the partition, and is answered in one round."""
+"""A minimal scan of all keys. As a read, it waits until every prepared transaction of the partition
+is resolved, and then completes in one step."""
 _CHUNK_KEYS_MAX: Final = 4096
 
 
@@ -74,7 +75,7 @@ class BackupService:
             self._views.popitem()[0].close()
 
     async def backup(self, request: pb.BackupRequest, context: Context) -> None:
-        """Sends the chunks of one partition."""
+        """Streams a point-in-time backup of the requested partition to the caller, in chunks."""
         view = self._view
         if not view.partitions:
             raise Unavailable("the cluster is still starting")
@@ -100,7 +101,10 @@ class BackupService:
             raise Refusal(Code.NOT_FOUND, str(problem)) from None
 
     async def _chunks(self, group: GroupId) -> AsyncGenerator[pb.BackupChunk, None]:
-        """Yields the chunks of a partition. Raises Unavailable or ResourceExhausted."""
+        """Confirms leadership, and then yields the current data of a partition as backup chunks.
+
+        Raises Unavailable or ResourceExhausted.
+        """
         user = self._admit()
         opened: list[PartitionView] = []
         try:
@@ -154,9 +158,10 @@ class BackupService:
         return user
 
     def _open(self, group: GroupId) -> PartitionView:
+        """Opens a point-in-time view of a partition's data, and registers it for `close`."""
         replica = self._view.host.replicas.get(group)
         if self._closed or replica is None or replica.state is None:
-            raise Unavailable("the node stops, or has left the partition")
+            raise Unavailable("the node is stopping, or has left the partition")
         view = replica.state.view()
         self._views[view] = None
         return view
@@ -196,7 +201,7 @@ class BackupService:
             # Corruption found here stops the node, as it does everywhere else.
             with self._view.host.guard:
                 return view.scan(Scan(start, None, _CHUNK_KEYS_MAX, CHUNK_BYTES))
-        raise Unavailable("the node stops")
+        raise Unavailable("the node is stopping")
 
 
 def _reader_name(user: str | None) -> str:

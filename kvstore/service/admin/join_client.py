@@ -45,22 +45,23 @@ class Place:
 
 
 class Asking:
-    """One Join or Rejoin request.
+    """Sends a Join or Rejoin request to the known nodes, until the cluster accepts or refuses it.
 
-    The response has a replica id and a cluster map that contains it.
+    A successful response has a replica id and a cluster map that contains it.
     """
 
     def __init__(
         self, method: Method[Any, Any], request: Message, open_channel: OpenChannel, no: str
     ) -> None:
-        """`no` is the text that starts the error message if the cluster refuses."""
+        """`refusal_prefix` starts the error message if the cluster refuses."""
         self._method = method
         self._request = request
         self._open_channel = open_channel
         self._no = no
 
     async def ask(self, endpoints: Sequence[str], random: Random) -> Place:
-        """Retries until the cluster decides. Raises ConfigurationError if it refuses."""
+        """Tries `endpoints` in random order, again and again, and returns the identity that the
+        cluster assigns to this node. Raises ConfigurationError if the cluster refuses."""
         loop = asyncio.get_running_loop()
         said, said_at_s = "", 0.0
         while True:
@@ -77,7 +78,8 @@ class Asking:
             await asyncio.sleep(_PAUSE_S * random.uniform(0.5, 1.5))
 
     async def _ask(self, endpoint: str) -> Place | str:
-        """Returns the decision of the node at `endpoint`, or the reason why there is none yet."""
+        """Sends the request to `endpoint`. Returns the assigned identity, or the reason why there
+        is none yet. Raises ConfigurationError if the cluster refuses."""
         channel = self._open_channel(endpoint)
         try:
             if not await channel.connected(_CONNECT_TIMEOUT_S):

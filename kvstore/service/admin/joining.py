@@ -30,7 +30,7 @@ JOIN: Final = Method(pb.JoinRequest, pb.JoinResponse)
 
 @dataclass(frozen=True, slots=True)
 class Newcomer:
-    """A node that belongs to no cluster yet."""
+    """What a node that belongs to no cluster yet reports about itself when it requests to join."""
 
     node_id: NodeId
     incarnation: int
@@ -43,7 +43,8 @@ class Newcomer:
 async def ask_to_join(
     newcomer: Newcomer, endpoints: Sequence[str], open_channel: OpenChannel, random: Random
 ) -> Place:
-    """Asks to join until the cluster decides. Raises ConfigurationError if it refuses."""
+    """Sends Admin.Join to `endpoints` until the cluster decides, and returns the identity assigned
+    to `node`. Raises ConfigurationError if the cluster refuses."""
     request = pb.JoinRequest(
         node_id=newcomer.node_id,
         life=newcomer.incarnation,
@@ -52,7 +53,7 @@ async def ask_to_join(
         weight=newcomer.weight,
         level=LEVEL,
     )
-    no = f"the cluster does not take node {newcomer.node_id} in"
+    no = f"the cluster refuses to add node {newcomer.node_id}"
     return await Asking(JOIN, request, open_channel, no).ask(endpoints, random)
 
 
@@ -87,18 +88,20 @@ class JoinService:
         levels: Callable[[], Mapping[ReplicaId, int]],
         met: Mapping[ReplicaId, Introduction],
     ) -> None:
-        """`levels` returns the feature levels that other nodes have announced to this one. `met`
-        has their latest handshakes."""
+        """`levels` returns the feature levels that other nodes have announced to this one.
+        `handshakes` has the latest handshake of each node."""
         self._met = met
         self._view = view
         self._calls = calls
         self._levels = levels
 
     async def join(self, request: pb.JoinRequest, _context: Context) -> pb.JoinResponse:
-        """Returns a replica id for the calling node, and the cluster map."""
+        """Adds the calling node to the cluster, and returns its replica id and the cluster map."""
         return await self._calls.answer(JOIN, request, self._decide)
 
     async def _decide(self, cluster_map: ClusterMap, request: pb.JoinRequest) -> pb.JoinResponse:
+        """Adds the node to the cluster map, unless an earlier attempt has already done so."""
+
         def its_replica(newest: ClusterMap) -> ReplicaId | None:
             node = newest.node(NodeId(request.node_id))
             return None if node is None or node.incarnation != request.life else node.replica
@@ -131,12 +134,13 @@ class JoinService:
                 if said is None or said.address != node.address:
                     # That node may have moved, and left its address to the newcomer.
                     raise Unavailable(f"node {node.node_id} has not reported its new address yet")
-                raise never(f"node {node.node_id} is reached at {node.address}: use another port")
+                raise never(f"node {node.node_id} already uses {node.address}: use another port")
 
     def _taken(self, namesake: NodeInfo) -> str:
+        """Returns the error message for a join under the name of the node `existing`."""
         name = namesake.node_id
         if not self._is_silent(namesake):
-            return f"another node is called {name}, and it runs: give this one another name"
+            return f"another node is called {name}, and is running: give this one another name"
         return (
             f"it has a node {name}, which is unreachable. If its data are lost, start this one with"
             f" --rejoin to take its place; else give this one another name"

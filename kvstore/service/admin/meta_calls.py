@@ -46,7 +46,8 @@ T = TypeVar("T")
 
 
 class MetaCalls:
-    """Runs decisions on the leader of the meta group, and proposes their commands."""
+    """Runs admin requests on the leader of the meta group (the Raft group that stores the cluster
+    map), forwarding them if necessary, and proposes the commands that they result in."""
 
     def __init__(
         self,
@@ -55,7 +56,8 @@ class MetaCalls:
         tick_s: float,
         open_for: Callable[[str], OpenChannel] | None = None,
     ) -> None:
-        """`open_for` takes a user's name, and opens channels that forward that user's calls."""
+        """`opener_for_user` maps a user's name to a function that opens channels on that user's
+        behalf. `tick_s` is the interval at which the outcome of a proposal is polled."""
         self._view = view
         self._open_channel = open_channel
         self._open_for = open_for
@@ -66,7 +68,8 @@ class MetaCalls:
     async def answer(
         self, method: Method[Q, R], request: Q, decide: Callable[[ClusterMap, Q], Awaitable[R]]
     ) -> R:
-        """Runs `decide` with the latest cluster map and `request` on the leader of the meta group.
+        """Calls `decide` with the latest cluster map and `request` if this node leads the meta
+        group, and otherwise forwards the RPC `method` to the leader. Returns the response.
 
         `request` must have a field `is_passed_on`. Raises Unavailable if no node can decide now,
         and OutcomeUnknown if the decision may still take effect.
@@ -86,6 +89,8 @@ class MetaCalls:
             raise OutcomeUnknown("no majority answered in time") from None
 
     async def _pass_on(self, method: Method[Q, R], request: Any) -> R:
+        """Forwards `request` to the leader of the meta group, and returns its response. A request
+        that was already forwarded fails with Unavailable."""
         host, cluster_map = self._view.host, self._view.host.meta.map
         leader = host.replicas[META_GROUP].leader
         node = None if cluster_map is None or leader is None else cluster_map.replica(leader)
@@ -161,10 +166,11 @@ def require_release(cluster_map: ClusterMap, level: int) -> None:
     if level < cluster_map.level:
         raise never(
             f"cluster {cluster_map.cluster_id} has feature level {cluster_map.level}, and the"
-            f" release of this node knows only {level}: start a newer release"
+            f" release of this node supports only {level}: start a newer release"
         )
 
 
 def never(reason: str) -> Refusal:
-    """Returns a permanent refusal. If a retry may succeed, callers raise Unavailable instead."""
+    """Returns a FAILED_PRECONDITION error, which tells the caller that retrying is useless. If a
+    retry may succeed, raise Unavailable instead."""
     return Refusal(Code.FAILED_PRECONDITION, reason)

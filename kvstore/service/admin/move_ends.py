@@ -25,7 +25,8 @@ _log: Final = structlog.get_logger("kvstore.node")
 
 
 class MoveEnds:
-    """Sends and serves Admin.EndMove."""
+    """Reports to the meta group that a partition has finished moving between nodes, and serves such
+    reports (Admin.EndMove)."""
 
     def __init__(self, calls: MetaCalls) -> None:
         self._calls = calls
@@ -71,7 +72,7 @@ class MoveEnds:
         return pb.EndMoveResponse()
 
     async def close(self) -> None:
-        """Cancels the running calls."""
+        """Cancels the reports that are still being sent."""
         calls = list(self._under_way.values())
         for call in calls:
             call.cancel()

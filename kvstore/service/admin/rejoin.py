@@ -25,7 +25,7 @@ REJOIN: Final = Method(pb.RejoinRequest, pb.RejoinResponse)
 
 @dataclass(frozen=True, slots=True)
 class RejoinQuery:
-    """What a node says about itself when it asks to rejoin."""
+    """What a node with lost or damaged data reports about itself when it requests to rejoin."""
 
     node_id: NodeId
     replica: ReplicaId | None
@@ -40,7 +40,8 @@ class RejoinQuery:
 async def ask_for_place(
     query: RejoinQuery, endpoints: Sequence[str], open_channel: OpenChannel, random: Random
 ) -> Place:
-    """Asks to rejoin until the cluster decides. Raises ConfigurationError if it refuses."""
+    """Sends Admin.Rejoin to `endpoints` until the cluster decides, and returns the node's new
+    identity. Raises ConfigurationError if the cluster refuses."""
     if not endpoints:
         raise ConfigurationError(
             "it knows no other node that could have its data: what is here may be the last copy."
@@ -77,7 +78,8 @@ class RejoinService:
         self._calls = calls
 
     async def rejoin(self, request: pb.RejoinRequest, _context: Context) -> pb.RejoinResponse:
-        """Returns a new replica id for the calling node."""
+        """Replaces the calling node's replica id with a new one, and returns it with the cluster
+        map."""
         return await self._calls.answer(REJOIN, request, self._decide)
 
     async def _decide(
@@ -127,7 +129,8 @@ class RejoinService:
             raise Unavailable(f"replica {node.replica} of node {node.node_id} is still running")
 
     async def _check_copies(self, cluster_map: ClusterMap, node: NodeInfo) -> None:
-        """Raises unless enough other replicas of each group have all committed entries."""
+        """Raises unless every group of `node` has enough other replicas with all committed entries,
+        so that the node's data can be discarded safely."""
         reason = last_copy(cluster_map, node.replica)
         if reason:
             await self._take_back_vote(cluster_map, node.replica)
@@ -167,7 +170,8 @@ class RejoinService:
             raise Unavailable("the meta group is changing its members")
 
     async def _ask_leaders(self, cluster_map: ClusterMap, but: NodeInfo) -> Leaders:
-        """Returns the status of each group whose leader responds."""
+        """Polls all nodes except `excluded`, and returns the leader and status of each group whose
+        leader responds."""
         others = [
             each for each in cluster_map.nodes if each.replica not in (but.replica, self._view.me)
         ]

@@ -17,7 +17,8 @@ from kvstore.service.node_view import NodeView
 
 
 class StatusReports:
-    """The latest status of each node, in the form that `control/rebalancer.py` needs."""
+    """Polls the status of all nodes, and converts the latest responses to the node and group
+    reports from which `control/rebalancer.py` plans moves."""
 
     def __init__(
         self,
@@ -41,7 +42,8 @@ class StatusReports:
         return True
 
     async def refresh(self) -> None:
-        """Waits for a poll that started after this call."""
+        """Polls all nodes for their status, and waits for the responses. A poll that is already
+        running does not count."""
         is_new = False
         while not is_new:
             is_new = self.ask()
@@ -63,7 +65,8 @@ class StatusReports:
         self.count += 1
 
     def nodes(self) -> dict[ReplicaId, NodeReport]:
-        """Returns the report of each node."""
+        """Returns, for each node, the time since its last message, and its free space, zone and
+        weight as of the last poll."""
         cluster_map = self._view.host.meta.map
         return {
             node.replica: self._node(node.replica)
@@ -82,12 +85,13 @@ class StatusReports:
         )
 
     def silent_s(self, replica: ReplicaId) -> float:
-        """Returns the seconds since a node was last heard from."""
+        """Returns the seconds since the last message from the node with the id `replica`."""
         ticks = self._view.host.admission.silence_ticks(replica)
         return ticks * self._view.tick_ms / 1000
 
     def groups(self) -> dict[GroupId, GroupReport]:
-        """Returns the report of each group that has a leader."""
+        """Returns the leader, voters, up-to-date members and estimated size of each Raft group that
+        had a leader at the last poll."""
         return {
             group: GroupReport(
                 leader,

@@ -33,7 +33,8 @@ _DONE: Final = pb.ReshapeResponse(is_done=True)
 
 
 class ReshapeService:
-    """Serves Admin.Reshape, and describes the placement of partitions for the status."""
+    """Serves Admin.Reshape, which drains and removes nodes and pauses rebalancing. Also describes
+    the placement of partitions for the node's status."""
 
     def __init__(
         self,
@@ -51,7 +52,8 @@ class ReshapeService:
         self._levels = levels
 
     async def reshape(self, request: pb.ReshapeRequest, _context: Context) -> pb.ReshapeResponse:
-        """Makes the requested change. Raises InvalidArgument if it is not possible."""
+        """Drains, undrains or removes a node, or pauses or resumes rebalancing, as requested.
+        Raises InvalidArgument if that is not possible."""
         return await self._calls.answer(RESHAPE, request, self._decide)
 
     async def _decide(
@@ -92,6 +94,11 @@ class ReshapeService:
     async def _remove(
         self, cluster_map: ClusterMap, node: NodeInfo, *, is_dead: bool
     ) -> pb.ReshapeResponse:
+        """Takes the next step in removing `node` from the cluster. The response has `is_done=False`
+        while the node still holds partitions or a vote in the meta group.
+
+        `is_dead` says that the node will not return, so it need not have been drained first.
+        """
         name, held = node.node_id, len(cluster_map.partitions_of(node.replica))
         if is_dead and not self._view.host.admission.is_silent(node.replica):
             raise InvalidArgument(
@@ -124,7 +131,8 @@ class ReshapeService:
         return replica in cluster_map.voters or core.is_changing_members or replica in voters
 
     async def _check_drain(self, cluster_map: ClusterMap, node: NodeInfo) -> None:
-        """Raises if a drain could not finish. Waits for partitions that are electing a leader."""
+        """Raises InvalidArgument if the partitions of `node` could not all be moved to other nodes.
+        Waits briefly for partitions that are electing a leader."""
         reports, loop = self._reports, asyncio.get_running_loop()
         until_s = loop.time() + ELECTION_S
         while True:
@@ -150,15 +158,15 @@ class ReshapeService:
         await self._see_to(SetDraining(node.node_id, is_draining), is_set)
 
     async def _see_to(self, command: MetaCommand, is_so: Callable[[ClusterMap], bool]) -> None:
-        """Proposes `command` and waits until `is_so` is true. Does nothing if `is_so` is already
-        true."""
+        """Proposes `command`, and waits until `is_applied` is true for the cluster map. Does
+        nothing if it is already true."""
         newest = self._view.host.meta.map
         if newest is None or not is_so(newest):
             await self._calls.propose(command, lambda newest: is_so(newest) or None)
 
     def shape(self) -> pb.Shape | None:
-        """Returns the placement of partitions and what is pending, or None unless this node leads
-        the meta group."""
+        """Returns the number of partitions on each node and the state of rebalancing, or None
+        unless this node leads the meta group."""
         host, cluster_map = self._view.host, self._view.host.meta.map
         if cluster_map is None or not host.replicas[META_GROUP].is_leader:
             return None

@@ -38,7 +38,8 @@ _KINDS: Final = bytes((OperationKind.RAISE_FLOORS,))
 
 
 class RevisionService:
-    """Serves Admin.RaiseRevisions."""
+    """Serves Admin.RaiseRevisions, which makes revisions skip ahead so that fencing tokens keep
+    growing after a restore."""
 
     def __init__(self, view: NodeView, wall_ms: Callable[[], int]) -> None:
         self._view = view
@@ -73,6 +74,8 @@ class RevisionService:
             raise PermissionDenied(reason)
 
     async def _propose(self, floors: Floors, timeout_s: float) -> list[int]:
+        """Proposes the minimum revisions `floors` in every partition that this node leads, and
+        returns the partitions that have applied them."""
         view = self._view
         led = [partition for partition, leader in view.leaders().items() if leader == view.me]
         if not led:

@@ -109,11 +109,12 @@ def wrong_token(caller_context: CallerContext, call: str, in_a_row: int) -> None
 
 
 def ended(caller_context: CallerContext, reason: str) -> None:
-    """Logs that a running call was ended because its caller lost the permission."""
+    """Logs that a running call was terminated because its caller lost the permission for it."""
     _log.warning("ended", reason=reason, **_who(caller_context))
 
 
 def _who(caller_context: CallerContext | None) -> dict[str, str]:
+    """Returns the log fields that identify the audit log and the caller."""
     named: dict[str, str | None] = {"logger": _NAME}
     if caller_context is not None:
         named |= {
@@ -141,6 +142,7 @@ def _fields_of(request: Message, prefix: str = "") -> Iterator[tuple[str, object
 
 
 def _text(value: Any) -> Any:
+    """Shortens a string or bytes value for the log. Returns other values unchanged."""
     if isinstance(value, bytes):
         return to_cell(value[:_TEXT_MAX])
     return value[:_TEXT_MAX] if isinstance(value, str) else value

@@ -76,8 +76,8 @@ def current_limits() -> Rights | None:
 def require_ranges(ranges: Sequence[KeyRange]) -> None:
     """Raises PermissionDenied unless the current caller may read all of `ranges`.
 
-    An empty `ranges` means all keys. A long-running RPC is ended as soon as its user loses the
-    permission.
+    An empty `ranges` means all keys. The ranges of a long-running RPC are recorded, so that it can
+    be terminated as soon as its user loses the permission.
     """
     caller_context = CALLER_CONTEXT.get()
     if caller_context is None or caller_context.rights is None:

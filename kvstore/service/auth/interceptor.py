@@ -48,7 +48,8 @@ _CATCHING_UP_S_MAX: Final = 5.0
 
 
 class KnownMeta(Protocol):
-    """The meta group's state, as far as this node knows it."""
+    """This node's possibly stale copy of the meta group's state: the cluster map, users and
+    roles."""
 
     @property
     def map(self) -> ClusterMap | None:
@@ -70,9 +71,9 @@ class AuthInterceptor:
         *,
         is_on: bool,
     ) -> None:
-        """`meta` has the latest users and nodes that this node knows. `has_news_of` returns whether
-        `meta` includes all changes up to a given time. If `is_on` is false, every call is allowed,
-        but forwarded calls still name their user."""
+        """`meta` has the latest users and nodes that this node knows. `is_meta_fresh_as_of` returns
+        whether `meta` includes all changes up to a given time. If `is_on` is false, every call is
+        allowed, but forwarded calls still name their user."""
         self._meta = meta
         self._now_s = now_s
         self._has_news_of = has_news_of
@@ -108,13 +109,17 @@ class AuthInterceptor:
     # --- admission
 
     def _let_in(self, need: Need, answer: Any, request: Any, context: Context) -> Any:
-        """Serves an RPC without any check, as when permissions are off, but records who sent it."""
+        """Runs the handler `serve` without any check, as when auth is off, but first records the
+        caller in CALLER_CONTEXT."""
         if need is not Need.NODE:
             CALLER_CONTEXT.set(self._caller_context_of(context))
         return answer(request, context)
 
     def _begin(self, begin: Any, request: Any, context: Context) -> Any:
-        """Runs `Handler.begin` as the caller. Leaves possible refusals to `_answer`."""
+        """Runs `begin`, a handler's fast path without a task, with the caller's identity set.
+
+        Returns None if the caller may have to be refused, so that `_serve` handles the call.
+        """
         caller_context = self._caller_context_of(context)
         if self._is_on and (caller_context.problem or self._is_catching_up):
             return None
@@ -127,6 +132,8 @@ class AuthInterceptor:
     async def _answer(
         self, path: str, need: Need, answer: Any, request: Any, context: Context
     ) -> Any:
+        """Checks that the caller is of the `required` kind, and runs the handler `serve` with the
+        caller's identity set."""
         caller_context = self._caller_context_of(context)
         if caller_context.problem or need is not Need.USER or self._is_catching_up:
             caller_context = await self._admitted(path, need, context)
@@ -138,6 +145,8 @@ class AuthInterceptor:
     async def _answer_long(
         self, path: str, need: Need, answer: Any, request: Any, context: Context
     ) -> Any:
+        """Authorizes and runs a stream or a long poll, and registers it so that `tick` can
+        terminate it if the caller loses the permission."""
         caller_context = replace(await self._admitted(path, need, context), ranges=[])
         CALLER_CONTEXT.set(caller_context)
         self._long[context] = need, caller_context
@@ -187,6 +196,9 @@ class AuthInterceptor:
         authorization: str | None,
         passed_on: str | None,
     ) -> CallerContext:
+        """Identifies the caller by the `forwarded_user` header, the `authorization` header or its
+        certificate, in that order. A failure is not raised, but stored in the result's
+        `auth_error`."""
         caller, problem, is_guess = context.caller, "", False
         if passed_on is not None:
             is_believed = caller.node is not None and is_member(caller.node, cluster_map)
@@ -209,7 +221,8 @@ class AuthInterceptor:
         return CallerContext(caller, access, cluster_map, rights, problem, is_guess)
 
     async def _admitted(self, path: str, need: Need, context: Context) -> CallerContext:
-        """Returns the caller. Raises CallFailed if the call is not allowed."""
+        """Checks that the caller is of the `required` kind for the RPC `path`, and returns its
+        identity. Raises CallFailed if the call is not allowed."""
         caller_context = self._caller_context_of(context)
         if caller_context.is_guess and self._knows_all:
             await self._hold_back(path, caller_context, context.time_remaining())
@@ -230,7 +243,8 @@ class AuthInterceptor:
 
     @property
     def _knows_all(self) -> bool:
-        """Whether this node's copy of the users and roles is at most NEWS_S out of date."""
+        """Whether this node's copy of the users and roles is at most ACCESS_STALENESS_S_MAX out of
+        date."""
         return self._has_news_of(self._now_s() - NEWS_S)
 
     async def _hold_back(
@@ -251,7 +265,8 @@ class AuthInterceptor:
     # --- running calls
 
     def tick(self) -> None:
-        """Ends the running calls that are no longer allowed."""
+        """Terminates the running calls whose callers have lost the permission, and does the
+        periodic work of refreshing the users and flushing the audit log."""
         if self._is_on:
             self._ask_for_news()
             audit.flush_refusals()
@@ -314,6 +329,8 @@ def _refusal(caller_context: CallerContext, need: Need) -> KVStoreError | None:
 
 
 def _refusal_of_ranges(caller_context: CallerContext) -> KVStoreError | None:
+    """Returns PermissionDenied if the caller of a long-running call may no longer read all its key
+    ranges, or else None."""
     reads = (caller_context.rights or NO_RIGHTS).reads
     if all(reads.have_all(start, end) for start, end in caller_context.ranges or ()):
         return None

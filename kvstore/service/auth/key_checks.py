@@ -30,8 +30,8 @@ class Denied(Exception):
     """The caller lacks permission for some operations of a request to one partition."""
 
     def __init__(self, places: Sequence[int], sentence: str, key: bytes | None = None) -> None:
-        """`places` are the positions of the denied operations. The other operations would succeed
-        if sent separately. `key` is the first forbidden key or lock."""
+        """`positions` are the indexes of the denied operations in the request. The other operations
+        would succeed if sent separately. `key` is the first forbidden key or lock."""
         super().__init__(sentence)
         self.encoded_places = encode_places(places)
         self.key = key
@@ -50,7 +50,7 @@ class Forbidden(NamedTuple):
 
 
 def require_writes(command: Command, rights: Rights) -> None:
-    """Raises Denied unless all of `command` is allowed."""
+    """Raises OperationsDenied unless `rights` allow every operation of `command`."""
     deny_writes(command, denied_places(command, rights))
 
 
@@ -88,7 +88,8 @@ def deny_writes(command: Command, denied: Mapping[int, Forbidden]) -> None:
 
 
 def require_reads(query: Sequence[bytes] | Scan, rights: Rights) -> None:
-    """Raises Denied unless all of a read is allowed."""
+    """Raises OperationsDenied unless `rights` allow reading all keys, or the whole range, of
+    `query`."""
     if not isinstance(query, Scan):
         places = rights.reads.missing(query)
         if places:
@@ -100,6 +101,7 @@ def require_reads(query: Sequence[bytes] | Scan, rights: Rights) -> None:
 
 
 def _check(kind: int, key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
+    """Returns the first permission that an operation needs and `rights` lack, or None."""
     right = OPERATIONS[kind].right
     if right is Right.PARTS and (transaction := transaction_in(kind, argument)) is not None:
         return _forbidden_in(transaction, rights)
@@ -116,6 +118,8 @@ def _check_read(key: bytes, _argument: bytes, rights: Rights) -> Forbidden | Non
 
 
 def _check_change(key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
+    """Returns the missing permission for a conditional write, increment or similar operation, or
+    None. It needs read permission too if it reveals the key's value."""
     change = decode_change(argument)
     if not rights.writes.has(key):
         return Forbidden("write key", key)
@@ -169,4 +173,4 @@ _CHECKS: Final[Mapping[Right, Callable[[bytes, bytes, Rights], Forbidden | None]
     Right.END: _check_end,
     Right.CLEANUP: _check_cleanup,
 }
-"""The checks of the rights that concern an operation's own key."""
+"""The function that checks an operation, by the kind of permission that it needs for its key."""

@@ -19,7 +19,7 @@ CLIENTS_MAX: Final = 64
 
 
 class _Client:
-    """A user's client, and the calls that use it."""
+    """The client that forwards one user's calls, and the RPC tasks that currently use it."""
 
     def __init__(self, client: AsyncClient) -> None:
         self.client = client
@@ -40,10 +40,12 @@ class _Client:
 
 
 class UserClients:
-    """Creates a client for each user, and closes idle ones when there are too many."""
+    """A pool of the clients through which a node forwards calls, one per user. Closes idle clients
+    when there are too many."""
 
     def __init__(self, nobody: AsyncClient, make: Callable[[str], AsyncClient]) -> None:
-        """`nobody` serves anonymous callers. `make` creates the client of a user."""
+        """`anonymous` serves callers without a user. `create_client` creates the client of a
+        user."""
         self._nobody = nobody
         self._make = make
         self._clients: OrderedDict[str, _Client] = OrderedDict()

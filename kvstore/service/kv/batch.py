@@ -56,7 +56,7 @@ _STEP_BYTES: Final = 64 << 10
 _MAY_BE_ALLOWED: Final = SectionResult(
     Status.UNAVAILABLE, detail="this node may not know the cluster's newest users"
 )
-_NO_ROOM: Final = "its answer does not fit in the message beside those of others: ask again"
+_NO_ROOM: Final = "the result does not fit in the response with the other results: retry"
 
 
 def _nobody_minds(_size: int) -> bool:
@@ -64,7 +64,7 @@ def _nobody_minds(_size: int) -> bool:
 
 
 class BatchReply:
-    """Collects the results of one call; `done` completes when the last result arrives.
+    """Collects the per-partition results of one `Batch` call; `done` completes with the last one.
 
     A result is dropped if the response is full, or if too many responses are waiting to be read.
     The client then retries: a write gets its stored result (docs/exactly-once.md), and a read runs
@@ -76,7 +76,8 @@ class BatchReply:
     def __init__(
         self, done: Future[None], sections: int, take: Callable[[int], bool] = _nobody_minds
     ) -> None:
-        """`take(size)` reserves `size` bytes of the response quota, or returns False."""
+        """`sections` is the number of results to expect. `reserve(size)` reserves `size` bytes of
+        the node's response quota, or returns False."""
         self.answers: list[SectionResult | None] = [None] * sections
         self.done = done
         self._missing = sections
@@ -85,8 +86,8 @@ class BatchReply:
         self._left = ANSWERS_BYTES_MAX - SMALL_BYTES
 
     def settle(self, slot: int, answer: SectionResult) -> None:
-        """Implements `Reply.settle`: stores one partition's result, or NO_ROOM if it does not
-        fit."""
+        """Implements `Reply.settle`: stores the result of the request at index `slot`, or a status
+        that asks for a retry if the result does not fit in the response."""
         if len(answer.result) > self._room and not self._widen(len(answer.result)):
             answer = SectionResult(Status.NO_ROOM, detail=_NO_ROOM)
         self._room -= len(answer.result)
@@ -118,8 +119,8 @@ def enter(
     expires_in_ticks: int,
     rights: Rights | None = None,
 ) -> list[Request]:
-    """Validates the per-partition requests (sections) of a small `Batch`, and submits them to the
-    host.
+    """Validates the per-partition requests (sections) of a small `Batch`, submits them to the local
+    replicas, and returns the submitted requests. Their results go to `reply`.
 
     A section that is invalid or exceeds `rights` is refused at once. If `rights` is None,
     everything is allowed.
@@ -148,7 +149,8 @@ def enter(
 
 
 def checked_partition(number: int, partitions: int) -> PartitionId:
-    """Returns the partition that a request names. Raises InvalidArgument if it does not exist."""
+    """Returns `number` as a partition id. Raises InvalidArgument unless it is below
+    `partitions`."""
     if number >= partitions:
         raise InvalidArgument(f"partition is {number}; there are {partitions}")
     return PartitionId(number)
@@ -163,7 +165,11 @@ def checked_read(
     limits: Limits,
     rights: Rights | None,
 ) -> ReadRequest:
-    """Decodes and checks a read of one partition. Raises InvalidArgument, CodecError or Denied."""
+    """Decodes and validates the `body` of a read of one partition, whose SectionKind is `kind`.
+
+    The request's result will go to index `slot` of `reply`. Raises InvalidArgument, CodecError or
+    OperationsDenied.
+    """
     read: ReadRequest
     if kind == pb.SECTION_KIND_FATES:
         return TransactionsRead(reply, slot, names_in(body))
@@ -192,7 +198,8 @@ def checked_read(
 def enter_read(
     host: Host, partition: PartitionId, read: ReadRequest, expires_in_ticks: int
 ) -> None:
-    """Hands a checked read to the host."""
+    """Submits a validated read to the local replica of `partition`, by the path that its
+    consistency level needs."""
     if isinstance(read, (SessionRead, StaleRead)):
         host.read_anywhere(group_of(partition), read, expires_in_ticks)
     elif isinstance(read, SnapshotRead):
@@ -210,6 +217,8 @@ def refusal_of(host: Host, problem: Exception) -> SectionResult:
 
 
 def _denied(host: Host, denial: Denied) -> SectionResult:
+    """Logs a denial and returns its result. If this node's copy of the users may be stale, returns
+    UNAVAILABLE instead, since another node may allow the request."""
     if not host.follower_reads.has_map_of(host.monotonic_s() - NEWS_S):
         return _MAY_BE_ALLOWED
     audit.denied(str(denial), denial.key)
@@ -266,7 +275,7 @@ def _snapshot_read(reply: Reply, slot: int, kind: int, body: bytes, limits: Limi
 
 
 def response_of(reply: BatchReply) -> pb.BatchResponse:
-    """Builds the response, once all results are in."""
+    """Builds the response to a `Batch` from the results in `reply`, which must be complete."""
     answers = [answer for answer in reply.answers if answer is not None]
     statuses = [int(answer.status) for answer in answers]
     response = pb.BatchResponse(

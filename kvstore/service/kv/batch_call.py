@@ -14,7 +14,10 @@ from kvstore.service.node_view import NodeView
 
 
 class BatchCall(PendingResponse):
-    """Holds the call's share of the node's admission limits, until `response` or `abandon`."""
+    """A `Batch` call in progress: tracks its requests and results, and builds its response.
+
+    It counts against the node's admission limits until `response` or `abandon` is called.
+    """
 
     __slots__ = (
         "_count",
@@ -36,8 +39,8 @@ class BatchCall(PendingResponse):
         size: int,
         take: Callable[[int], bool],
     ) -> None:
-        """The host has admitted the `size` bytes of `request` from `peer`. `take` reserves
-        response quota."""
+        """Admission control must already have admitted the `size` bytes of `request` from the
+        address `peer`. `reserve` reserves bytes of the response quota, or returns False."""
         super().__init__(asyncio.get_running_loop().create_future())
         self._view = view
         self._request = request

@@ -52,7 +52,7 @@ _REFUSED_BYTES_PER_WEIGHT: Final = 64
 _RESULT_BYTES_PER_WEIGHT: Final = 2048
 
 _LATE: Final = SectionResult(
-    Status.UNAVAILABLE, detail="earlier sections of the call took all its time"
+    Status.UNAVAILABLE, detail="earlier sections of the call used up its timeout"
 )
 
 
@@ -104,9 +104,9 @@ class Waves:
 
     async def enter(self, call: pb.BatchRequest, entered: Callable[[list[Request]], None]) -> None:
         """Validates each per-partition request of `call`, and either refuses it or submits it to
-        the host.
+        its replica.
 
-        Calls `entered` with each request as soon as it is submitted.
+        Calls `on_submitted` with each request as soon as it is submitted.
         """
         sections = zip(call.partition_ids[:], call.kinds[:], call.bodies, strict=True)
         for slot, (number, kind, body) in enumerate(sections):
@@ -141,6 +141,8 @@ class Waves:
         self._answered.set()
 
     async def _end_wave(self, still_open: int = 0) -> None:
+        """Waits until at most `still_open` submitted requests lack a result, and starts a new
+        wave."""
         await asyncio.sleep(0)
         while self._unanswered > still_open:
             self._answered.clear()
@@ -169,6 +171,8 @@ class Waves:
         return read
 
     async def _write(self, slot: int, partition: PartitionId, body: bytes) -> WriteRequest:
+        """Validates a write command in slices, and submits it. Operations beyond the work limit of
+        one command are marked as postponed."""
         command = command_in(body, self._limits)
         weight, fitting = await self._weigh(command)
         places: Sequence[int] = range(len(command.kinds))
@@ -205,8 +209,8 @@ class Waves:
         return weight, len(command.kinds)
 
     async def _check(self, command: Command, places: Sequence[int], partition: PartitionId) -> None:
-        """Validates the operations with the indexes `places`. Raises InvalidArgument, CodecError or
-        Denied."""
+        """Validates the operations of `command` at `positions`, and the caller's permission for
+        them. Raises InvalidArgument, CodecError or OperationsDenied."""
         is_whole = len(places) == len(command.kinds)
         timed = command.is_timed and not is_whole
         denied: dict[int, Forbidden] = {}

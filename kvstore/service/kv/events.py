@@ -44,10 +44,11 @@ _CLUSTER_ID_CHARACTERS_MAX: Final = 256
 
 
 class EventCalls:
-    """Serves `Events`: validates the request, waits for changes, and builds the response."""
+    """Serves `Events`, the long poll behind watches: validates the request, waits for changes, and
+    builds the response."""
 
     def __init__(self, view: NodeView, room: AnswerRoom, tick_s: float) -> None:
-        """`room` is the response quota, which all calls of the node share."""
+        """`quota` limits the memory of unread responses, and is shared by all calls of the node."""
         self._view = view
         self._room = room
         self._tick_s = tick_s
@@ -86,6 +87,8 @@ class EventCalls:
         ranges: KeyRanges,
         context: Context,
     ) -> list[FoundEvents]:
+        """Returns the events in `ranges` for each of `groups`, after waiting up to the request's
+        `wait_ms` for the first event."""
         feeds = self._view.host.feeds
         after = request.after_revisions
         if after and len(after) != len(groups):
@@ -119,7 +122,7 @@ class EventCalls:
 def _require_history(view: NodeView) -> None:
     """Raises Refusal if the cluster keeps no history to watch."""
     if not view.host.keeps_history:
-        reason = "the nodes keep no changes: start them with another history-s than 0"
+        reason = "the nodes keep no changes: start them with a history-s other than 0"
     elif view.partitions and view.cluster_level < levels.ELASTIC:
         reason = "some nodes run an older release, which keeps no changes: upgrade all of them"
     else:
@@ -132,7 +135,7 @@ def _groups(partition_ids: Sequence[int], partitions: int) -> list[GroupId]:
     if not partitions:
         raise Unavailable("the cluster is still starting")
     if not partition_ids:
-        raise InvalidArgument("partition_ids is empty; name one partition at least")
+        raise InvalidArgument("partition_ids is empty; name at least one partition")
     if len(partition_ids) > partitions or len(set(partition_ids)) != len(partition_ids):
         raise InvalidArgument(f"partition_ids names a partition twice, or more than {partitions}")
     if max(partition_ids) >= partitions:
@@ -159,7 +162,8 @@ def _asked(ranges: Sequence[pb.KeyRange]) -> tuple[KeyRange, ...]:
 
 
 def _checked_ranges(ranges: tuple[KeyRange, ...]) -> KeyRanges:
-    """Raises InvalidArgument unless the ranges are disjoint, in order, and not empty."""
+    """Returns `ranges` as KeyRanges. Raises InvalidArgument unless they are disjoint, in order, and
+    not empty."""
     before: bytes | None = b""
     for start, end in ranges:
         if before is None or start < before or (end is not None and end <= start):

@@ -43,19 +43,21 @@ T = TypeVar("T")
 
 
 class GatewayCalls:
-    """Serves the unary gateway calls through the caller's client, which finds the leaders."""
+    """Serves the single-operation RPCs for generic gRPC clients (Get, Put, Scan and so on), by
+    forwarding each through a kvstore client that finds the partition's leader."""
 
     __slots__ = ("_caller_client", "_room")
 
     def __init__(self, caller_client: Callable[[], AsyncClient], room: AnswerRoom) -> None:
-        """`room` is the response quota, which all calls of the node share."""
+        """`caller_client` returns the client that acts for the current caller. `quota` limits the
+        memory of unread responses, and is shared by all calls of the node."""
         self._caller_client = caller_client
         self._room = room
 
     # --- one key
 
     def get(self, request: pb.GetRequest, context: Context) -> Awaitable[pb.GetResponse]:
-        """Reads one key, linearizably unless the request names another level."""
+        """Reads one key, linearizably unless the request names another consistency level."""
         return self._room.repeatable(self._get, request, context)
 
     async def _get(self, request: pb.GetRequest, timeout_s: float) -> pb.GetResponse:
@@ -95,7 +97,8 @@ class GatewayCalls:
     # --- several keys
 
     async def get_many(self, request: pb.GetManyRequest, context: Context) -> pb.GetManyResponse:
-        """Reads several keys, each linearizably unless the request names another level."""
+        """Reads several keys, each linearizably unless the request names another consistency
+        level."""
         count = max(1, len(request.keys))
         return await self._room.repeatable(self._get_many, request, context, keys=count)
 
@@ -119,8 +122,8 @@ class GatewayCalls:
             size += sum(len(key) + len(record.value) for key, record in found.items())
             if size > _RESPONSE_BYTES_MAX:
                 raise ResourceExhausted(
-                    f"the records have more than {_RESPONSE_BYTES_MAX} bytes, which is the most "
-                    "of an answer; ask for fewer keys at once"
+                    f"the records have more than {_RESPONSE_BYTES_MAX} bytes, which is the limit "
+                    "of a response; ask for fewer keys at once"
                 )
             response.records.extend(record_message(*each) for each in found.items())
         response.receipts.extend(map(receipt_message, dict.fromkeys(receipts)))
@@ -219,7 +222,8 @@ class GatewayCalls:
 
 
 def _range_of(request: pb.ScanRequest | pb.CountRequest) -> dict[str, Any]:
-    """Returns the arguments that select the keys. Raises InvalidArgument."""
+    """Returns the request's `prefix`, `start` and `end` as keyword arguments for the client. Raises
+    InvalidArgument if one is too long."""
     bounds = {"prefix": request.prefix, "start": request.start, "end": request.end}
     for name, bound in bounds.items():
         check_scan_bound(name, bound)

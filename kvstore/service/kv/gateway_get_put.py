@@ -63,17 +63,20 @@ def get_response(key: bytes, stored: bytes | None, receipt: Receipt) -> pb.GetRe
 
 
 class GetPutCalls:
-    """Implements `Handler.begin` for gets of small values, and for plain puts."""
+    """The fast path (`Handler.begin`) for gets of small values and for puts without options, which
+    serves them without creating an asyncio task."""
 
     __slots__ = ("_caller_client", "_room")
 
     def __init__(self, caller_client: Callable[[], AsyncClient], room: AnswerRoom) -> None:
-        """`room` is the response quota, which all calls of the node share."""
+        """`caller_client` returns the client that acts for the current caller. `quota` limits the
+        memory of unread responses, and is shared by all calls of the node."""
         self._caller_client = caller_client
         self._room = room
 
     def begin_get(self, request: pb.GetRequest, context: Context) -> PendingResponse | None:
-        """Queues a read, unless recent responses were large enough to need quota."""
+        """Queues a get, and returns its pending response. Returns None to leave the call to the
+        normal handler, for example if recent responses were large enough to need quota."""
         dispatcher = started_dispatcher(self._caller_client())
         if dispatcher is None or not self._room.expects_small:
             return None
@@ -84,7 +87,8 @@ class GetPutCalls:
         return _PendingGet(read, request.key, self._room)
 
     def begin_put(self, request: pb.PutRequest, context: Context) -> PendingResponse | None:
-        """Queues a write, if the request has only a key and a value."""
+        """Queues a put that has only a key and a value, and returns its pending response. Returns
+        None to leave any other put to the normal handler."""
         dispatcher = started_dispatcher(self._caller_client())
         key, value = request.key, request.value
         if dispatcher is None or len(request.ListFields()) != bool(key) + bool(value):
@@ -102,7 +106,7 @@ class GetPutCalls:
 
 
 class _PendingGet(PendingResponse):
-    """A get that waits for its record."""
+    """A Get RPC, served without a task, that waits for its record."""
 
     __slots__ = ("_key", "_room")
 
@@ -121,7 +125,7 @@ class _PendingGet(PendingResponse):
 
 
 class _PendingPut(PendingResponse):
-    """A put that waits for its revision."""
+    """A Put RPC, served without a task, that waits for the revision of its write."""
 
     __slots__ = ("_receipts",)
 
@@ -130,7 +134,7 @@ class _PendingPut(PendingResponse):
         self._receipts = receipts
 
     def response(self) -> pb.PutResponse:
-        """Returns the response."""
+        """Builds the response from the finished write, or raises its error as CallFailed."""
         response = pb.PutResponse()
         response.revision = _result_of(self.future)
         for receipt in self._receipts:  # none if the leader's release predates receipts

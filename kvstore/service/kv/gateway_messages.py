@@ -94,12 +94,13 @@ def _ttl_of(ttl_ms: int) -> timedelta:
 
 
 def fence_of(request: pb.TransactionRequest) -> Fence | None:
-    """Returns the fence of a transaction, or None."""
+    """Returns the lock name and fencing token that guard a transaction, or None."""
     return Fence(request.fence.lock, request.fence.token) if request.HasField("fence") else None
 
 
 def operations_of(name: str, messages: Iterable[pb.Operation]) -> list[Operation]:
-    """Converts the operations of one branch of a transaction."""
+    """Converts one branch of a transaction from protobuf to client operations. `name` ("then" or
+    "otherwise") identifies the branch in error messages."""
     operations: list[Operation] = []
     for position, each in enumerate(messages):
         try:
@@ -125,7 +126,7 @@ def _part_of(message: pb.Operation) -> Operation:
 
 
 def compares_of(messages: Iterable[pb.Comparison]) -> list[Compare]:
-    """Converts the comparisons of a transaction."""
+    """Converts the comparisons of a transaction from protobuf to the client's `Compare` values."""
     compares: list[Compare] = []
     for position, each in enumerate(messages):
         where = f"compare[{position}]"

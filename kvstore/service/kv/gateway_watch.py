@@ -43,12 +43,14 @@ _KINDS: Final = {
 
 
 class WatchCalls:
-    """Serves `Watch` through the caller's client, which follows the leaders."""
+    """Serves the streaming `Watch` RPC for generic gRPC clients, by running the watch in a kvstore
+    client that follows the partitions' leaders."""
 
     def __init__(
         self, caller_client: Callable[[], AsyncClient], unread_bytes: int = MESSAGE_BYTES_MAX
     ) -> None:
-        """`unread_bytes` limits the large messages that callers have not read yet."""
+        """`caller_client` returns the client that acts for the current caller. `unread_bytes`
+        limits the total size of the large messages that callers have not read yet."""
         self._unread = UnreadMessages(unread_bytes)
         self._caller_client = caller_client
         self._calls = WatchShares(WATCHES_MAX, "watches are open")
@@ -112,7 +114,8 @@ class WatchCalls:
 
 
 async def _is_read(changes: list[Change[bytes]], cursor: str, context: Context) -> bool:
-    """Sends one message, and returns whether the caller took it within `TIMEOUT_S`."""
+    """Sends `changes` and `cursor` as one message, and returns whether the caller accepted it
+    within `SEND_TIMEOUT_S`."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
             await context.write(pb.WatchResponse(changes=map(_message, changes), cursor=cursor))

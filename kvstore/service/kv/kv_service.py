@@ -83,7 +83,8 @@ class KVService:
         await self._watches.stop()
 
     def begin_batch(self, request: pb.BatchRequest, context: Context) -> BatchCall | None:
-        """Implements `Handler.begin`: submits a call that needs no task to admit it in slices."""
+        """Submits a small `Batch` without creating a task (`Handler.begin`), and returns its
+        pending response. Returns None for an empty or large call, which `batch` then serves."""
         size = request.ByteSize()
         if not request.bodies or not is_small(request, size):
             return None
@@ -100,7 +101,8 @@ class KVService:
         return call
 
     async def batch(self, request: pb.BatchRequest, context: Context) -> pb.BatchResponse:
-        """Serves the request for each partition independently.
+        """Serves a `Batch`: runs its reads and writes, one request per partition, independently of
+        each other, and returns all results.
 
         The RPC as a whole can fail only before any of those requests has started.
         """
@@ -135,7 +137,8 @@ class KVService:
             )
 
     def _admit(self, request: pb.BatchRequest, size: int, context: Context) -> BatchCall:
-        """Counts the call against the node's limits. Raises Refusal if they are reached."""
+        """Counts a request of `size` bytes against the node's admission limits, and returns the
+        admitted call. Raises Refusal, with a retry delay, if a limit is reached."""
         admission, peer = self._view.host.admission, context.peer()
         full = admission.enter(peer, len(request.bodies), size)
         if full is not None:

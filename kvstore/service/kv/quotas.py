@@ -44,13 +44,13 @@ class Shares:
         return caller in self._of_callers
 
     def left_for(self, caller: str) -> int:
-        """Returns how many more bytes `caller` may take; negative if the caller is
-        above its share."""
+        """Returns how many more bytes `caller` may reserve; negative if the caller is above its
+        share."""
         return self.bytes_max - self.bytes - self._of_callers.get(caller, 0)
 
     def take(self, caller: str, size: int) -> bool:
-        """Reserves `size` bytes for `caller`, or returns False. Any size fits if nothing is
-        reserved."""
+        """Reserves `size` bytes for `caller` if its share allows, and returns whether it did. Any
+        size fits if nothing is reserved."""
         if self.bytes and size > self.left_for(caller):
             return False
         self.add(caller, size)
@@ -82,7 +82,7 @@ def caller_of(context: Context) -> str:
 
 
 class Sized(Protocol):
-    """A protobuf message."""
+    """A protobuf message, of which only the encoded size is needed."""
 
     def ByteSize(self) -> int:  # noqa: N802 - protobuf's name
         """Returns the size on the wire."""
@@ -132,19 +132,20 @@ class AnswerRoom:
         return self._usual <= SMALL_BYTES
 
     def note_response(self, size: int, keys: int = 1) -> bool:
-        """Updates the expected size of responses, and returns whether this one needs no quota."""
+        """Updates the expected response size with a response of `size` bytes for `keys` keys.
+        Returns whether that response is small enough to need no quota."""
         per_key = size // keys
         self._usual = per_key if per_key > self._usual else (15 * self._usual + per_key) // 16
         return size <= SMALL_BYTES
 
     def take(self, context: Context, size: int) -> bool:
-        """Reserves `size` bytes until the call ends, or returns False. Any size fits if nothing is
-        reserved."""
+        """Reserves `size` bytes until the RPC `context` ends, and returns whether the quota allowed
+        it. Any size fits if nothing is reserved."""
         return self._take(context, caller_of(context), size)
 
     def taker(self, context: Context) -> Callable[[int], bool]:
-        """Returns `take` bound to the current caller, for callbacks that run outside the call's
-        task."""
+        """Returns `try_reserve` bound to the current caller and RPC, for callbacks that run outside
+        the RPC's task."""
         return partial(self._take, context, caller_of(context))
 
     def _take(self, context: Context, caller: str, size: int) -> bool:
@@ -209,6 +210,7 @@ class AnswerRoom:
         return response
 
     def _place(self, context: Context, caller: str) -> _Place:
+        """Creates an empty reservation for `caller`, which is released when the RPC ends."""
         place = _Place(caller)
         context.add_done_callback(lambda _context: self._leave(place))
         return place
@@ -253,6 +255,8 @@ class AnswerRoom:
         return True
 
     async def _turn(self, caller: str, *, is_next: bool) -> None:
+        """Queues behind the other waiting RPCs of `caller`, or before them with `is_next`, and
+        returns when quota may have been freed."""
         turn = asyncio.get_running_loop().create_future()
         turns = self._waiting.setdefault(caller, deque())
         if is_next:

@@ -19,7 +19,7 @@ _WAIT_TICKS: Final = 20
 
 
 class _Reply:
-    """Receives the result of one read."""
+    """A `Reply` that delivers the result of one read through a future."""
 
     def __init__(self) -> None:
         self.answer: asyncio.Future[SectionResult] = asyncio.get_running_loop().create_future()
@@ -31,8 +31,12 @@ class _Reply:
 
 
 async def refusals(host: Host, positions: Mapping[GroupId, int]) -> dict[GroupId, FoundEvents]:
-    """Returns a refusal for each partition whose revision is below the watch's position: GONE (with
-    the revision) if that is certain, or ELSEWHERE if this node cannot find out."""
+    """Finds the partitions whose revision is below a watch's revision in `positions`, and returns
+    an error result for each.
+
+    The status is GONE (with the partition's revision) if the leader confirms that the watch is
+    ahead, or ELSEWHERE if this node cannot find out.
+    """
     here = host.feeds.revisions(positions)
     replies = {group: _Reply() for group, position in positions.items() if position > here[group]}
     for group, reply in replies.items():

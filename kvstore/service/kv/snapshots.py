@@ -25,7 +25,8 @@ from kvstore.service.rpc.handlers import Context, require_cluster, time_left_s
 
 
 class SnapshotCalls:
-    """Handles the requests that take a cluster snapshot, for the partitions led here."""
+    """Serves the steps by which a client takes a cluster-wide snapshot (pause writes, open views,
+    resume), for the partitions that this node leads."""
 
     def __init__(self, view: NodeView, resolver: IntentResolver, random: Random) -> None:
         self._view = view
@@ -59,7 +60,9 @@ class SnapshotCalls:
         """Returns the groups to pause. Raises PermissionDenied and InvalidArgument."""
         rights = current_limits()
         if rights is not None and rights.reads.is_empty:
-            raise PermissionDenied(f"user {current_user()} may read no keys, so takes no snapshot")
+            raise PermissionDenied(
+                f"user {current_user()} may read no keys, so may not take a snapshot"
+            )
         numbers, partitions = request.partition_ids, self._view.partitions
         if not numbers or len(set(numbers)) < len(numbers):
             raise InvalidArgument("partition_ids must name one partition or more, each once")
@@ -78,7 +81,8 @@ class SnapshotCalls:
         )
 
     async def _pause(self, user: str, request: pb.SnapshotRequest) -> pb.SnapshotResponse:
-        """Stops proposing, and waits until everything proposed so far is applied."""
+        """Pauses writes to the requested partitions, and waits until everything proposed so far is
+        applied. The response has a random ticket that identifies this pause in later steps."""
         ticket = self._random.getrandbits(64)
         snapshot = self._snapshots.pause(user, request.snapshot_id, ticket, self._groups(request))
         await self._applied(snapshot, [replica.core.last_index for replica in snapshot.replicas])
@@ -111,12 +115,14 @@ class SnapshotCalls:
     async def _read_indexes(
         self, groups: Sequence[GroupId], within_s: float
     ) -> list[SectionResult]:
-        """Confirms the leadership of each of `groups` with a majority."""
+        """Confirms with a majority that this node leads each of `groups` (ReadIndex), and returns
+        one result per group."""
         read, ticks = self._view.host.read, self._ticks(within_s)
         return await _answers(len(groups), lambda each: read(groups[each.slot], each, ticks))
 
     async def _applied(self, snapshot: LocalSnapshot, indexes: Sequence[Index]) -> None:
-        """Waits until each replica of `snapshot` has applied its index. Raises Unavailable."""
+        """Waits until each replica of `snapshot` has applied the log up to its entry in `indexes`.
+        Raises Unavailable."""
 
         def submit(request: ReadRequest) -> None:
             replica, index = snapshot.replicas[request.slot], indexes[request.slot]

@@ -20,7 +20,8 @@ class Turnstile:
         self._waiting: deque[asyncio.Future[None]] = deque()
 
     async def enter(self) -> None:
-        """Returns at once if this turn has room for the call, and otherwise in a later turn."""
+        """Returns at once if fewer than the limit of calls have passed in this turn of the event
+        loop, and otherwise waits for a later turn."""
         if self._passed < self._per_turn:
             self._count()
             return

@@ -72,7 +72,7 @@ def command_in(body: bytes, limits: Limits) -> Command:
         )
     command = decode_command(body, SECTION_OPERATIONS_MAX)
     if not command.keys:
-        raise InvalidArgument("a command has no operations; the least is 1")
+        raise InvalidArgument("a command has no operations; it needs at least 1")
     if command.clock_ms:
         raise InvalidArgument(f"clock is {command.clock_ms}; only a leader sets it")
     if command.rules:
@@ -81,8 +81,8 @@ def command_in(body: bytes, limits: Limits) -> Command:
 
 
 def check_slice(command: Command, partition: PartitionId, partitions: int, limits: Limits) -> bool:
-    """Checks the operations of a command or a slice. Returns whether any needs the
-    leader's clock."""
+    """Validates the keys and arguments of the operations in `command`, which may be a slice of a
+    larger one. Returns whether any operation needs the leader's clock, as a TTL does."""
     _check_keys(command.keys, partition, partitions, limits)
     if command.kinds.translate(None, SIMPLE_KINDS):
         return _check_operations(command, partition, partitions, limits)
@@ -94,8 +94,8 @@ def check_slice(command: Command, partition: PartitionId, partitions: int, limit
 
 
 def check_timed(command: Command, timed: bool) -> None:
-    """Checks that the `timed` flag of `command` is set exactly if an operation needs the leader's
-    clock."""
+    """Raises InvalidArgument unless the `is_timed` flag of `command` equals `timed`, which says
+    whether any of its operations needs the leader's clock."""
     if timed is not command.is_timed:
         begins = "begins a TTL" if timed else "begins no TTL"
         raise InvalidArgument(f"timed is {command.is_timed}, and the command {begins}")
@@ -113,7 +113,9 @@ def _check_keys(
 def _check_deletes(command: Command) -> None:
     for kind, argument in zip(command.kinds, command.arguments, strict=True):
         if kind == _DELETE and argument:
-            raise InvalidArgument(f"a delete has an argument of {len(argument)} bytes; it has none")
+            raise InvalidArgument(
+                f"a delete has an argument of {len(argument)} bytes; none is allowed"
+            )
 
 
 def _check_operations(
@@ -172,6 +174,8 @@ def _check_step(
 
 
 def _check_transaction(transaction: Transaction, limits: Limits) -> bool:
+    """Checks the values in a transaction against `limits`, and returns whether it needs the
+    leader's clock."""
     for comparison in transaction.comparisons:
         if comparison.subject is Subject.VALUE:
             limits.check_value(comparison.operand)
@@ -188,7 +192,8 @@ def _check_transaction(transaction: Transaction, limits: Limits) -> bool:
 
 
 def _check_change(change: Mutation, limits: Limits) -> bool:
-    """Checks one CHANGE operation, and returns whether it sets a TTL."""
+    """Checks a write with options (condition, TTL, fence and so on) against `limits`, and returns
+    whether it sets a TTL."""
     if change.action is Action.PUT:
         limits.check_value(change.operand)
     elif change.action is Action.APPEND:

@@ -12,7 +12,8 @@ from kvstore.service.kv.quotas import SMALL_BYTES, Shares
 
 
 class UnreadMessages:
-    """Two quotas: for messages that are being sent, and for those of callers that stopped reading.
+    """Limits the memory of unread `Watch` messages with two quotas: one for messages that are being
+    sent, and one for those of callers that stopped reading.
 
     A message waits for the first quota, which each message holds only briefly. A stream that does
     not fit into the second quota is ended, so that it cannot block other streams.
@@ -27,7 +28,8 @@ class UnreadMessages:
 
     @asynccontextmanager
     async def sending(self, caller: str, size: int) -> AsyncIterator[None]:
-        """Waits until `size` bytes are free, and holds them during the block."""
+        """Waits until `caller` can reserve `size` bytes for a message that is being sent, and holds
+        them during the `with` block."""
         async with self._queues.setdefault(caller, asyncio.Lock()):
             while not self._sending.take(caller, size):
                 await self._freed.wait()
@@ -40,7 +42,8 @@ class UnreadMessages:
 
     @contextmanager
     def stalled(self, caller: str, size: int) -> Iterator[None]:
-        """Counts an unread message during the block, or raises ResourceExhausted."""
+        """Reserves `size` bytes during the `with` block, for a message that `caller` has stopped
+        reading. Raises ResourceExhausted if the quota is used up."""
         if size <= SMALL_BYTES:
             yield
             return

@@ -15,17 +15,19 @@ CALL_BYTES: Final = 4 << 10
 
 
 class WatchShares:
-    """Counts waiting calls by user, or by connection if auth is off."""
+    """Limits the calls that wait for changes, with a fair share for each user, or for each
+    connection if auth is off."""
 
     def __init__(self, calls_max: int, what: str) -> None:
-        """`what` names the calls in a refusal, such as "watches are open"."""
+        """`description` follows the number of calls in error messages, such as "watches are
+        open"."""
         self._shares = Shares(calls_max)
         self._what = what
 
     @contextmanager
     def waiting(self, request: Sized, context: Context) -> Iterator[None]:
-        """Counts the call during the block. Raises ResourceExhausted if its caller is over
-        quota."""
+        """Counts an RPC against the limit during the `with` block; a large `request` counts as
+        several. Raises ResourceExhausted if the caller is over its share."""
         shares, caller = self._shares, caller_of(context)
         count = 1 + request.ByteSize() // CALL_BYTES
         if count > shares.left_for(caller):

@@ -35,7 +35,7 @@ _INITIAL: Final = "initial-"
 
 @dataclass(frozen=True, slots=True)
 class Objection:
-    """Why a stream is refused."""
+    """The reason why this node rejects a peer's handshake, and thereby its Raft stream."""
 
     sentence: str
     is_final: bool = False
@@ -43,8 +43,8 @@ class Objection:
 
 
 class Introductions:
-    """Builds the handshake (`Introduction`) that this node sends with its message batches, checks
-    its peers' handshakes, and learns the peers' addresses from them."""
+    """Builds the handshake that this node sends with its batches of Raft messages, checks its
+    peers' handshakes, and learns the peers' addresses from them."""
 
     def __init__(
         self,
@@ -59,10 +59,11 @@ class Introductions:
         is_heard: Callable[[ReplicaId], bool],
         on_unknown: Callable[[str], None],
     ) -> None:
-        """`process` is a random id of this process.
+        """`incarnation` is the random id of this node's data, and `process` that of this process.
 
-        `is_heard` returns whether a peer was heard from recently. `on_unknown` is called if peers
-        have recorded another random id (incarnation) for this node's data.
+        `has_recent_contact` returns whether a peer has sent a message recently.
+        `on_incarnation_mismatch` is called if a peer has recorded another incarnation for this
+        node.
         """
         self._me = me
         self._incarnation = incarnation
@@ -80,10 +81,10 @@ class Introductions:
         nodes = repr(sorted(initial_nodes.items()))
         self._initial = _INITIAL + sha256(nodes.encode()).hexdigest()[:32]
         self.met: Final[dict[ReplicaId, Introduction]] = {me: self.own(me)}
-        """The handshakes of this node and of the peers that it has met."""
+        """The latest accepted handshake of each peer, and this node's own, by replica id."""
 
     def follow(self, cluster_map: ClusterMap) -> None:
-        """Adopts a new cluster map."""
+        """Switches to a new cluster map, and has all accepted streams checked against it."""
         self._map = cluster_map
         self.renew()
         self.version += 1
@@ -110,7 +111,7 @@ class Introductions:
         return own
 
     def meet(self, sender: ReplicaId, said: Introduction) -> None:
-        """Records that a stream from `sender` was accepted."""
+        """Stores the `handshake` of an accepted stream from `sender`, and the address in it."""
         self._addresses.hear(sender, said.address)
         before = self.met.get(sender)
         if before is not None and before.process != said.process:
@@ -118,7 +119,8 @@ class Introductions:
         self.met[sender] = said
 
     def objection(self, sender: ReplicaId, to: ReplicaId, said: Introduction) -> Objection | None:
-        """Returns why a stream from `sender` to `to` is refused, or None if it is accepted."""
+        """Checks the `handshake` of a stream from `sender` to `to`. Returns why the stream is
+        rejected, or None if it is accepted."""
         known = self._cluster_id()
         has_begun = not said.cluster.startswith(_INITIAL)
         # A node without a cluster id trusts a peer that has one: it may be the last to learn it.
@@ -134,7 +136,7 @@ class Introductions:
             has_moved = self._map is not None and self._map.level >= ELASTIC
             reason = "nodes were started with different --initial-nodes"
             return Objection(
-                f"this is replica {self._me} and takes nothing from {sender} for {to}:"
+                f"this is replica {self._me} and rejects messages from {sender} for {to}:"
                 f" {'that node has another address now' if has_moved else reason}"
             )
         if said.receiver_incarnation not in (0, self._incarnation):
@@ -146,7 +148,8 @@ class Introductions:
         )
 
     def objection_to_this_node(self) -> str | None:
-        """Returns why the cluster map rejects the random id of this node's data, or None."""
+        """Returns an error message if the cluster map shows that this node's replica was replaced,
+        or records another id (incarnation) for its data. Returns None otherwise."""
         own = self.own(self._me)
         wrong = self._objection_to_incarnation(self._me, own)
         return None if wrong is None else wrong.sentence
@@ -157,10 +160,12 @@ class Introductions:
         return sender < self._map.next_replica or has_begun
 
     def _objection_to_process(self, sender: ReplicaId, said: Introduction) -> Objection | None:
+        """Rejects a sender whose release is too old for the cluster, or whose data are in use by
+        another running process. Returns None otherwise."""
         if self._map is not None and said.level < self._map.level:
             return Objection(
                 f"cluster {said.cluster} has feature level {self._map.level}, and the release of"
-                f" replica {sender} knows only {said.level}: start a newer release there"
+                f" replica {sender} supports only {said.level}: start a newer release there"
             )
         before = self.met.get(sender)
         if before is not None and before.process != said.process and self._is_heard(sender):
@@ -171,6 +176,8 @@ class Introductions:
         return None
 
     def _objection_to_incarnation(self, sender: ReplicaId, said: Introduction) -> Objection | None:
+        """Permanently rejects a sender that was replaced, or whose data have another id
+        (incarnation) than the cluster map records. Returns None otherwise."""
         cluster_map = self._map
         if cluster_map is None:
             return None

@@ -23,8 +23,8 @@ _REFUSED: Final = Code.FAILED_PRECONDITION
 
 
 class PeerService:
-    """Receives streams of message batches (rounds). Calls `meet` for each accepted peer, and
-    `receive` for each batch."""
+    """Receives streams of Raft message batches (rounds) from other nodes. Calls `on_accepted` for
+    each peer whose handshake is accepted, and `receive` for each batch."""
 
     def __init__(
         self,
@@ -68,7 +68,8 @@ class PeerService:
     def _introduced(
         self, message: pb.Round, before: tuple[ReplicaId, Introduction] | None
     ) -> tuple[ReplicaId, Introduction]:
-        """Returns the sender of `message` and its handshake. Raises Refusal if it is rejected."""
+        """Checks the handshake in `message`, and returns the sender and its handshake. `before` is
+        the stream's previous result, if any. Raises Refusal if the handshake is rejected."""
         sender, said = ReplicaId(message.sender_replica_id), decode_introduction(message)
         wrong = self._introductions.objection(sender, ReplicaId(message.receiver_replica_id), said)
         if wrong is not None:

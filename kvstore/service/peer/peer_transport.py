@@ -47,7 +47,7 @@ _log = structlog.get_logger(__name__)
 
 
 class PeerStream:
-    """The outgoing stream to one peer, which reconnects automatically."""
+    """The outgoing stream of Raft messages to one peer, which reconnects automatically."""
 
     def __init__(
         self,
@@ -206,7 +206,8 @@ class PeerStream:
         return queue[:count]
 
     def _report(self, reason: str | None) -> None:
-        """Logs changes in the peer's reachability, rather than every attempt."""
+        """Logs a change in the peer's reachability, rather than every attempt. `reason` says why
+        the peer is unreachable, or is None if it was reached."""
         address = self._address
         if reason is None:
             if self._reported:
@@ -218,7 +219,8 @@ class PeerStream:
 
 
 class PeerTransport:
-    """The `Transport` of a real node: one `PeerStream` for each peer."""
+    """Sends Raft messages to other nodes over the network, with one `PeerStream` for each peer.
+    Implements `Transport`."""
 
     def __init__(
         self,
@@ -229,8 +231,11 @@ class PeerTransport:
         peer_routes: Mapping[str, str] = MappingProxyType({}),
         tls: Credentials | None = None,
     ) -> None:
-        """`peer_routes` maps a peer's address to the address to dial instead. Without `tls`,
-        nothing is encrypted.
+        """`handshake_for` returns this node's handshake for a peer. `on_refused` is called if a
+        peer rejects this node permanently.
+
+        `peer_routes` maps a peer's address to the address to dial instead. Without `tls`, nothing
+        is encrypted.
         """
         self._peer_routes = peer_routes
         self._make = partial(
@@ -240,7 +245,8 @@ class PeerTransport:
         self._closing: dict[asyncio.Task[None], None] = {}
 
     def follow(self, ways: Mapping[ReplicaId, Sequence[str]]) -> None:
-        """Keeps streams to exactly the peers in `ways`, which lists each peer's addresses.
+        """Opens and closes streams so that there is one to each of `peers`, which maps a peer to
+        its addresses.
 
         A stream is reopened if its peer's first address has changed.
         """

@@ -86,8 +86,10 @@ _REASONS: Final[Mapping[type[KVStoreError], str]] = {
 
 
 class Context(Protocol):
-    """The call that a handler serves. A node passes a `ServedCall`, which documents each member;
-    the simulation has its own class.
+    """The interface through which a handler accesses its RPC: caller, headers, deadline and
+    streams.
+
+    A node passes a `ServedCall`, which documents each member; the simulation has its own class.
     """
 
     @property
@@ -124,9 +126,8 @@ class Refusal(KVStoreError):
 
 
 def service(descriptor: ServiceDescriptor, *rooms: object) -> Methods:
-    """Returns the methods of a service, by path. Each is handled by the first object in `rooms`
-    that has a function of its name in snake case. Other methods are unimplemented.
-    """
+    """Returns the handlers of a gRPC service, by method path. Each RPC is handled by the first of
+    `implementations` that has a method of its name in snake case. Other RPCs are unimplemented."""
     methods: dict[str, Handler] = {}
     for method in descriptor.methods:
         name = python_name(method.name)
@@ -143,7 +144,8 @@ def service(descriptor: ServiceDescriptor, *rooms: object) -> Methods:
 
 
 def with_begins(methods: Methods, **begins: Any) -> Methods:
-    """Returns `methods` with a `Handler.begin` for each RPC that is named in `begins`."""
+    """Returns `methods` with fast paths that need no task (`Handler.begin`). The keywords in
+    `begins` are RPC names, such as `Get`."""
     return {
         path: replace(handler, begin=begins.get(path.rpartition("/")[2]))
         for path, handler in methods.items()
@@ -165,7 +167,8 @@ def with_status(answer: Callable[[Any, Context], Awaitable[Any]]) -> Any:
 
 
 def as_status(end: KVStoreError) -> CallFailed:
-    """Converts an error to the status with which a call fails."""
+    """Converts a KVStoreError to a gRPC status, whose trailers say whether a write may have been
+    applied."""
     code, metadata = _status_of(end)
     return CallFailed(code, str(end), {OUTCOME_KEY: end.outcome.value, **dict(metadata)})
 
@@ -188,7 +191,8 @@ def _status_of(problem: KVStoreError) -> tuple[Code, Metadata]:
 
 
 def require_cluster(own: str, asked: str) -> None:
-    """Raises Refusal if the call is meant for a cluster other than `own`. Empty matches any."""
+    """Raises Refusal unless the cluster id `requested` by a call is empty or equals this node's
+    `own`."""
     if asked and asked != own:
         raise Refusal(Code.FAILED_PRECONDITION, f"this node belongs to cluster {own}, not {asked}")
 

@@ -16,7 +16,8 @@ WAIT_S_MAX: Final = 5.0
 
 
 class HandshakeQueue:
-    """A lock that serves other nodes before clients, and the newest connection first."""
+    """A lock that serializes TLS handshakes. It serves other nodes before clients, and the newest
+    connection first."""
 
     def __init__(self) -> None:
         self._is_busy = False
@@ -24,7 +25,8 @@ class HandshakeQueue:
         self._clients: deque[tuple[float, asyncio.Future[bool]]] = deque()
 
     async def enter(self, *, is_peer: bool) -> bool:
-        """Waits for this connection's turn, which `leave` ends. Returns False if it is dropped."""
+        """Waits until this connection may start its TLS handshake; call `release` afterwards.
+        Returns False if the connection waited too long and must be dropped."""
         if not self._is_busy:
             self._is_busy = True
             return True
@@ -34,7 +36,8 @@ class HandshakeQueue:
         return await turn
 
     def leave(self) -> None:
-        """Ends a turn, and starts the next one."""
+        """Releases the lock, drops connections that have waited too long, and wakes the next
+        one."""
         too_old_s = asyncio.get_running_loop().time() - WAIT_S_MAX
         for waiting in (self._peers, self._clients):
             while waiting and waiting[0][0] < too_old_s:
@@ -46,7 +49,8 @@ class HandshakeQueue:
 
 
 def _settle(turn: asyncio.Future[bool], *, is_served: bool) -> bool:
-    """Wakes a waiting connection. Returns False if its task was cancelled."""
+    """Wakes a waiting connection, to be served or dropped. Returns False if its task was
+    cancelled."""
     if turn.done():
         return False
     turn.set_result(is_served)

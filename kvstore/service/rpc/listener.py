@@ -42,7 +42,8 @@ _log = structlog.get_logger(__name__)
 
 
 def bind(listen: str, flag: str = "--listen") -> socket.socket:
-    """Returns a socket that listens on "host:port". Raises ConfigurationError, naming `flag`."""
+    """Returns a socket that listens on `listen` ("host:port"). On failure, raises
+    ConfigurationError with a message that names the command-line option `flag`."""
     host, _, said = listen.rpartition(":")
     host = host.strip("[]")
     try:
@@ -57,7 +58,7 @@ def bind(listen: str, flag: str = "--listen") -> socket.socket:
     except (OSError, ValueError) as problem:
         raise ConfigurationError(
             f"cannot listen on {listen}: the port is in use or the address is not this"
-            f" machine's; end what uses it or choose another with {flag}"
+            f" machine's; stop what uses it or choose another with {flag}"
         ) from problem
     # Accepted sockets inherit this option; the event loop sets it only for some sockets.
     listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -136,19 +137,19 @@ def _reserved() -> int:
 
 
 def has_room_for_client(descriptor: int) -> bool:
-    """Returns whether a new connection with this descriptor may be kept for a client."""
+    """Returns whether enough file descriptors remain to keep a client's new connection. Its
+    `descriptor` number shows how many are in use."""
     return descriptor < files_max() - _reserved()
 
 
 def has_room_for_peer(descriptor: int) -> bool:
-    """Returns whether a new connection with this descriptor may be kept for a peer. Peers may use
-    half of the reserve; the rest is for files.
-    """
+    """Returns whether enough file descriptors remain to keep a new connection from another node.
+    Peers may use half of the descriptors that clients may not; the rest is for files."""
     return descriptor < files_max() - _reserved() // 2
 
 
 class SilentConnections:
-    """Connections that have sent nothing yet. Their first byte shows whether they use TLS."""
+    """Waits for the first bytes of new connections, which show whether they use TLS."""
 
     def __init__(self) -> None:
         self._waiting: dict[asyncio.Future[None], None] = {}
@@ -202,7 +203,8 @@ class RejectedCallers:
 
 
 class Refusals:
-    """Logs once when the node starts refusing clients, and once when it stops."""
+    """Logs once when the node starts refusing clients for lack of file descriptors, and once when
+    it stops."""
 
     def __init__(self) -> None:
         self._count = 0

@@ -95,7 +95,7 @@ def apply_round(
     Once ROUND_WORK_BYTES is reached, the remaining entries are not applied and have no results.
 
     Results are encoded as in codec/results.py. An empty command, a membership change or the entry
-    that starts a scrub changes no data and has an empty result. `heads` caches record headers to
+    that starts a scrub changes no data and has an empty result. `headers` caches record headers to
     save reads. Either pass the same cache on every call for an engine, or never pass one.
 
     Engine errors propagate. Raises InvariantViolation if an entry does not follow the applied
@@ -167,7 +167,7 @@ def latest_configuration(entries: Sequence[Entry]) -> bytes | None:
 def _plan(work: RoundWork) -> list[_Part]:
     """Decodes the commands, checks their indexes, and chooses each partition's apply path."""
     if len({state.group for state, _ in work}) != len(work):
-        raise InvariantViolation("a partition has two places in one round")
+        raise InvariantViolation("a partition appears twice in one round")
     parts: list[_Part] = []
     for state, entries in work:
         expected = state.applied_index
@@ -233,7 +233,7 @@ def _load_heads(engine: Engine, parts: list[_Part], heads: HeadCache) -> None:
 def _apply_entries(
     part: _Part, way: _Way, history: HistoryChanges | None, work_bytes_max: int
 ) -> list[bytes]:
-    """Applies the commands of `part`, skipping duplicates, and returns one result per entry.
+    """Applies one partition's commands, skipping retries, and returns one result per entry.
 
     Stops once the commands have done `work_bytes_max` of work. Their events go to `history`, unless
     it is None.

@@ -193,8 +193,8 @@ class PartitionChanges:
     ) -> tuple[list[int], list[bytes | None], ChangeAnswer | None]:
         """Applies `operations` in order; returns their revisions, their results and any failure.
 
-        The revision is 0 for an operation that changed nothing. With `stops`, the first operation
-        that fails ends the run, and its failure is returned.
+        The revision is 0 for an operation that changed nothing. With `stop_on_failure`, the first
+        operation that fails ends the run, and its failure is returned.
         """
         if operations.kinds.translate(None, STEP_KINDS):  # two-phase steps fetch their own keys
             self._records.fetch(operations.keys)
@@ -428,7 +428,7 @@ class PartitionChanges:
     ) -> tuple[list[int], list[bytes | None], ChangeAnswer | None]:
         """Applies `operations` atomically; returns their revisions, their results and any failure.
 
-        All changes are rolled back if an operation fails, or if `keeps` is false.
+        All changes are rolled back if an operation fails, or if `keep_changes` is false.
         """
         revision, events = self.revision, len(self._journal)
         self._records.begin()
@@ -485,7 +485,7 @@ class PartitionChanges:
 
 
 def _refused(answer: bytes) -> bytes:
-    """Returns the encoded result of a transaction that never ran. `answer` is the encoded
+    """Returns the encoded result of a transaction that never ran. `result` is the encoded
     reason."""
     return encode_transaction_answer(TransactionAnswer(Branch.FAILED, 0, answer))
 

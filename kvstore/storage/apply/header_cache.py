@@ -1,8 +1,8 @@
 """A bounded cache of record headers, which saves many writes a read.
 
-A `Head` packs what a write must know about the record that it replaces into one integer: version,
-create revision and expiry time. The cache holds hundreds of thousands of them. An integer takes a
-third of a tuple's memory, and the garbage collector need not trace it.
+A `PackedHeader` is one integer with what a write must know about the record that it replaces:
+version, create revision and expiry time. The cache holds hundreds of thousands of them. An integer
+takes a third of a tuple's memory, and the garbage collector need not trace it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _U64_MAX: Final = (1 << 64) - 1
 
 
 def head_of(version: int, create_revision: int, expiry_ms: int) -> Head:
-    """Packs a header. `expiry_ms` is 0 for a record without a TTL."""
+    """Packs a record's header into one integer. `expiry_ms` is 0 for a record without a TTL."""
     if not expiry_ms and version <= _SHORT_VERSION_MAX:
         return Head(create_revision << 25 | version << 1)
     return Head(((expiry_ms << 64 | create_revision) << 64 | version) << 1 | 1)
@@ -39,7 +39,7 @@ def parts_of(head: Head) -> tuple[int, int, int]:
 
 
 def rewritten(head: Head, revision: int) -> tuple[int, int, int, Head]:
-    """Computes the effect of a put at `revision` on the record with `head`.
+    """Computes the effect of a put at `revision` on the record with `header`.
 
     Returns the new version, the create revision, the old expiry time (0 if none) and the new
     header.

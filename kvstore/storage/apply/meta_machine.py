@@ -32,7 +32,7 @@ from kvstore.storage.engine.keys import Keyspace, section_prefix
 from kvstore.storage.state.position import encode_position, load_position
 
 _ACCESS: Final = b"access"
-"""The key of the users' record, after the section prefix. The record exists only after the first
+"""The key of the users' record, after the keyspace prefix. The record exists only after the first
 change of users, so until then the state has the same bytes as in release 0.1.0.
 """
 
@@ -115,7 +115,7 @@ def _apply_command(cluster_map: ClusterMap | None, entry: Entry) -> ClusterMap |
         command = decode_meta_command(entry.data)
     except CodecError as problem:
         # Only a leader proposes meta commands, and it encodes them itself.
-        raise InvariantViolation(f"meta entry {entry.index} is no command") from problem
+        raise InvariantViolation(f"meta entry {entry.index} is not a valid command") from problem
     return apply(cluster_map, command).state
 
 
@@ -123,4 +123,4 @@ def _apply_access_change(access: Access, entry: Entry) -> Access:
     try:
         return access.changed(decode_access_change(entry.data))
     except CodecError as problem:
-        raise InvariantViolation(f"meta entry {entry.index} is no change of users") from problem
+        raise InvariantViolation(f"meta entry {entry.index} is not a user change") from problem

@@ -31,9 +31,9 @@ Expire = Callable[[bytes, int], None]
 
 
 class RangeChecker:
-    """Checks ranges of one partition for one batch of entries.
+    """Verifies that the key ranges that transactions have read are unchanged.
 
-    Reads each stored record at most once.
+    Serves one partition for one batch of entries, and reads each stored record at most once.
     """
 
     def __init__(self, state: PartitionState, records: Overlay[bytes]) -> None:

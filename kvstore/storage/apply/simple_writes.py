@@ -21,7 +21,10 @@ _U64: Final = Struct("<Q")
 
 
 class SimpleWrites:
-    """Applies HEAD_KINDS directly to the batch, using only the headers of the replaced records."""
+    """The fast apply path: writes puts, deletes and expiries directly to the engine batch.
+
+    It needs only the headers of the records that it replaces, not their values.
+    """
 
     __slots__ = ("_batch", "_engine_keys", "_known", "_state", "clock_ms", "revision", "work_bytes")
 
@@ -34,7 +37,7 @@ class SimpleWrites:
     ) -> None:
         """`engine_keys` holds the keys of each entry in the batch that is being applied.
 
-        `known` holds their headers, and is updated in place.
+        `headers` holds their headers, and is updated in place.
         """
         self._batch = batch
         self._engine_keys = engine_keys
@@ -45,7 +48,10 @@ class SimpleWrites:
         self.work_bytes = 0
 
     def apply(self, command: Command, index: Index) -> bytes:
-        """Applies `command`, which must contain only HEAD_KINDS, and returns its result."""
+        """Applies `command`, the entry at `index`, and returns its encoded result.
+
+        The command must contain only puts, deletes and expiries.
+        """
         if command.is_timed:
             self.clock_ms = max(self.clock_ms, command.clock_ms)
         put, delete, pack = self._batch.put, self._batch.delete, HEADER.pack
@@ -77,7 +83,7 @@ class SimpleWrites:
         return encode_results(revisions)
 
     def events(self, command: Command, data: bytes, result: bytes) -> bytes:
-        """Returns the events of `command`, given its bytes (`data`) and `result`."""
+        """Returns the watch events of `command`, given its bytes (`data`) and `result`."""
         return events_of_command(result[REVISIONS_AT:], data[BODY_AT:])
 
     def write(self, batch: WriteBatch) -> list[bytes]:

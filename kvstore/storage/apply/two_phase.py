@@ -41,7 +41,7 @@ from kvstore.storage.state.intents import (
 
 
 class Pass(Enum):
-    """The purpose for which a partition runs its part of a transaction."""
+    """Why a partition runs its part of a two-phase commit, which decides if changes are kept."""
 
     PREPARE = 1
     """Checks everything, and rolls the changes back."""
@@ -82,7 +82,8 @@ class Steps:
     ) -> StepAnswer:
         """Applies one two-phase commit step, from the entry at `index`, and returns its response.
 
-        `clock_ms` is the partition's clock.
+        `argument` is the encoded step, `clock_ms` the partition's clock, and `rules` the version of
+        the apply rules that the command is tagged with.
         """
         if kind == OperationKind.PREPARE:
             return self._prepare(argument, index, clock_ms, rules)

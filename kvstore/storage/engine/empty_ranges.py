@@ -22,7 +22,7 @@ that fills up again does not cost a scan one jump per key.
 
 
 class EmptyRanges:
-    """Disjoint ranges, each with start ≤ key < end."""
+    """A set of disjoint key ranges [start, end) that are known to be empty, so scans skip them."""
 
     def __init__(self) -> None:
         self._bounds: list[bytes] = []
@@ -91,8 +91,10 @@ class EmptyRanges:
         return max(start, bounds[place - 1]) if place else start, end
 
     def parts(self, start: bytes, end: bytes, count_max: int) -> list[tuple[bytes, bytes]]:
-        """Returns the subranges that may hold keys, merged so that there are at most
-        `count_max`."""
+        """Returns the subranges of [start, end) that are not known to be empty.
+
+        The last ones are merged, so that there are at most `count_max`.
+        """
         parts: list[tuple[bytes, bytes]] = []
         end = self.last_part(start, end)[1]
         while start < end:

@@ -23,7 +23,7 @@ class EngineStopped(KVStoreError):
 
 @dataclass(frozen=True, slots=True)
 class EnginePage:
-    """Part of a key range, in ascending or descending order.
+    """One page of a scan of the engine, in ascending or descending key order.
 
     `values` is parallel to `keys`, or empty if only keys were requested.
     """

@@ -28,7 +28,7 @@ tombstone."""
 
 @dataclass(frozen=True, slots=True)
 class TableFile:
-    """One of the engine's files. `first` and `last` are its lowest and highest key."""
+    """One of RocksDB's SST files. `first` and `last` are its lowest and highest key."""
 
     level: int
     first: bytes
@@ -65,7 +65,10 @@ _NO_FILE: Final = TableFile(level=0, first=b"", last=b"", size=0, entries=0, tom
 
 
 class Garbage:
-    """The deletes that wait for a compaction: at most one range for each file."""
+    """Tracks the deletes that await a compaction, and picks the next key range to compact.
+
+    Keeps at most one range for each table file.
+    """
 
     def __init__(self, files: Sequence[TableFile]) -> None:
         """Starts with the tombstones that an earlier process has left in `files`."""
@@ -98,7 +101,7 @@ class Garbage:
             self.add(deletes)
 
     def add(self, deletes: Deletes) -> None:
-        """Counts `deletes`, divided equally among the files that their range overlaps."""
+        """Records `deletes`, divided equally among the table files that their range overlaps."""
         parts = self._cut(deletes.start, deletes.end)
         tombstones, values = (
             ceil(deletes.tombstones / len(parts)),

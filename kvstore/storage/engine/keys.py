@@ -2,7 +2,7 @@
 
 ```
 node       u8 1 | u8 kind | …                                        records of the node itself
-partition  u8 2 | u32 group | u32 generation | u8 section | …        big-endian: sorted by number
+partition  u8 2 | u32 group | u32 generation | u8 keyspace | …       big-endian: sorted by number
 ```
 
 All keys of one replica start with the same nine bytes, so a snapshot reads one range and dropping a
@@ -46,7 +46,7 @@ class Keyspace(IntEnum):
     DATA = 3
     """One record per user key. In the meta group: the cluster map and the users."""
     SESSIONS = 4
-    """One record per command whose result its client may still ask for."""
+    """One record per command whose result its client may still need for a retry."""
     EXPIRY = 5
     """One record per key with a TTL, in order of expiry."""
     EVENTS = 6
@@ -70,7 +70,7 @@ def quarantine_key(group: GroupId) -> bytes:
 
 
 def section_prefix(group: GroupId, generation: int, section: Keyspace) -> bytes:
-    """Returns the engine key prefix of one kind of a group's records (`section`).
+    """Returns the engine key prefix of one kind of a group's records (`keyspace`).
 
     For a kind that has a single record, the prefix is the whole key.
     """
@@ -78,7 +78,7 @@ def section_prefix(group: GroupId, generation: int, section: Keyspace) -> bytes:
 
 
 def section_end(group: GroupId, generation: int, section: Keyspace) -> bytes:
-    """Returns the first key after `section`."""
+    """Returns the first engine key after one kind of a group's records (`keyspace`)."""
     return _PARTITION_KEY.pack(_PARTITION, group, generation, section + 1)
 
 

@@ -89,16 +89,16 @@ class Reclaimer:
         self._thread = Thread(target=self._run, name="kvstore-reclaim", daemon=True)
 
     def note(self, keys: Iterable[bytes], ranges: Iterable[tuple[bytes, bytes]]) -> None:
-        """Queues the keys and ranges that a write has deleted, for counting."""
+        """Queues the keys and ranges that a write has deleted, to estimate the space to reclaim."""
         self._keys.extend([key[:_KEY_BYTES_MAX] for key in keys])
         self._ranges.extend(ranges)
 
     def start(self) -> None:
-        """Starts the thread."""
+        """Starts the background thread that counts deletes and runs compactions."""
         self._thread.start()
 
     def stop(self, interrupt: Callable[[], None]) -> None:
-        """Stops the thread. `interrupt` aborts a running compaction."""
+        """Stops the background thread. `interrupt` aborts a running compaction."""
         self._stopping.set()
         interrupt()
         self._thread.join()
@@ -136,7 +136,7 @@ class Reclaimer:
             self._garbage.add_range(start, end)
 
     def _step(self) -> float:
-        """Compacts one range if any is due. Returns how long to pause."""
+        """Compacts one range if any is due, and returns the seconds to pause afterwards."""
         began_s = self._monotonic_s()
         deletes = self._take_due(began_s) if len(self._garbage) else None
         if deletes is None:

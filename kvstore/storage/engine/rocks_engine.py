@@ -346,7 +346,7 @@ class RocksEngine:
                     )
 
     def flush(self) -> None:
-        """Makes all earlier writes durable. Raises EngineStopped after `ask_to_reopen`."""
+        """Makes all earlier writes durable. Raises EngineStopped after `request_reopen`."""
         try:
             self._database.flush()
         except Exception as problem:
@@ -406,7 +406,7 @@ class RocksEngine:
             except Exception as problem:
                 error = self.error(problem)
                 # Closing tries to flush, which may fail harmlessly: the commit log has everything.
-                # Corruption is not news either, as compactions and writes already fail. RocksDB
+                # Corruption is already known, as compactions and writes already fail. RocksDB
                 # also refuses this flush once the reclaimer has been interrupted.
                 is_expected = isinstance(error, (ResourceExhausted, CorruptionError))
                 if not is_expected and "Shutdown in progress" not in str(problem):
@@ -425,7 +425,7 @@ class RocksEngine:
             raise self.error(problem) from problem
 
     def _write_error(self, problem: Exception) -> Exception:
-        """Translates a write error like `error`, but to EngineStopped if reopening would help."""
+        """Translates an exception from a rocksdict write; to EngineStopped if reopening helps."""
         error = self.error(problem)
         if isinstance(error, ResourceExhausted) and self._recovery.is_over(str(problem)):
             return EngineStopped(
@@ -435,7 +435,7 @@ class RocksEngine:
         return error
 
     def error(self, problem: Exception) -> Exception:
-        """Translates an exception from rocksdict, whose kind shows only in its text."""
+        """Returns the kvstore error for a rocksdict exception, which is classified by its text."""
         message = str(problem)
         if isinstance(problem, DbClosedError):
             return InvariantViolation("the engine was used after it was closed")
@@ -519,7 +519,7 @@ def _bound_memtables(options: Options, flush_bytes: int) -> None:
 
 
 def _bound_stalls(options: Options) -> None:
-    """Makes write stalls rare, since a stalled write is refused (`no_slowdown`) and repeated.
+    """Makes write stalls rare, since a stalled write is refused (`no_slowdown`) and retried.
 
     The stall thresholds are far above any backlog that builds while compaction keeps up. Writes are
     then refused only while all memtables are full, until one is flushed.

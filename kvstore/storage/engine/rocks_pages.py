@@ -74,7 +74,7 @@ class PageReader:
         return EnginePage(self._keys, self._values, self.more)
 
     def read(self, iterator: RocksIterator, start: bytes, end: bytes | None = None) -> None:
-        """Adds the keys of a range; without an `end`, up to the iterator's own bound."""
+        """Reads [start, end) into the page until it is full. `end` None is the iterator's bound."""
         valid, key_of, value_of = iterator.valid, iterator.key, iterator.value
         step = iterator.prev if self._reverse else iterator.next
         seek = _seek_last if self._reverse else _seek_first
@@ -103,8 +103,10 @@ class PageReader:
     def read_around(
         self, empty: EmptyRanges, open_iterator: OpenIterator, start: bytes, end: bytes
     ) -> None:
-        """Adds the keys of a range. Skips the ranges in `empty`, and adds newly found empty ranges
-        to it."""
+        """Reads [start, end) into the page until it is full, skipping the ranges in `empty`.
+
+        Adds the runs of tombstones that it finds to `empty`.
+        """
         reverse, keys = self._reverse, self._keys
         while not self.more:
             low, high = empty.last_part(start, end) if reverse else empty.first_part(start, end)
@@ -123,7 +125,7 @@ class PageReader:
             start, end = (start, high) if reverse else (low, end)
 
     def _read_part(self, open_iterator: OpenIterator, start: bytes, end: bytes) -> bool:
-        """Adds the keys of a range; returns False if the iterator gave up among tombstones."""
+        """Reads [start, end) into the page; returns False if it stopped at too many tombstones."""
         with open_iterator(end, SKIPPED_MAX) as iterator:
             try:
                 self.read(iterator, start)

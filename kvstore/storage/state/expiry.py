@@ -1,7 +1,7 @@
 """The index of keys by expiry time, and the filters that hide expired keys from readers.
 
 ```
-key      section prefix | u64 expiry ms, big-endian | the user's key          value: empty
+key      keyspace prefix | u64 expiry ms, big-endian | the user's key          value: empty
 ```
 
 Each partition has its own clock, in milliseconds, which is recorded in its log. The leader advances
@@ -66,7 +66,7 @@ class ExpiryIndex:
         return self._next_ms <= clock_ms
 
     def note(self, expiry_ms: int) -> None:
-        """Notes an expiry time that has just been written to the engine."""
+        """Updates the cached earliest expiry time with one that was just written to the engine."""
         if self._next_ms is not None and expiry_ms < self._next_ms:
             self._next_ms = expiry_ms
 
@@ -106,8 +106,8 @@ def living_records(
 ) -> list[bytes | None]:
     """Returns `records` with None for those that have expired at `clock_ms`.
 
-    `records` is parallel to `keys`, but may be shorter. Keys that a transaction has locked (`held`)
-    do not expire.
+    `records` is parallel to `keys`, but may be shorter. Keys that a transaction has locked
+    (`locked`) do not expire.
     """
     return [
         None if record is None or (is_over(record, clock_ms) and keys[at] not in held) else record
@@ -118,8 +118,8 @@ def living_records(
 def living_part(page: EnginePage, clock_ms: int, cut: int, held: Container[bytes]) -> EnginePage:
     """Returns `page`, which must have values, without the keys that have expired at `clock_ms`.
 
-    `cut` is the length of the prefix before each user key. Keys that a transaction has locked
-    (`held`) do not expire.
+    Each user key follows a prefix of `prefix_length` bytes. Keys that a transaction has locked
+    (`locked`) do not expire.
     """
     places = [
         at

@@ -1,11 +1,11 @@
 """The history of a partition: the events of its latest log entries, for watches.
 
 ```
-section prefix                                                  the head (codec/watch/history.py)
-section prefix | u64 revision | u64 bytes, big-endian           the events of one log entry
+keyspace prefix                                                 the head (codec/watch/history.py)
+keyspace prefix | u64 revision | u64 bytes, big-endian          the events of one log entry
 ```
 
-The section prefix starts all engine keys of this history. `revision` is the entry's last revision,
+The keyspace prefix starts all engine keys of this history. `revision` is the entry's last revision,
 and `bytes` is the size of all events before it. Apply writes both kinds of record, so the history
 is the same on all replicas and is part of snapshots. Leaders decide through log entries how far
 back it goes (replica/watch/history.py).
@@ -56,7 +56,7 @@ class HistoryPage:
 
 
 class History:
-    """A partition's stored events, as of the last applied entry."""
+    """A partition's stored history of changes (events), from which watches are served."""
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
         """Reads the head record; raises CorruptionError if it is invalid."""
@@ -101,7 +101,7 @@ class History:
         return HistoryPage(page.values, through, page.more)
 
     def commit(self, changes: HistoryChanges) -> None:
-        """Adopts `changes` after the engine write has succeeded."""
+        """Updates the in-memory state with `changes`, after the engine write has succeeded."""
         added = changes.bytes - self.bytes
         self.head, self.bytes = changes.head, changes.bytes
         if changes.added:
@@ -186,4 +186,4 @@ class HistoryChanges:
 
 def _gone(after: int, since: int | None) -> str:
     what = "no changes" if since is None else f"only the changes after revision {since}"
-    return f"revision {after} was asked for, and {what} are kept: start again with a snapshot"
+    return f"revision {after} was requested, but {what} are kept: start again with a snapshot"

@@ -6,9 +6,9 @@ has read, with every key that may be created in them. A *transaction status* rec
 a transaction that this partition has decided.
 
 ```
-intents  section prefix | 16 bytes id      u64 number | u64 clock ms | argument of the prepare
-statuses section prefix | 16 bytes id      codec/steps.py
-         section prefix | floor            also a status: its index is the floor
+intents  keyspace prefix | 16 bytes id     u64 index | u64 clock ms | argument of the prepare
+statuses keyspace prefix | 16 bytes id     codec/steps.py
+         keyspace prefix | floor           also a status: its index is the floor
 ```
 
 The *floor* is the index of the latest abort that has been forgotten. A transaction that may be
@@ -61,7 +61,7 @@ T = TypeVar("T")
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Claims:
-    """The keys and locks that a transaction needs to stay unchanged."""
+    """A transaction's read set and write set: the keys, ranges and fences that it must lock."""
 
     read: Sequence[bytes]
     """The keys that the transaction only reads, which other transactions may read too."""
@@ -158,7 +158,7 @@ class _IntentForm:
     """The storage format of intents: the locks and pending writes of prepared transactions."""
 
     def encode(self, value: Intent) -> bytes:
-        """Encodes a prepared transaction (intent): its number, clock and prepare request."""
+        """Encodes a prepared transaction (intent): its log index, clock and prepare request."""
         return _INTENT.pack(value.number, value.clock_ms) + encode_prepare(value.step)
 
     def decode(self, data: bytes) -> Intent:
@@ -340,9 +340,9 @@ class TxnStatuses(RoundTable[TxnStatus]):
         return 0 if txn_status is None else txn_status.index
 
     def has_room(self, most: int) -> bool:
-        """Makes room for another status if there are already `most`, by evicting the oldest abort.
+        """Evicts the oldest abort if there are already `limit` statuses, so that another one fits.
 
-        Returns whether there is room.
+        Returns whether another status fits.
         """
         if len(self) < most:
             return True

@@ -129,11 +129,11 @@ class PartitionState:
         self.txn_statuses.rollback()
 
     def fence_key(self, lock: bytes) -> bytes:
-        """Returns the engine key of the highest token seen for `lock`."""
+        """Returns the engine key of the highest fencing token seen for `lock`."""
         return self._fence_prefix + lock
 
     def fence_tokens(self, locks: Sequence[bytes]) -> list[int | None]:
-        """Returns the highest token seen for each of `locks`; None if there is none."""
+        """Returns the highest fencing token seen for each of `locks`; None if there is none."""
         stored = self.engine.get_many([self.fence_key(lock) for lock in locks])
         if any(token is not None and len(token) != _TOKEN.size for token in stored):
             raise CorruptionError(f"a token of the locks {locks!r} is unreadable")
@@ -191,8 +191,8 @@ class PartitionState:
     def scan(self, scan: Scan, passed_max: int | None = None) -> Page:
         """Returns a page of unexpired records for `scan`, or their count.
 
-        The page's `more` says that the range was not read to its end. Raises OnlyEnded after
-        `passed_max` consecutive expired keys.
+        The page's `more` says that the range was not read to its end. Raises ExpiredRunTooLong
+        after `skipped_max` consecutive expired keys.
         """
         prefix = self.data_prefix
         end = self._data_end if scan.end is None else prefix + scan.end

@@ -45,11 +45,11 @@ def read_page(
 ) -> Page:
     """Returns the page for `scan` from `source`, where user keys follow `prefix` up to `end`.
 
-    Omits keys that have expired at `over_ms`, unless a transaction has locked them (`held`); an
-    `over_ms` of 0 means that no key has expired. A page never exceeds PAGE_KEYS_MAX keys or
-    PAGE_BYTES_MAX bytes, and is empty only if the range is. Raises OnlyEnded after `passed_max`
-    expired keys, unless `passed_max` is None. A counting scan instead returns the key that it has
-    reached.
+    Omits keys that have expired by the partition time `expiry_clock_ms`, unless a transaction has
+    locked them (`locked`); a time of 0 means that no key has expired. A page never exceeds
+    PAGE_KEYS_MAX keys or PAGE_BYTES_MAX bytes, and is empty only if the range is. Raises
+    ExpiredRunTooLong after `skipped_max` expired keys, unless that is None. A counting scan instead
+    returns the key that it has reached.
     """
     start, cut = prefix + scan.start, len(prefix)
     limit = read_max = min(scan.limit or PAGE_KEYS_MAX, PAGE_KEYS_MAX)
@@ -99,8 +99,8 @@ class PartitionView:
     ) -> None:
         """Wraps the engine snapshot `view`, which covers the keys with `prefix`.
 
-        Reads hide the keys that have expired at `over_ms`, except those that a transaction has
-        locked (`held`). `over_ms` equals `clock_ms`, or is 0 if no key had expired.
+        Reads hide the keys that have expired at `expiry_clock_ms`, except those that a transaction
+        has locked (`locked`). That time equals `clock_ms`, or is 0 if no key had expired.
         """
         self._view = view
         self._over_ms = over_ms

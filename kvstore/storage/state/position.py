@@ -1,4 +1,4 @@
-"""Where a group's state stands: its applied position, its current copy, and any quarantine.
+"""The metadata of a group's state: its applied position, its current copy, and any quarantine.
 
 ```
 position       u8 format = 3 | u64 applied index | u64 revision | u64 term
@@ -90,12 +90,12 @@ def load_generation(engine: Engine, group: GroupId) -> Generation:
 
 
 def load_position(engine: Engine, group: GroupId) -> Position:
-    """Reads the current position of `group`; raises CorruptionError if it is invalid."""
+    """Reads how far `group` has applied its log; raises CorruptionError if that is unreadable."""
     return load_position_of(engine, group, load_generation(engine, group).number)
 
 
 def load_position_of(engine: Engine, group: GroupId, generation: int) -> Position:
-    """Reads the position of any `generation` of `group`, current or not."""
+    """Reads the applied position of one copy (`generation`) of a group's state, current or not."""
     try:
         state, configuration = engine.get_many(
             [

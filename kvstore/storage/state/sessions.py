@@ -1,7 +1,7 @@
 """Client sessions: the stored results that make a retried write apply exactly once.
 
 ```
-key      section prefix | 16 bytes client id | u64 sequence, big-endian
+key      keyspace prefix | 16 bytes client id | u64 sequence, big-endian
 value    u64 index | u64 lowest | result                                        little-endian
 ```
 
@@ -139,7 +139,10 @@ class SessionTable:
         return None
 
     def keep(self, request_id: RequestId, index: Index, result: bytes) -> None:
-        """Stores the `result` of the command at `index`, for which `answer` returned None."""
+        """Stores the `result` of the new command at `index`, so that a retry gets the same result.
+
+        Call this only if `lookup` returned None for `request_id`.
+        """
         client = request_id.client
         session = self._sessions.pop(client, None)
         self._note(client, session)
@@ -160,7 +163,7 @@ class SessionTable:
         self._fresh[client, request_id.sequence] = _VALUE.pack(index, session.lowest) + result
 
     def has_large_results(self, through: Index) -> bool:
-        """Whether `drop_large_results` would drop any result."""
+        """Whether any session that has not written after entry `through` stores a large result."""
         return any(each.large and each.last_index <= through for each in self._sessions.values())
 
     def drop_large_results(self, through: Index) -> None:
@@ -212,7 +215,7 @@ class SessionTable:
         if value is None:
             (value,) = self._engine.get_many([self._key(client, sequence)])
         if value is None or len(value) < _VALUE.size:
-            raise CorruptionError(f"the result of sequence {sequence} is not where it was put")
+            raise CorruptionError(f"the result of sequence {sequence} is missing from the engine")
         return value[_VALUE.size :]
 
     # --- loading

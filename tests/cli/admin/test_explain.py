@@ -151,7 +151,7 @@ def test_lines_and_tables_say_the_same(at_fake: Command, fake: Background) -> No
 def test_what_cannot_be_is_refused(at_fake: Command) -> None:
     for arguments, sentence, code in (
         (("k", "--token", "nonsense"), "token cannot be used", 5),
-        (("k", "--token", encode_session_token("other", {0: 1})), "is of cluster other", 5),
+        (("k", "--token", encode_session_token("other", {0: 1})), "is for cluster other", 5),
         (("k", "--max-staleness", "-1"), "--max-staleness is '-1'; it must be a time", 2),
         (("",), "key has 0 bytes", 5),
     ):

@@ -86,7 +86,7 @@ def test_a_silent_node_is_named_and_nothing_hangs(
 
 
 def test_balance_is_paused_and_resumed(kvstore: Command) -> None:
-    assert one_sentence(kvstore("rebalance", "pause")) == "balance is paused"
-    assert settled(kvstore) == b"settled; balance is paused\n"
-    assert one_sentence(kvstore("rebalance", "resume")) == "balance goes on"
+    assert one_sentence(kvstore("rebalance", "pause")) == "rebalancing is paused"
+    assert settled(kvstore) == b"settled; rebalancing is paused\n"
+    assert one_sentence(kvstore("rebalance", "resume")) == "rebalancing has resumed"
     assert settled(kvstore) == b"settled\n"

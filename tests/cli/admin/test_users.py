@@ -19,7 +19,7 @@ pytestmark = pytest.mark.process
 def test_users_and_roles_are_made_listed_and_removed(at_cluster: Command) -> None:
     made = at_cluster("role", "set", "cli-app", "--read", "cli/", "--read", "", "--write", "cli/")
     assert made.err == "kvstore: role cli-app may read cli/… (all) and write cli/…\n"
-    assert at_cluster("user", "add", "cli-ann").err == "kvstore: there is a user cli-ann\n"
+    assert at_cluster("user", "add", "cli-ann").err == "kvstore: user cli-ann exists\n"
     assert at_cluster("user", "grant", "cli-ann", "cli-app").code == 0
     first = at_cluster("user", "token", "cli-ann").out.decode().strip()
     second = json.loads(at_cluster("user", "token", "cli-ann", "--output", "json").out)["token"]
@@ -69,7 +69,7 @@ def test_a_mistyped_revocation_fails_and_a_whole_token_is_revoked(at_cluster: Co
         assert token[-43:-1] not in refused.err
     assert token_id.encode() in at_cluster("user", "list").out
     revoked = at_cluster("user", "token", "cli-bob", "--revoke", token)
-    assert revoked.err == f"kvstore: token {token_id} of cli-bob ended\n"
+    assert revoked.err == f"kvstore: token {token_id} of cli-bob revoked\n"
     assert token_id.encode() not in at_cluster("user", "list").out
     assert at_cluster("user", "remove", "cli-bob").code == 0
 

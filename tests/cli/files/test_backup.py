@@ -94,7 +94,10 @@ async def back_up_and_kill(
 
 @pytest.mark.parametrize(
     ("per_partition", "warning"),
-    [(False, b"the backup starts over: "), (True, b"partition 0 broke off and is begun anew: ")],
+    [
+        (False, b"the backup starts over: "),
+        (True, b"partition 0 was interrupted and starts over: "),
+    ],
     ids=["snapshot", "per partition"],
 )
 def test_a_backup_goes_on_when_the_leader_is_killed_and_all_comes_back(
@@ -326,7 +329,7 @@ def test_a_restore_that_ends_early_says_how_to_go_on(
         finished = command("restore", str(some_backup), *at(empty))
     assert finished.code == 3
     assert finished.err.splitlines() == [
-        "kvstore: 1 records had been put when the restore ended: to go on, kvstore restore"
+        "kvstore: 1 records had been put when the restore ended: to resume, kvstore restore"
         f" --resume {some_backup}",
         "kvstore: no majority",
     ]

@@ -143,7 +143,7 @@ def test_only_absent_keys_of_the_named_partitions_are_added_to_a_cluster_in_use(
         at = (str(path), "--endpoints", live.endpoints, "--timeout", "30", "--missing-in")
         assert "has no partition 3" in command("restore", *at, "0,2-3").err
         assert "must be a list of partitions" in command("restore", *at, "2-1").err
-        assert "none of the others" in command("restore", *at, "0", "--verify").err
+        assert "excludes the other" in command("restore", *at, "0", "--verify").err
         with kv.lock("lock", ttl=3600) as lock:
             said = command("restore", *at, str(lost)).out.decode()
             kv.put("0", "newer", if_value="new", fence=lock.fence)

@@ -34,7 +34,7 @@ def test_a_packed_backup_is_read(
     path.write_bytes(pack(whole))
     finished = command("restore", "--check", str(path))
     assert (finished.code, finished.err) == (0, "")
-    assert finished.out.startswith(f"{path} is whole: 50 records".encode())
+    assert finished.out.startswith(f"{path} is intact: 50 records".encode())
     path.write_bytes(pack(whole)[:-20])
     finished = command("restore", "--check", str(path))
     assert one_sentence(finished).startswith(f"{path}: the compressed data is damaged")
@@ -46,7 +46,7 @@ def test_standard_input_is_read(
     command: Command, tmp_path: Path, whole: bytes, standard_input: Callable[[bytes], None]
 ) -> None:
     standard_input(whole)
-    assert command("restore", "--check", "-").out.startswith(b"- is whole: 50 records")
+    assert command("restore", "--check", "-").out.startswith(b"- is intact: 50 records")
     assert os.listdir(tmp_path / "copies") == []
 
 

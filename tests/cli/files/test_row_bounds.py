@@ -96,7 +96,7 @@ def test_messages_do_not_grow_with_the_file(tmp_path: Path) -> None:
     ("layout", "key", "value", "what"),
     [
         (Layout(key="{a}/{b}/{c}/{d}/{e}.x", value="v"), b"/" * 4096, b"", "gives another key"),
-        (Layout(key="id"), b"1", b'{"a":' * 100_000, "its value is no JSON object"),
+        (Layout(key="id"), b"1", b'{"a":' * 100_000, "its value is not a JSON object"),
         (Layout(key="id"), b"1", b'{"a": "\\ud800"}', "can't encode character"),
         (Layout(key="1", value="9" * 12, header=False), b"1", b"", "columns are 1, 2, 3"),
     ],

@@ -192,7 +192,7 @@ def test_empty_lines_are_passed_over_and_the_last_needs_no_end(tmp_path: Path) -
     [
         ("{", "not JSON"),
         ("[" * 100_000, "not JSON"),
-        ("[]", "not an object: a row is one, such as"),
+        ("[]", "a row must be a JSON object, such as"),
         ('{"key": "a"}', "the row has key, not key and value"),
         ('{"key": "a", "value": "b", "ttl": 1}', "the row has ttl beside key, value and ttl_ms"),
         ('{"key": [], "value": "b"}', "key is empty, and the key needs it"),

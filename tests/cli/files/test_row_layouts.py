@@ -292,7 +292,7 @@ def test_the_columns_of_objects_are_all_their_fields_and_those_of_the_key(tmp_pa
     ("rows", "layout", "what"),
     [
         ([("v/1", "1")], {"key": "u/{id}", "value": "n"}, "key v/1: --key u/{id} gives another ke"),
-        ([("1", "no object")], {"key": "id"}, "key 1: its value is no JSON object; --value FIELD"),
+        ([("1", "no object")], {"key": "id"}, "key 1: its value is not a JSON object; --value"),
         ([("1", '{"id": "2"}')], {"key": "id"}, "key 1: --key id gives another key for its row"),
         ([("1", "a", 5)], {"header": False}, "key 1: a file without a header has no pla"),
         ([("1", "Łódź")], {"encoding": "windows-1252"}, "windows-1252 has no 'Ł'"),

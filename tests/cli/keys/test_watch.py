@@ -44,8 +44,8 @@ def next_line(watching: subprocess.Popen[str]) -> str:
 def next_command(err: str) -> list[str]:
     """The arguments of the command that goes on."""
     said = one_sentence_of(err)
-    assert said.startswith("to go on: kvstore watch --cursor ")
-    return shlex.split(said.removeprefix("to go on: kvstore watch "))
+    assert said.startswith("to resume: kvstore watch --cursor ")
+    return shlex.split(said.removeprefix("to resume: kvstore watch "))
 
 
 def one_sentence_of(err: str) -> str:

@@ -269,7 +269,7 @@ def test_entries_are_those_that_a_start_would_find(inspect: Inspect) -> None:
         "put a (20 bytes), put b (20 bytes), put c (20 bytes), put d (20 bytes) and 2 more",
         "voters 1 2 3",
         f"put {'k' * 60}… (20 bytes)",
-        f"no command that is known here: {NONSENSE.hex()}",
+        f"unknown command: {NONSENSE.hex()}",
     ]
     assert int(rows[2][3]) == len(put(3, 3, *"abcdef").data)
 

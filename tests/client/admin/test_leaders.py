@@ -142,7 +142,7 @@ def test_a_refusal_for_now_is_tried_again_at_the_next_leader() -> None:
         (
             lambda _request: pb.PreferLeadersResponse(),
             OutcomeUnknown,
-            "answered no map",
+            "sent an invalid map",
         ),
     ],
 )

@@ -156,7 +156,7 @@ async def test_a_consistent_scan_and_a_count_give_them_too(
 
 async def test_receipts_are_a_list(kv: AsyncClient, cluster: FakeCluster) -> None:
     bad: Any = ()
-    words = "receipts must be a list, which is added to, or None, not tuple"
+    words = "receipts must be a list to append to, or None, not tuple"
     for name, (arguments, options) in WRITES.items():
         with pytest.raises(InvalidArgument, match=words):
             await getattr(kv, name.split()[0])(*arguments, **options, receipts=bad)

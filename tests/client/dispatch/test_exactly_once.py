@@ -118,7 +118,7 @@ def test_what_lasts_until_the_deadline_is_definite_unless_any_try_is_in_doubt(
         ([Fate.LOST, Fate.INVALID], OutcomeUnknown, "connection lost.*as told"),
         ([Fate.NOT_RECEIVED, Fate.INVALID], OutcomeUnknown, "may have been applied"),
         ([Fate.LOST, Fate.REFUSED, Fate.INVALID], OutcomeUnknown, "connection lost"),
-        ([Fate.GIVEN_UP], OutcomeUnknown, "given the write up"),
+        ([Fate.GIVEN_UP], OutcomeUnknown, "abandoned the write"),
         ([Fate.LOST_AND_FORGOTTEN], SessionExpired, "session of this client in partition"),
         ([Fate.LOST, Fate.FORGOTTEN], SessionExpired, "connection lost"),
         (

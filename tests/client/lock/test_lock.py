@@ -108,7 +108,7 @@ async def test_who_waits_too_long_is_told(kv: AsyncClient, other: AsyncClient) -
 
 async def test_a_key_that_holds_a_value_is_no_lock(kv: AsyncClient) -> None:
     await kv.put(NAME, "a value")
-    with pytest.raises(InvalidArgument, match="does not expire, and no lock: lock another name"):
+    with pytest.raises(InvalidArgument, match="not a lock: use another name"):
         await kv.lock(NAME, timeout_s=60).acquire()
 
 

@@ -119,7 +119,7 @@ async def test_a_cursor_of_another_cluster_is_refused(kv: AsyncClient, filled: E
     async with fake.running() as other:
         other.cluster_id = "elsewhere"
         async with AsyncClient(other.endpoints) as stranger:
-            with pytest.raises(InvalidArgument, match="is of cluster fake-cluster, not elsewhere"):
+            with pytest.raises(InvalidArgument, match="is for cluster fake-cluster, not elsewhere"):
                 await anext(stranger.scan_keys(cursor=scan.cursor))
     await scan.aclose()
 
@@ -437,7 +437,7 @@ async def test_a_range_is_deleted_in_pages_and_nothing_else_is(
 
 
 async def test_a_range_has_to_be_named(kv: AsyncClient, cluster: FakeCluster) -> None:
-    with pytest.raises(InvalidArgument, match="start=b'' is for all keys"):
+    with pytest.raises(InvalidArgument, match="to delete all keys, pass start=b''"):
         await kv.delete_range()
 
 

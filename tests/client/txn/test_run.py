@@ -137,7 +137,7 @@ def test_it_gives_up_when_its_time_is_over() -> None:
                 await kv.increment("{t}n")
                 txn.put("{t}n", "0")
 
-            with pytest.raises(TransactionConflict, match="no try of") as caught:
+            with pytest.raises(TransactionConflict, match="attempts committed in time") as caught:
                 await kv.run(work, timeout_s=1.0)
             assert caught.value.key == b"{t}n"
 

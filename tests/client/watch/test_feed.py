@@ -232,7 +232,7 @@ async def test_nodes_of_an_earlier_release_are_named(kv: AsyncClient, cluster: F
 
     for node in cluster.nodes.values():
         node.on_events = unknown
-    with pytest.raises(Unavailable, match="is of an earlier release"):
+    with pytest.raises(Unavailable, match="runs an earlier release"):
         await anext(kv.watch("k", timeout_s=0.2))
     for node in cluster.nodes.values():
         node.on_events = honest_events

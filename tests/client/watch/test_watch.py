@@ -85,7 +85,7 @@ async def test_a_watch_of_a_codec_and_a_prefix_speaks_their_words(kv: AsyncClien
         assert (await anext(changes)).value == 2
         async with app.watch(cursor=changes.cursor), kv.watch(cursor=changes.cursor):
             pass
-        with pytest.raises(InvalidArgument, match="more keys than those of b'app/user/x'"):
+        with pytest.raises(InvalidArgument, match="keys outside the prefix b'app/user/x'"):
             kv.prefixed("app/user/x").watch(cursor=changes.cursor)
 
 

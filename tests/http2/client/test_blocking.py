@@ -46,7 +46,7 @@ def test_a_request_stays_within_the_window_of_its_stream(ends: Ends) -> None:
     connection, peer = ends
     peer.sendall(frames.settings([(Setting.INITIAL_WINDOW_SIZE, 100)]) + answer(1, b""))
     connection.call(b"", b"", 30)
-    with pytest.raises(ConnectionError, match="no room"):
+    with pytest.raises(ConnectionError, match="no capacity"):
         connection.call(b"", bytes(96), 30)
 
 

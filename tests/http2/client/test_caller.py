@@ -114,12 +114,12 @@ UNUSABLE: dict[str, tuple[bytes, Code, str]] = {
     "two answers": (
         answer(1, b"a").replace(data_frame(1, with_prefix(b"a")), data_frame(1, bytes(10))),
         Code.INTERNAL,
-        "a second answer came",
+        "a unary call received a second response",
     ),
     "half an answer": (
         data_frame(1, with_prefix(b"abc")[:-1], is_last=True),
         Code.INTERNAL,
-        "the last message is not whole",
+        "the last message is truncated",
     ),
     "a compressed one": (data_frame(1, b"\x01\0\0\0\0"), Code.INTERNAL, "compressed"),
     "one too large": (
@@ -179,7 +179,7 @@ async def test_ok_without_an_answer_is_a_failure() -> None:
     client, _pipe = calling()
     future = client.unary(path("Echo"), b"", None, bytes)
     client.data_received(frames.frame(FrameType.HEADERS, 5, 1, RESPONSE_BLOCK + OK_TRAILERS))
-    with pytest.raises(CallFailed, match="the answer is missing"):
+    with pytest.raises(CallFailed, match="the response is missing"):
         await future
 
 

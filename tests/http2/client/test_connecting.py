@@ -51,7 +51,7 @@ def silent(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
 
 async def test_a_silent_name_server_costs_no_more_than_the_timeout(silent: list[str]) -> None:
     for _ in range(3):
-        with pytest.raises(TimeoutError, match=r"what slow\.test stands for is still"):
+        with pytest.raises(TimeoutError, match=r"the DNS lookup of slow\.test did not finish"):
             await connect("slow.test:7001", 0.02)
     assert silent == ["slow.test"], "one thread waits for it, not three"
     assert await asyncio.to_thread(lambda: "free") == "free"

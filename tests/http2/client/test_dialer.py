@@ -134,8 +134,8 @@ async def test_a_peer_that_accepts_and_says_nothing_is_given_up() -> None:
     [
         (b"HTTP/1.1 400 Bad Request\r\n\r\n", "does not speak HTTP/2"),
         (b"SSH-2.0-OpenSSH_9.2\r\n", "does not speak HTTP/2"),
-        (frames.window_update(0, 1), "a frame of type 8 comes"),
-        (frames.goaway(0, frames.ErrorCode.NO_ERROR, "full"), "a frame of type 7 comes"),
+        (frames.window_update(0, 1), "received a frame of type 8"),
+        (frames.goaway(0, frames.ErrorCode.NO_ERROR, "full"), "received a frame of type 7"),
     ],
 )
 async def test_a_peer_that_speaks_something_else_is_given_up(said: bytes, why: str) -> None:

@@ -52,7 +52,7 @@ def test_money_that_was_made_or_lost_is_found(numbers: tuple[int, ...]) -> None:
 def test_what_is_no_number_is_found() -> None:
     read = Operation(1, Kind.BALANCES, b"bank", 0, Ending.OK, 1, outputs=(b"50", b"many"))
     (finding,) = judge_bank([read], 50)
-    assert "no number" in finding.detail
+    assert "not a number" in finding.detail
 
 
 @pytest.mark.parametrize(
@@ -75,11 +75,11 @@ def test_what_accounts_can_hold_is_right(rows: tuple[str, ...]) -> None:
     [
         (
             ("0-1 = 50 50", "2-3 20 from 0 to 1", "4-5 = 10 90"),
-            "0 held 10; by what was transferred",
+            "0 held 10; given the transfers",
         ),
-        (("0-1 = 50 50", "2-3 20 from 0 to 1", "4-5 = 50 50"), "can have held 30 to 30 only"),
-        (("0-1 = 50 50", "2-3! 20 from 0 to 1", "4-5 = 30 70"), "can have held 50 to 50 only"),
-        (("0-1 = 50 50", "2-? 20 from 0 to 1", "4-5 = 10 90"), "can have held 30 to 50 only"),
+        (("0-1 = 50 50", "2-3 20 from 0 to 1", "4-5 = 50 50"), "must have held 30 to 30"),
+        (("0-1 = 50 50", "2-3! 20 from 0 to 1", "4-5 = 30 70"), "must have held 50 to 50"),
+        (("0-1 = 50 50", "2-? 20 from 0 to 1", "4-5 = 10 90"), "must have held 30 to 50"),
     ],
 )
 def test_a_transfer_that_is_lost_or_counts_twice_is_found_though_the_sum_is_right(

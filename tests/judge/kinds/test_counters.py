@@ -78,7 +78,7 @@ def test_what_a_counter_can_hold_is_right(rows: tuple[str, ...]) -> None:
 )
 def test_what_a_counter_cannot_hold_is_found(rows: tuple[str, ...], bounds: str) -> None:
     (finding,) = judge_counter(counter(*rows).operations)
-    assert f"it can have held {bounds} only" in finding.detail
+    assert f"it must have held {bounds}" in finding.detail
 
 
 def test_a_read_that_asked_for_less_is_not_judged() -> None:
@@ -89,7 +89,7 @@ def test_a_read_that_asked_for_less_is_not_judged() -> None:
 
 def test_what_is_no_number_is_found_where_it_was_read() -> None:
     (finding,) = judge_counter(counter("0-1 +1", "2-3 =many").operations)
-    assert "it held many; it can have held 1 to 1 only" in finding.detail
+    assert "it held many; it must have held 1 to 1" in finding.detail
 
 
 def test_what_is_no_number_is_named_where_it_was_asked_for() -> None:
@@ -108,11 +108,11 @@ def test_a_counter_that_nothing_lowers_does_not_fall() -> None:
 @pytest.mark.parametrize(
     ("rows", "detail"),
     [
-        (("0-1 +1=1", "2-3 +1=3"), "an increment came to 3; it can have come to 2 to 2 only"),
-        (("0-9 +1=1", "0-9 +1=1"), "increments came to 1 and to 1: one of them is lost"),
-        (("0-9 +2=3", "0-9 +2=2", "0-? +1"), "came to 2 and to 3: one of them is lost"),
-        (("0-1 +1=2", "2-3 +1=1"), "an increment came to 2; it can have come to 1 to 1 only"),
-        (("0-1 +1=2", "0-3 +1=1", "4-5 +1=2"), "came to 2 and to 2"),
+        (("0-1 +1=1", "2-3 +1=3"), "an increment returned 3; it must have returned 2 to 2"),
+        (("0-9 +1=1", "0-9 +1=1"), "increments returned 1 and 1: one of them is lost"),
+        (("0-9 +2=3", "0-9 +2=2", "0-? +1"), "returned 2 and 3: one of them is lost"),
+        (("0-1 +1=2", "2-3 +1=1"), "an increment returned 2; it must have returned 1 to 1"),
+        (("0-1 +1=2", "0-3 +1=1", "4-5 +1=2"), "returned 2 and 2"),
     ],
 )
 def test_increments_that_came_to_what_they_cannot_are_found(

@@ -90,7 +90,7 @@ def test_the_identity_is_recorded_once() -> None:
     directory.record_identity("c1", ReplicaId(7))
     assert files.operations == before
     for cluster_id, replica_id in (("c2", 7), ("c1", 8)):
-        with pytest.raises(ConfigurationError, match="is of replica 7 in cluster c1, not of"):
+        with pytest.raises(ConfigurationError, match="belongs to replica 7 in cluster c1, not to"):
             directory.record_identity(cluster_id, ReplicaId(replica_id))
     assert (directory.cluster_id, directory.replica_id) == ("c1", 7)
 
@@ -283,7 +283,7 @@ def test_a_directory_in_use_says_so_even_before_its_process_wrote_its_id() -> No
 
 
 def test_a_directory_of_another_node_is_refused() -> None:
-    refused(made(), "is of node 'n1', not of node 'n2': give each", NodeId("n2"))
+    refused(made(), "belongs to node 'n1', not to node 'n2': give each", NodeId("n2"))
 
 
 def test_a_directory_of_a_newer_format_is_refused() -> None:

@@ -43,7 +43,7 @@ def test_from_then_on_the_node_stays_out(times: int, most: int) -> None:
     with pytest.raises(ConfigurationError) as refused:
         check_rebuilds(directory, most)
     said = str(refused.value)
-    assert "node n1 stays out" in said
+    assert "node n1 refuses to start" in said
     assert "(a bit has changed)" in said
     assert f"rebuilt {times} times before, without 6 hours" in said
     assert f"rebuilds-max is {most}" in said

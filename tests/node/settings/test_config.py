@@ -83,7 +83,10 @@ def test_settings_cannot_be_changed() -> None:
         ({"initial_nodes": "n1=h:1,n1=h:2"}, "initial-nodes names n1 twice"),
         ({"initial_nodes": "n1=h:1,n2=h:1"}, "initial-nodes gives h:1 to both n1 and n2"),
         ({"initial_nodes": "n1=h"}, "initial-nodes of n1 'h' is not host:port; write h:7001"),
-        ({"initial_nodes": "n1=0.0.0.0:1"}, "is no address to connect to: 0.0.0.0 is for --listen"),
+        (
+            {"initial_nodes": "n1=0.0.0.0:1"},
+            "is not an address to connect to: 0.0.0.0 is for --listen",
+        ),
         ({"peer_via": "n2"}, "peer-via has 'n2', which is not ID=HOST:PORT"),
         ({"peer_via": "n2=h"}, "peer-via of n2 'h' is not host:port; write h:7001"),
         ({"peer_via": "n4=h:1"}, "peer-via names n4, not in initial-nodes (n1, n2, n3)"),

@@ -135,7 +135,7 @@ def test_the_file_may_be_written_by_any_editor(mark: bytes, encoding: str) -> No
 
 def test_another_encoding_is_told_what_to_do() -> None:
     Path("node.toml").write_bytes('data_dir = "/données"'.encode("latin-1"))
-    with pytest.raises(ConfigurationError, match=r"node\.toml is not in UTF-8"):
+    with pytest.raises(ConfigurationError, match=r"node\.toml is not UTF-8"):
         load_settings(OWN, Path("node.toml"))
 
 

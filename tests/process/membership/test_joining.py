@@ -40,7 +40,7 @@ def test_a_node_that_lost_its_data_takes_its_place_anew_and_no_second_one(
     cluster.add()
     cluster.kill("n4")
     shutil.rmtree(cluster.data_dir / "n4" / "data")
-    with pytest.raises(Unavailable, match="the cluster does not take node n4 in: "):
+    with pytest.raises(Unavailable, match="the cluster refuses to add node n4: "):
         cluster.start("n4")
     assert cluster.start("n4", rejoin=True)
     with Client(cluster.endpoints, timeout_s=20.0) as client:
@@ -48,7 +48,7 @@ def test_a_node_that_lost_its_data_takes_its_place_anew_and_no_second_one(
 
 
 def test_a_name_that_is_taken_is_refused_and_nothing_is_left_behind(cluster: LocalCluster) -> None:
-    with pytest.raises(ConfigurationError, match="there is a node n2 already"):
+    with pytest.raises(ConfigurationError, match="node n2 already exists"):
         cluster.add("n2")
     with pytest.raises(ConfigurationError, match="'n 4' is not a node's name"):
         cluster.add("n 4")

@@ -224,7 +224,7 @@ async def test_a_node_whose_disk_rots_again_and_again_stays_out(tmp_path: Path) 
             with pytest.raises(Unavailable, match=r"n2 is down \(exit code 2\)"):
                 await asyncio.to_thread(cluster.start, "n2")
             said = cluster.logs("n2", lines=1)
-            assert "node n2 stays out" in said
+            assert "node n2 refuses to start" in said
             assert "rebuilt 1 times before" in said
             assert (data / DAMAGED_NAME).exists()
 

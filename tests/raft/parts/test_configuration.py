@@ -27,8 +27,8 @@ from tests.raft.solo import change, entry, members, membership_entry, replicas
         (((), (1,)), "at least one voter"),
         (((1, 2), (), (2,)), r"\[2\] cannot be voters and learners"),
         (((1,), (2,), (2,)), r"\[2\] cannot be voters and learners"),
-        (((1,), (), (), (1,)), "are voters that go"),
-        (((1,), (1, 2), (), (1,)), "are voters that go"),
+        (((1,), (), (), (1,)), "are outgoing voters"),
+        (((1,), (1, 2), (), (1,)), "are outgoing voters"),
     ],
 )
 def test_sets_that_do_not_fit_are_refused(sets: tuple[tuple[int, ...]], complaint: str) -> None:
@@ -138,7 +138,7 @@ def test_bytes_that_are_no_encoding_are_refused_and_nothing_else_is_raised(
 def test_replicas_that_do_not_rise_are_refused(ids: tuple[int, int]) -> None:
     good = encode_configuration(members((1, 2)))
     changed = good[:3] + b"".join(i.to_bytes(8, "little") for i in ids) + good[19:]
-    with pytest.raises(ValueError, match="do not rise"):
+    with pytest.raises(ValueError, match="not in ascending order"):
         decode_configuration(changed)
 
 

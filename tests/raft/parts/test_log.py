@@ -103,7 +103,7 @@ def test_cutting_what_is_committed_is_a_broken_invariant() -> None:
 
 
 def test_a_gap_is_a_broken_invariant() -> None:
-    with pytest.raises(InvariantViolation, match="entry 7 put behind 5"):
+    with pytest.raises(InvariantViolation, match="entry 7 does not follow 5"):
         Host(LOG).log.merge(log_of([5], 7))
 
 

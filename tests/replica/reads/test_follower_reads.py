@@ -140,7 +140,7 @@ def test_a_replica_that_cannot_apply_enough_in_time_says_that_it_is_behind(world
     world.tick(WAIT_TICKS)
     assert read.status is Status.BEHIND
     assert read.answer is not None
-    assert "1000 is asked for" in read.answer.detail
+    assert "needs entry 1000" in read.answer.detail
 
 
 def test_a_replica_without_a_leader_says_at_once_that_it_is_behind(world: World) -> None:
@@ -246,7 +246,7 @@ def test_a_cut_off_follower_serves_until_its_state_is_too_old(world: World) -> N
     world.tick(WAIT_TICKS)
     assert late.status is Status.BEHIND
     assert late.answer is not None
-    assert "10 s is the most asked for" in late.answer.detail
+    assert "allows at most 10 s" in late.answer.detail
 
 
 def test_the_leader_serves_a_stale_read_once_it_knows_that_it_leads(world: World) -> None:

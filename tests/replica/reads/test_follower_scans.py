@@ -77,7 +77,7 @@ def test_a_replica_that_lacks_what_the_session_has_seen_says_so_soon(world: Worl
     world.tick(WAIT_TICKS)
     assert answers.status is Status.BEHIND
     assert answers.answer is not None
-    assert "1000 is asked for" in answers.answer.detail
+    assert "needs entry 1000" in answers.answer.detail
 
 
 def test_a_stale_page_says_how_old_it_may_be_and_waits_for_a_newer_one(world: World) -> None:

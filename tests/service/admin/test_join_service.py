@@ -54,7 +54,7 @@ async def test_a_name_is_given_once() -> None:
     leader = Leader()
     said = await leader.asked(node_id="n2")
     assert said == (
-        "FAILED_PRECONDITION: another node is called n2, and it runs: give this one another name"
+        "FAILED_PRECONDITION: another node is called n2, and is running: give this one another name"
     )
     leader.silent.add(2)
     assert "n2, which is unreachable. If its data are lost, start this one with --rejoin" in (
@@ -66,7 +66,7 @@ async def test_a_name_is_given_once() -> None:
 async def test_two_nodes_that_run_do_not_share_an_address() -> None:
     leader = Leader()
     address = leader.map.nodes[1].address
-    assert f"node n2 is reached at {address}" in await leader.asked(address=address)
+    assert f"node n2 already uses {address}" in await leader.asked(address=address)
     leader.silent.add(2)
     assert await leader.asked(address=address) == 4
 
@@ -80,7 +80,7 @@ async def test_a_newcomer_waits_for_the_address_of_a_node_that_has_moved(announc
 
 
 async def test_an_older_release_does_not_join_a_newer_cluster() -> None:
-    assert "knows only 0: start a newer release" in await Leader().asked(level=0)
+    assert "supports only 0: start a newer release" in await Leader().asked(level=0)
 
 
 @pytest.mark.parametrize(

@@ -153,7 +153,7 @@ async def test_a_level_read_that_waits_ends_with_its_call(world: World) -> None:
     world.tick(10)
     response = await call
     assert list(response.statuses) == [pb.SECTION_STATUS_BEHIND]
-    assert "1000 is asked for" in response.details[0]
+    assert "needs entry 1000" in response.details[0]
 
 
 async def test_a_call_whose_caller_is_gone_does_not_stay_counted(world: World) -> None:

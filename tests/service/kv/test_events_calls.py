@@ -215,7 +215,7 @@ async def test_a_cluster_with_older_nodes_says_that_it_has_to_be_upgraded() -> N
 async def test_nodes_that_keep_no_changes_name_the_setting() -> None:
     code, why = await Node(history=HistoryLimits(age_ms=0)).refusal()
     assert code is Code.FAILED_PRECONDITION
-    assert "another history-s than 0" in why
+    assert "a history-s other than 0" in why
 
 
 async def test_a_crowded_node_suggests_a_longer_wait(

@@ -229,7 +229,7 @@ def compare(**fields: Any) -> dict[str, Any]:
         ("Put", {"key": b"k", "value": bytes((1 << 20) + 1)}, "value has 1048577 bytes"),
         ("Append", {"key": b"k", "suffix": bytes((1 << 20) + 1)}, "suffix has 1048577 bytes"),
         ("Delete", {"key": b"k", "if_value": bytes((1 << 20) + 1)}, "if_value has 1048577 bytes"),
-        ("Put", {"key": b"k", "if_absent": True, "if_revision": 1}, "if_absent goes with neither"),
+        ("Put", {"key": b"k", "if_absent": True, "if_revision": 1}, "if_absent cannot be"),
         ("GetMany", {"keys": [b"k", b""]}, "key has 0 bytes"),
         *(
             (name, {field: key, "consistency": 9}, "consistency 9 is not known here")

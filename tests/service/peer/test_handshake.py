@@ -235,5 +235,5 @@ def test_a_release_that_does_not_know_the_clusters_level_is_refused() -> None:
     assert door.takes(TWO, of(TWO, 22)) is None
     said = door.takes(TWO, replace(of(TWO, 22), level=LEVEL - 1))
     assert said is not None
-    assert said.endswith(f"knows only {LEVEL - 1}: start a newer release there")
+    assert said.endswith(f"supports only {LEVEL - 1}: start a newer release there")
     assert Door(cluster_map=FIRST_MAP).takes(TWO, replace(of(TWO, 22), level=0)) is None

@@ -100,7 +100,7 @@ def test_misuse_is_named(stage: Stage) -> None:
         async with then:
             with pytest.raises(InvalidArgument, match="entered once"):
                 await then.__aenter__()
-            with pytest.raises(InvalidArgument, match="keys must be several"):
+            with pytest.raises(InvalidArgument, match="keys must be a list"):
                 await then.get_many("key")
             with pytest.raises(InvalidArgument, match="key has 0 bytes"):
                 await then.get("")

@@ -214,7 +214,7 @@ def test_a_command_that_does_not_decode_is_a_broken_invariant(engine: Engine, da
 
 def test_a_partition_has_one_place_in_a_round(engine: Engine) -> None:
     state = PartitionState(engine, GROUP)
-    with pytest.raises(InvariantViolation, match="two places"):
+    with pytest.raises(InvariantViolation, match="appears twice"):
         apply_commands(engine, [(state, [(1, b"")]), (state, [(1, b"")])])
     assert state.applied_index == 0
 

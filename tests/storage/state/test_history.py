@@ -170,7 +170,7 @@ def test_history_begins_where_it_was_trimmed(partition: Partition) -> None:
     for replica in (partition, Partition(partition.engine)):  # the second one has no cache
         assert [each.keys for each in replica.events(after=3)] == [[b"b"]]
     with pytest.raises(
-        HistoryGone, match="revision 2 was asked for, and only the changes after revision 3"
+        HistoryGone, match="revision 2 was requested, but only the changes after revision 3"
     ):
         history.read(2, ALL)
 

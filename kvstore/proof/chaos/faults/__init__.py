@@ -20,7 +20,10 @@ from kvstore.spelling.values import split_list
 
 
 def kinds_named(text: str) -> tuple[type[Fault], ...]:
-    """Parses a list such as "kill,pause", or "none". Raises ConfigurationError if unknown."""
+    """Returns the fault classes named in a list such as "kill,pause", or () for "none".
+
+    Raises ConfigurationError for an unknown name.
+    """
     if text == "none":
         return ()
     names = dict.fromkeys(split_list(text))
@@ -41,7 +44,7 @@ def chosen_kinds(target: Target, asked: Sequence[type[Fault]] | None) -> tuple[t
     for kind in asked:
         refusal = _refusal(target, kind)
         if refusal is not None:
-            raise ConfigurationError(f"fault {kind.name} cannot be made here: {refusal}")
+            raise ConfigurationError(f"fault {kind.name} cannot be injected here: {refusal}")
     return tuple(asked)
 
 

@@ -39,7 +39,7 @@ class Begun:
 
 @dataclass(frozen=True, slots=True)
 class Scene:
-    """What a fault acts on: the cluster, and the random parameters drawn for this fault."""
+    """What a fault works with: the cluster, its random parameters, and callbacks into the run."""
 
     target: Target
     round: Round
@@ -48,7 +48,7 @@ class Scene:
     whole: Callable[[], Awaitable[None]]
     """Waits until all nodes serve and have caught up. Raises Unavailable on a timeout."""
     note: Callable[[str, NodeState], None]
-    """Records the state of a node."""
+    """Records that the fault has put a node into a new state, such as down or paused."""
 
     @property
     def mesh(self) -> Mesh:
@@ -67,10 +67,12 @@ class Fault(ABC):
 
     name: ClassVar[str]
     breaks: ClassVar[Part]
+    """The part of the cluster that the fault breaks, which the target must support."""
     nodes_min: ClassVar[int] = 1
     hold_s: ClassVar[tuple[float, float]] = (1.5, 5.0)
     """The minimum and maximum duration."""
     is_over_once_begun: ClassVar[bool] = False
+    """Whether `begin` both injects and undoes the fault, as a rolling restart does."""
 
     def __init_subclass__(cls) -> None:
         if "name" in cls.__dict__:

@@ -24,7 +24,7 @@ class DiskFull(Fault):
         return Begun((victim,), "not a byte is left")
 
     async def heal(self) -> None:
-        """Frees the space again."""
+        """Frees the space on the disk that `begin` filled."""
         if self._victim is not None:
             await self.target.make_room(self._victim)
 
@@ -40,7 +40,7 @@ class MovedClocks(Fault):
     _victims: tuple[str, ...] = ()
 
     async def begin(self) -> Begun:
-        """Moves the clocks of one node, or sometimes of all."""
+        """Makes the clocks of one node, or sometimes of all, jump or change their rate."""
         random = Random(self.round.strength)
         nodes = self.round.nodes
         self._victims = victims = nodes if random.random() < 0.3 else nodes[:1]

@@ -15,13 +15,13 @@ _LONG_PAUSE: Final = (1.5, 4.0)
 
 
 class _OneNode(Fault):
-    """The base of faults that hit one node."""
+    """The base class of faults that hit the process of one node."""
 
     breaks = Part.PROCESSES
     _victim: str | None = None
 
     async def choose(self) -> str:
-        """Returns the node to hit."""
+        """Returns the node to inject the fault into: a random one."""
         return self.round.nodes[0]
 
     async def _bring_back(self, bring: Callable[[str], Awaitable[None]]) -> None:

@@ -45,7 +45,7 @@ class Drain(Join):
         self._victim = victim = self.round.nodes[0]
         await self.target.drain(victim)
         await self.target.emptied(victim)
-        return Begun((victim, new), "one is drained, and the other has joined for it")
+        return Begun((victim, new), "the first is drained; the second joined to take over")
 
     async def heal(self) -> None:
         """Undrains the old node and removes the new one."""
@@ -68,7 +68,7 @@ class Replace(Join):
         await self.target.kill(victim)
         self.scene.note(victim, NodeState.DOWN)
         await self.target.emptied(victim)
-        return Begun((victim, new), "one died and was replaced, for the other had joined")
+        return Begun((victim, new), "the first died; the second joined to replace it")
 
     async def heal(self) -> None:
         """Restarts the old node and removes the new one."""

@@ -24,7 +24,10 @@ R = TypeVar("R", bound=Hashable)
 
 
 def is_anonymous(call: Call) -> bool:
-    """Returns whether `call` is a single delete or touch that may have changed its key."""
+    """Returns whether `call` is a single delete or touch that may have changed its key.
+
+    Such a call writes no unique value, so its change in the stream does not identify it.
+    """
     if len(call.accesses) != 1 or call.refusal is not None:
         return False
     (access,) = call.accesses
@@ -34,10 +37,10 @@ def is_anonymous(call: Call) -> bool:
 def match_anonymous(
     calls: Sequence[Recorded], writes: Writes, reference: Reference
 ) -> dict[int, State]:
-    """Returns the earliest key state that each acknowledged delete or touch may have produced.
+    """Matches single deletes and touches with the changes that identify no call.
 
-    The result is keyed by the `id` of the call. Raises Contradiction if calls and changes cannot be
-    matched.
+    Returns, by `id` of the call, the earliest key state that each acknowledged one may have
+    produced. Raises Contradiction if calls and changes cannot be matched.
     """
     authors: dict[State, list[int]] = {
         state: []

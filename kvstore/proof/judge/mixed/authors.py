@@ -20,6 +20,7 @@ from kvstore.proof.judge.operation import Ending
 from kvstore.proof.judge.stream import Change
 
 _Signature = tuple[Action, bytes, bytes | None]
+"""What identifies a write: its action, its key, and its unique value, suffix or amount."""
 
 
 @dataclass(slots=True, eq=False)
@@ -28,6 +29,7 @@ class Effect:
 
     entries: list[Entry] = field(default_factory=list)
     author: Recorded | None = None
+    """The call that made the changes, or None if they identify no call."""
 
 
 def effects_of(reference: Reference, calls: Sequence[Recorded]) -> list[Effect]:
@@ -69,6 +71,7 @@ def _signatures(change: Change, before: bytes | None) -> Iterator[_Signature]:
 
 
 def _check_authors(effects: Sequence[Effect]) -> None:
+    """Raises Contradiction if a call took effect twice, or although it failed or was refused."""
     first: dict[int, Change] = {}
     for effect in effects:
         if effect.author is None:

@@ -1,5 +1,8 @@
-"""Fences as an order: in each partition, all writes of a former holder precede the first write of
-a later holder. Acquiring a lock counts as a write in the lock's own partition."""
+"""Derives ordering constraints from fencing tokens.
+
+In each partition, all writes of an earlier lock holder precede the first write of a later one.
+Acquiring a lock counts as a write in the lock's own partition.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +18,8 @@ from kvstore.proof.judge.mixed.writes import Writes
 
 
 class _Use(NamedTuple):
+    """A write or lock acquisition with a fencing token, and its linearization point."""
+
     token: int
     moment: Moment
     shuts_out: bool

@@ -1,13 +1,13 @@
-"""Explains every result of the mixed workload by the change stream.
+"""Checks that the recorded change stream explains every result of the mixed workload.
 
-The recorded stream is the *reference*. It gives each key a timeline of states (writes.py). Each
-call takes effect at a moment between its start and its end. Timelines, reads (reads.py) and fences
-(fences.py) put these moments into an order, which must fit the times (schedule.py). Session reads,
-stale reads and watches are then compared with the timelines.
+That stream is the *reference*. It gives each key a timeline of states (writes.py). Each call takes
+effect at a linearization point between its start and its end. Timelines, reads (reads.py) and
+fences (fences.py) put these points into an order, which must agree with real time (schedule.py).
+Session reads, stale reads and watches are then compared with the timelines.
 
-A call is a list of accesses, and its scope says which of them share a moment. A scan is a get of
-every key in its range. So a range read in a transaction, or a snapshot of the whole cluster, needs
-no new rule: it is such a list with the scope of the whole call.
+A call is a list of accesses, and its scope says which of them share a linearization point. A scan
+is a get of every key in its range. So a range read in a transaction, or a snapshot of the whole
+cluster, needs no new rule: it is such a list with the scope of the whole call.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _STALE_NS_PER_S: Final = 2e9
 
 @dataclass(frozen=True, slots=True)
 class MixedJudgement:
-    """The result of `judge_mixed`."""
+    """The result of checking the calls of the mixed workload."""
 
     finding: Finding | None
     """The first contradiction that was found, if any."""
@@ -79,7 +79,10 @@ def judge_mixed(
 
 
 class _Judge:
-    """The state of one `judge_mixed` call. Its methods raise Contradiction or OutOfTime."""
+    """Checks the calls of the mixed workload against the recorded change stream.
+
+    Its methods raise Contradiction for a violation, or OutOfTime.
+    """
 
     def __init__(
         self,
@@ -114,6 +117,7 @@ class _Judge:
         self._schedule.settle()
 
     def _place_reads(self) -> None:
+        """Narrows the linearization points of reads to the key states that explain them."""
         reads: list[tuple[Read, Moment]] = []
         waiting = self._calls
         for _ in range(_ROUNDS_MAX):
@@ -158,6 +162,7 @@ class _Judge:
                 check_any([read], oldest_ns, end_ns, "within the bound of staleness")
 
     def _check_watch(self, operation: Operation, call: Call, stream: Stream) -> None:
+        """Checks that a watch delivered exactly its keys' changes, with their previous records."""
         keys = call.by_key()
         self._reference.check_watch(operation, stream, keys)
         for timeline in map(self._writes.timeline, keys):

@@ -1,4 +1,4 @@
-"""What operations do to one key, stated independently of the state machine."""
+"""A model of what operations do to one key, independent of the real state machine."""
 
 from __future__ import annotations
 
@@ -14,11 +14,12 @@ _NEW_REVISION: Final = -1
 
 @dataclass(slots=True)
 class Replay:
-    """The outcome of the accesses of one call to one key."""
+    """The result of applying one call's accesses to a model of one key."""
 
     values: list[bytes | None] = field(default_factory=list)
     """The key's value after each change; None means deleted."""
     refusal: Refusal | None = None
+    """Why the model refuses the call, or None if it does not."""
     fits: bool = True
     """Whether the results that the caller got match the model."""
 

@@ -40,4 +40,4 @@ def _load_beside(starved: Operation, operations: Sequence[Operation]) -> tuple[s
         if each.call.limit_s is None
         for feature in each.call.features
     }
-    return (f"the load beside it: {', '.join(sorted(features)) or 'none'}",)
+    return (f"concurrent load: {', '.join(sorted(features)) or 'none'}",)

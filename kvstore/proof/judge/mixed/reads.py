@@ -49,7 +49,11 @@ class Read:
                 yield position
 
     def unexplained(self, positions: range, why: str, *also: Operation | None) -> Contradiction:
-        """Returns the error for a response that matches none of the key states at `positions`."""
+        """Returns the error for a response that matches none of the key states at `positions`.
+
+        `why` names their period in the message, such as "during the call". `also` has further
+        operations to show.
+        """
         states = [self.timeline.states[each] for each in islice(positions, _SHOWN_MAX)]
         key = to_cell(self.accesses[0].key)
         return Contradiction(
@@ -65,7 +69,7 @@ class Read:
 
 
 def reads_of(operation: Operation, call: Call, writes: Writes) -> list[Read]:
-    """Returns one read for each key that `call` used but did not change."""
+    """Returns what `call` observed of each key that it used but did not change."""
     placed = writes.placed(call)
     changed = set() if placed is None else {each.key for each in placed.changes}
     return [
@@ -112,7 +116,10 @@ def place(reads: Iterable[tuple[Read, Moment]]) -> list[tuple[Read, Moment]]:
 
 
 def check_any(reads: Sequence[Read], start_ns: float, end_ns: float, why: str) -> None:
-    """Raises Contradiction unless a key state between the two times matches one of `reads`."""
+    """Raises Contradiction unless a key state between the two times matches one of `reads`.
+
+    `why` names that period in the message, such as "during the call".
+    """
     for read in reads:
         if next(read.fitting(read.timeline.between(start_ns, end_ns), end_ns), None) is not None:
             return

@@ -12,7 +12,7 @@ from kvstore.proof.judge.operation import Operation
 from kvstore.proof.judge.stream import Change, Stream
 
 Recorded = tuple[Operation, Call]
-"""A call with its times and its outcome."""
+"""A call of the mixed workload, and the operation that holds its times and outcome."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +25,10 @@ class Entry:
 
 
 class Reference:
-    """The complete change stream, joined from the parts that the workload recorded."""
+    """All changes of the mixed workload's keys, by partition, against which calls are checked.
+
+    It is joined from the parts of the change stream that the workload recorded.
+    """
 
     def __init__(self, calls: Sequence[Recorded]) -> None:
         self.complete_ns = 0
@@ -76,5 +79,5 @@ def _revision(entry: Entry) -> int:
 
 
 def _essence(change: Change) -> Change:
-    """Drops the previous record, which only some watches request."""
+    """Returns `change` without its previous record, which only some watches request."""
     return replace(change, previous=None)

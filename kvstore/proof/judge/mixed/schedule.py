@@ -1,8 +1,8 @@
-"""The linearization points (moments) of calls, and the constraints on their order.
+"""The linearization points of calls, and the constraints on their order.
 
-Each moment lies between two times, and some moments must precede others. These constraints can be
-satisfied if and only if the order has no cycle, and no chain leads from a moment to one that ended
-earlier.
+Each point lies between two times, and some points must precede others. These constraints can be
+satisfied if and only if the order has no cycle, and no chain leads from a point to one whose time
+range ended earlier.
 """
 
 from __future__ import annotations
@@ -27,26 +27,26 @@ class Moment:
     operation: Operation | None = None
     """The call that took effect, if it is known."""
     label: str = ""
-    """The name used in explanations for a moment that has no call."""
+    """The name used in explanations for a point that has no call."""
     start_ns: float = -inf
     end_ns: float = inf
     earliest_ns: float = -inf
-    """The earliest possible time: `start_ns`, raised by the moments that must precede this one."""
+    """The earliest possible time: `start_ns`, raised by the points that must precede this one."""
     latest_ns: float = inf
-    """The latest possible time: `end_ns`, lowered by the moments that must follow this one."""
+    """The latest possible time: `end_ns`, lowered by the points that must follow this one."""
     before: list[Moment] = field(default_factory=list)
-    """The moments that must precede this moment."""
+    """The linearization points that must precede this one."""
 
     def follow(self, other: Moment) -> None:
-        """Requires `other` to precede this moment."""
+        """Requires `other` to precede this linearization point."""
         if other is not self:
             self.before.append(other)
 
 
 class Contradiction(Exception):
-    """The history violates a guarantee.
+    """A violated guarantee in the history of the mixed workload, described by `finding`.
 
-    Judging stops, since further findings would repeat the cause.
+    Checking stops at the first one, since further findings would repeat its cause.
     """
 
     def __init__(
@@ -64,7 +64,7 @@ class Schedule:
         self._moments: list[Moment] = []
 
     def add(self, operation: Operation | None = None, label: str = "") -> Moment:
-        """Adds a moment, between the start and the end of `operation` if one is given."""
+        """Adds and returns a linearization point, within the duration of `operation` if given."""
         moment = Moment(operation, label)
         if operation is not None:
             moment.start_ns = moment.earliest_ns = operation.invoked_ns
@@ -74,12 +74,15 @@ class Schedule:
         return moment
 
     def settle(self) -> None:
-        """Computes the earliest and latest time of each moment. Raises Contradiction."""
+        """Computes the earliest and latest possible time of each linearization point.
+
+        Raises Contradiction if the constraints form a cycle or conflict with real time.
+        """
         sorter = TopologicalSorter({each: each.before for each in self._moments})
         try:
             ordered = list(sorter.static_order())
         except CycleError as cycle:
-            detail = "each of these must take effect before the next, in a circle"
+            detail = "each of these must take effect before the next, in a cycle"
             raise _explained(detail, cycle.args[1]) from None
         for moment in ordered:
             moment.earliest_ns = max([moment.start_ns, *(x.earliest_ns for x in moment.before)])
@@ -93,7 +96,7 @@ class Schedule:
 
 
 def _chain_to(last: Moment) -> list[Moment]:
-    """Returns the chain of moments that determines the earliest time of `last`."""
+    """Returns the chain of linearization points that determines the earliest time of `last`."""
     chain = [last]
     while chain[-1].start_ns != last.earliest_ns:
         chain.append(max(chain[-1].before, key=lambda each: each.earliest_ns))
@@ -101,6 +104,7 @@ def _chain_to(last: Moment) -> list[Moment]:
 
 
 def _explained(detail: str, chain: list[Moment]) -> Contradiction:
+    """Returns a Contradiction that shows the calls at both ends of an impossible `chain`."""
     named = [each for each in chain if each.operation is not None or each.label]
     del named[_SHOWN_EACH_END:-_SHOWN_EACH_END]
     order = " → ".join(each.label or "call" for each in named)

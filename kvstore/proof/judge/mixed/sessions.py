@@ -31,7 +31,11 @@ class _Floor(NamedTuple):
 def check_sessions(
     calls: Sequence[Recorded], writes: Writes, anonymous: Mapping[int, State]
 ) -> None:
-    """Checks acknowledged `calls`, given in the order of their starts. Raises Contradiction."""
+    """Checks that no read returns older data than its client had already written or read.
+
+    `calls` are the acknowledged calls, in order of invocation. `anonymous` has the key state that
+    each single delete or touch produced, by `id` of the call. Raises Contradiction.
+    """
     floors: dict[int, dict[_Place, _Floor]] = defaultdict(lambda: defaultdict(_Floor))
     under_way: list[tuple[int, int, list[tuple[_Place, int]]]] = []
     for number, (operation, call) in enumerate(calls):
@@ -54,6 +58,7 @@ def check_sessions(
 def _written(
     call: Call, writes: Writes, anonymous: Mapping[int, State]
 ) -> Iterator[tuple[_Place, int]]:
+    """Yields each partition or key that `call` wrote, with the revision of the write."""
     placed, state = writes.placed(call), anonymous.get(id(call))
     if state is not None and state.change is not None:
         yield state.change.partition, state.revision

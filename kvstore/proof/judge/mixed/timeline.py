@@ -22,7 +22,7 @@ class State:
     revision: int
     """The earliest revision of the partition at which the key may be in this state."""
     moment: Moment
-    """When the state began."""
+    """The linearization point at which the state began."""
     change: Change | None = None
     """The change that began this state.
 
@@ -48,12 +48,12 @@ class Timeline:
         self.partition = NO_PARTITION
 
     def append(self, state: State) -> None:
-        """Adds the next state."""
+        """Appends the key's next state, which must begin after the current last one."""
         state.moment.follow(self.states[-1].moment)
         self.states.append(state)
 
     def end_of(self, position: int) -> Moment | None:
-        """Returns the moment at which the state at `position` ended, or None if it is the last."""
+        """Returns the point at which the state at `position` ended, or None if it is the last."""
         return self.states[position + 1].moment if position + 1 < len(self.states) else None
 
     def between(self, start_ns: float, end_ns: float) -> range:

@@ -22,14 +22,17 @@ EarliestExpiry = Callable[[Operation, float], int]
 
 @dataclass(frozen=True, slots=True)
 class Placed:
-    """The effect of a call that was identified in the change stream."""
+    """The changes that a call made in the change stream, and their linearization point."""
 
     moment: Moment
     changes: Sequence[Change]
 
 
 class Writes:
-    """The timelines of all keys, and each call's position in them. Methods raise Contradiction."""
+    """The sequence of states of every key, built from the change stream, and the calls' changes.
+
+    The constructor raises Contradiction if a change does not match the call that made it.
+    """
 
     def __init__(
         self,
@@ -66,10 +69,11 @@ class Writes:
         return self._timelines[key]
 
     def placed(self, call: Call) -> Placed | None:
-        """Returns the effect of `call`, or None if no change identifies it."""
+        """Returns the changes that `call` made, or None if no change identifies the call."""
         return self._placed.get(id(call))
 
     def _moment_of(self, effect: Effect) -> Moment:
+        """Creates the linearization point of `effect`, and links the effect to its call."""
         changes = [entry.change for entry in effect.entries]
         if effect.author is None:
             moment = self._schedule.add(label=described(changes[0]))
@@ -80,7 +84,7 @@ class Writes:
         return moment
 
     def _apply(self, effect: Effect, moment: Moment, changes: Sequence[Change]) -> None:
-        """Adds the changes that `effect` made in one partition."""
+        """Extends the keys' timelines by the `changes` that `effect` made in one partition."""
         for key in dict.fromkeys(each.key for each in changes):
             of_key = [each for each in changes if each.key == key]
             timeline = self.timeline(key)
@@ -98,6 +102,7 @@ class Writes:
     def _apply_named(
         self, timeline: Timeline, author: Recorded, moment: Moment, changes: Sequence[Change]
     ) -> None:
+        """Checks that the call `author` explains the `changes` of one key, and adds the state."""
         (operation, call), before, last = author, timeline.states[-1], changes[-1]
         accesses = [each for each in call.accesses if each.key == last.key]
         values = [each.value for each in changes]
@@ -114,6 +119,7 @@ class Writes:
         timeline.append(State(last.value, last.revision, moment, last, expires_ns))
 
     def _expiry(self, operation: Operation, accesses: Sequence[Access], before: State) -> float:
+        """Returns the earliest time at which the key can expire after `accesses`, or inf."""
         expires_ns = before.expires_ns
         for access in accesses:
             if access.ttl_s is not None:

@@ -62,6 +62,7 @@ def _as_known_at(operations: Sequence[Operation], at_ns: int) -> dict[int, Opera
 
 
 def _is_bad(operations: Sequence[Operation], at_ns: int, limits: Limits) -> bool:
+    """Returns whether the history, as it was known at `at_ns`, is proven non-linearizable."""
     known = list(_as_known_at(operations, at_ns).values())
     return decide(known, limits).verdict is Verdict.VIOLATION
 
@@ -147,6 +148,7 @@ class _Shrinker:
             size = min(size, len(places)) // 4
 
     def _forget(self, places: Sequence[int]) -> None:
+        """Drops the conditions of the writes at `places`, if the history stays invalid."""
         less = list(self._kept)
         for place in places:
             less[place] = _unconditional(less[place]) or less[place]
@@ -160,6 +162,7 @@ class _Shrinker:
         return self._checks < _CHECKS_MAX and not self._limits.should_stop()
 
     def _remove_runs(self, size: int) -> None:
+        """Tries to remove each chunk of `size` consecutive operations."""
         place = 0
         while place < len(self._kept) and self._may_go_on():
             run = range(place, min(place + size, len(self._kept)))
@@ -171,7 +174,10 @@ class _Shrinker:
         return [effect_of(each) or Effect() for each in known.values()]
 
     def _try(self, places: Sequence[int]) -> bool:
-        """Removes the operations at `places` and their dependents, if the rest stays invalid."""
+        """Removes the operations at `places` and their dependents, if the rest stays invalid.
+
+        Returns whether anything was removed.
+        """
         rest = self._without(places)
         if len(rest) == len(self._kept):
             return False

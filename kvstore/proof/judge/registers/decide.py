@@ -50,10 +50,12 @@ def is_refuted_by_zones(steps: Steps) -> bool:
 
 
 def is_decided_by_zones(steps: Steps) -> bool:
-    """Returns whether `is_refuted_by_zones` decides `steps` exactly.
+    """Returns whether `steps` are linearizable whenever `is_refuted_by_zones` finds no conflict.
 
-    If writes are unconditional and every required value has a single writer, a history without a
-    conflicting pair of clusters has an order (Gibbons and Korach, "Testing Shared Memories", 1997).
+    A *cluster* is a write and the reads of its value. If writes are unconditional and every
+    required value has a single writer, a history without a conflicting pair of clusters has an
+    order (Gibbons and Korach, "Testing Shared Memories", 1997).
+
     Say that A must precede B if `A.first_end < B.last_start`. This relation has no cycle. Take a
     shortest one, which is longer than a pair. Let A be its cluster with the earliest `first_end`, P
     the one before A, and Q the one before P. Since `A.first_end ≤ Q.first_end < P.last_start`, A
@@ -127,7 +129,10 @@ def in_time(items: Iterable[T], should_stop: Callable[[], bool]) -> Iterator[T]:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """The effort allowed per key, counted in search positions so that results are reproducible."""
+    """The effort that the linearizability search may spend on one key.
+
+    It is counted in search states (positions), not in time, so that results are reproducible.
+    """
 
     positions_max: int = 500_000
     should_stop: Callable[[], bool] = never

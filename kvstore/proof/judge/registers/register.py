@@ -45,7 +45,10 @@ _NEVER_NS: Final = 1 << 80
 
 @dataclass(frozen=True, slots=True)
 class Effect:
-    """The values that an operation requires, avoids and writes; None where there is none."""
+    """The value that an operation requires its register to have, not to have, and then writes.
+
+    Each field is None if it does not apply.
+    """
 
     requires: Value | None = None
     avoids: Value | None = None
@@ -53,7 +56,10 @@ class Effect:
 
 
 def effect_of(operation: Operation) -> Effect | None:
-    """Returns what `operation` requires, avoids and writes; None if it is irrelevant."""
+    """Returns the values that `operation` requires, excludes and writes in its register.
+
+    Returns None if it neither changes nor reveals anything, such as a failed operation.
+    """
     if operation.outcome is Ending.FAIL:
         return None
     certain = operation.outcome is Ending.OK
@@ -95,11 +101,11 @@ class Steps:
     avoids: list[int]
     writes: list[int]
     certain: int
-    """The number of certain steps."""
+    """The number of steps that certainly took effect."""
     values: int
     """Values are numbered from 0 to `values` - 1; equal numbers are equal values."""
     initial: int
-    """The initial value."""
+    """The number of the register's initial value."""
 
     def __len__(self) -> int:
         return len(self.operations)
@@ -107,6 +113,8 @@ class Steps:
 
 @dataclass(slots=True)
 class _Step:
+    """One operation on a register, with its time bounds and the numbers of its values."""
+
     operation: Operation
     invoked: int
     deadline: int
@@ -149,6 +157,7 @@ class _Maker:
         return self._finish()
 
     def _value(self, value: Value | None) -> int:
+        """Returns the number of `value`, assigning the next one if it is new. None gives ANY."""
         return ANY if value is None else self._values.setdefault(value, len(self._values))
 
     def _step(self, operation: Operation, effect: Effect) -> _Step:
@@ -164,7 +173,10 @@ class _Maker:
         )
 
     def _bind_readers_to_writers(self) -> None:
-        """Tightens the time bounds of reads and their writers (rule 1) until nothing changes."""
+        """Tightens the time bounds of each value's only writer and its readers, to a fixed point.
+
+        The write precedes the end of every read of its value, and no such read precedes its start.
+        """
         changed = list(range(len(self._values)))
         while changed:
             value = changed.pop()
@@ -188,7 +200,7 @@ class _Maker:
                         changed.append(reader.writes)
 
     def _drop_what_nobody_needs(self) -> None:
-        """Drops unneeded optional writes (rule 2).
+        """Drops the writes of unknown outcome whose value no operation requires.
 
         Dropping a `cas` may make other writes unneeded.
         """

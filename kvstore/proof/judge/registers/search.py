@@ -13,7 +13,7 @@ Registers allow further pruning. None of these rules changes the verdict:
 - **A value that is still needed, and that no unplaced step writes, is not overwritten.**
 - **Of steps with the same effect, only the one that ends first is tried.** For optional steps,
   which never end, it is the one that began first. Any other could be swapped with it.
-- **A write that obstructs nothing is placed without trying others** (`_is_in_nobodys_way`).
+- **A write that obstructs nothing is placed without trying others** (`_is_safe_to_place`).
 - **Used optional steps are a cost.** If a position failed with some of them used, it also fails
   with more of them used (`_Seen`).
 """
@@ -34,7 +34,7 @@ _ASK_EVERY: Final = 1024
 
 @unique
 class Verdict(Enum):
-    """The result of a search."""
+    """Whether the operations on one register are linearizable."""
 
     LINEARIZABLE = "linearizable"
     VIOLATION = "violation"
@@ -44,13 +44,13 @@ class Verdict(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """How a search ended."""
+    """The result of checking one register for linearizability."""
 
     verdict: Verdict
     order: tuple[Operation, ...]
-    """A valid order, if there is one; optional operations that are not needed are left out."""
+    """A valid order, if a search found one. Unneeded writes of unknown outcome are left out."""
     positions: int
-    """The number of positions visited."""
+    """The number of search states visited."""
 
 
 class _Seen:
@@ -62,7 +62,10 @@ class _Seen:
         self._used: dict[tuple[int, int, int], list[int]] = {}
 
     def add(self, position: tuple[int, int, int], used: int) -> bool:
-        """Records `position`. Returns False if it was reached before with a subset of `used`."""
+        """Records a search state. Returns False if it was reached before with a subset of `used`.
+
+        `used` is a bit set of the operations of unknown outcome that the order so far includes.
+        """
         known = self._used.setdefault(position, [])
         for earlier in known:
             if earlier & ~used == 0:
@@ -139,7 +142,11 @@ class Search:
         self._has_optional_cas = any(requires >= 0 for requires, _, _ in self._classes)
 
     def run(self, positions_max: int, should_stop: Callable[[], bool] = lambda: False) -> Found:
-        """Searches at most `positions_max` positions, and polls `should_stop` periodically."""
+        """Searches for a linearization, and returns the verdict.
+
+        Gives up with UNDECIDED after `positions_max` search states, or once `should_stop` returns
+        True.
+        """
         frames: list[_Frame] = []
         seen = _Seen()
         visited = 0
@@ -176,6 +183,7 @@ class Search:
         )
 
     def _return_to(self, frame: _Frame) -> None:
+        """Restores the search state of `frame`, undoing the steps placed since."""
         placed = self._placed
         while len(placed) > frame.placed:
             self._count(placed.pop(), 1)
@@ -183,6 +191,7 @@ class Search:
         self._value, self._used = frame.value, frame.used
 
     def _place(self, step: int) -> None:
+        """Appends `step` to the order, and applies its write."""
         self._placed.append(step)
         self._count(step, -1)
         if self._steps.writes[step] >= 0:
@@ -193,6 +202,7 @@ class Search:
             self._used |= 1 << (step - self._certain)
 
     def _count(self, step: int, by: int) -> None:
+        """Adjusts the counts of unplaced steps that require, avoid or write `step`'s values."""
         steps = self._steps
         requires, avoids, writes = steps.requires[step], steps.avoids[step], steps.writes[step]
         if requires >= 0:
@@ -245,13 +255,14 @@ class Search:
             left ^= lowest
 
     def _fits(self, step: int) -> bool:
+        """Returns whether the register's current value meets the condition of `step`."""
         requires, avoids, _writes = self._effects[step]
         return requires in (ANY, self._value) and avoids != self._value
 
     # What to try
 
     def _candidates(self, pending: list[int]) -> list[int]:
-        """Returns the writes to try from this position, to be tried from the end of the list."""
+        """Returns the writes that may come next in the order. The last one is to be tried first."""
         steps = self._steps
         deadline = steps.deadline
         by_effect: dict[tuple[int, int, int], int] = {}
@@ -291,8 +302,7 @@ class Search:
         return not needed
 
     def _is_in_nobodys_way(self, step: int, pending: list[int]) -> bool:
-        """Returns whether the search can linearize the unconditional write `step` next, and never
-        has to backtrack over that choice."""
+        """Returns whether the unconditional write `step` can come next without backtracking."""
         # Let `step` write v, and take any valid order of the remaining operations. Its first
         # operation is a write, since nothing else fits, and the caller has checked that this write
         # is unconditional. Suppose that no operation must see v, or that `step` is the last write

@@ -1,4 +1,4 @@
-"""Names cycles (rings) of transactions, and explains why each precedes the next.
+"""Names cycles of transactions, and explains why each precedes the next.
 
 The names are Elle's (Kingsbury and Alvaro, arXiv 2003.10554). The suffix `-realtime` means that the
 cycle depends on when transactions began and ended. Without that suffix, no order at all explains
@@ -35,7 +35,10 @@ _WORDS_WITH_TIME: Final = {
 def ring_finding(
     ring: Sequence[Link], transactions: Sequence[Operation], versions: Versions
 ) -> Finding:
-    """Returns the finding for the cycle `ring`. `versions` holds the versions of registers."""
+    """Returns the finding for a dependency cycle: the anomaly's name and each edge's reason.
+
+    `versions` holds the versions of registers, for the edges that follow from real time.
+    """
     needs_time = any(link.why & (TIMED | TIME) for link in ring)
     kind = _kind_of(ring)
     if not needs_time and _vanishes(ring, transactions):
@@ -51,6 +54,7 @@ def ring_finding(
 
 
 def _kind_of(ring: Sequence[Link]) -> str:
+    """Returns Adya's name for a cycle's anomaly, such as G0 or G-single, by its edge kinds."""
     replaces = [bool(link.why & RW) for link in ring]
     if sum(replaces) > 1:
         follows = [*replaces[1:], replaces[0]]
@@ -71,7 +75,7 @@ def _vanishes(ring: Sequence[Link], transactions: Sequence[Operation]) -> bool:
 
 
 class _Explained:
-    """The transactions of a finding, numbered in the order in which they are shown."""
+    """Explains the edges of a dependency cycle in words, numbering transactions as they appear."""
 
     def __init__(self, transactions: Sequence[Operation], versions: Versions) -> None:
         self._transactions = transactions
@@ -83,7 +87,7 @@ class _Explained:
         return tuple([self._transactions[number] for number in self._places])
 
     def name(self, number: int) -> str:
-        """Returns the ordinal of a transaction, such as `the 1st`."""
+        """Returns the ordinal of a transaction, such as `the 1st`, assigning the next if needed."""
         place = self._places.setdefault(number, len(self._places) + 1)
         ending = {1: "st", 2: "nd", 3: "rd"}.get(place % 10 if place // 10 % 10 != 1 else 0, "th")
         return f"the {place}{ending}"

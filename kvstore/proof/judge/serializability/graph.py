@@ -1,4 +1,4 @@
-"""The dependency graph of transactions, and the search for cycles (rings) in it.
+"""The dependency graph of transactions, and the search for cycles in it.
 
 A cycle proves that there is no valid order. Real time counts too: a transaction that ended before
 another began comes first. The graph has no edges for that, because a cycle never needs more than
@@ -25,13 +25,13 @@ TIMED: Final = 8
 TIME: Final = 16
 """The source ended before the target began."""
 _THROUGH: Final = 0
-"""Marks an edge out of a junction (a helper node). The edge into the junction has the reason."""
+"""Marks an edge out of a junction (a helper node). The edge into the junction has the kind."""
 _VISITS_MAX: Final = 1_000_000
 """The effort limit per component, after which the shortest cycle so far is used."""
 
 
 class Edge(NamedTuple):
-    """A dependency that leads to a later transaction."""
+    """A dependency on `key` that leads to the later transaction `to`. `why` is WW, WR or RW."""
 
     to: int
     why: int
@@ -43,7 +43,7 @@ IsEnd = Callable[[int], bool]
 
 
 class Link(NamedTuple):
-    """One step of a cycle: `before` precedes `after`."""
+    """One edge of a dependency cycle: the transaction `before` must precede `after`."""
 
     before: int
     after: int
@@ -52,7 +52,7 @@ class Link(NamedTuple):
 
 
 class Graph:
-    """Transactions by number, with the times at which they began and ended."""
+    """The dependencies between transactions, which are numbered, with their start and end times."""
 
     def __init__(self, begun_ns: Sequence[int], ended_ns: Sequence[float]) -> None:
         """A transaction without a response has the end time `inf`."""
@@ -61,12 +61,15 @@ class Graph:
         self._edges: list[list[Edge]] = [[] for _ in begun_ns]
 
     def add(self, before: int, after: int, why: int, key: bytes) -> None:
-        """Records that `before` precedes `after`, unless they are the same transaction."""
+        """Records that `before` precedes `after`, unless they are the same transaction.
+
+        `why` is the kind of dependency on `key`, such as WW.
+        """
         if before != after:
             self._edges[before].append(Edge(after, why, key))
 
     def join(self, before: Iterable[tuple[int, int]], after: Collection[int], key: bytes) -> None:
-        """Records that each (transaction, reason) in `before` precedes each one in `after`.
+        """Records that each (transaction, edge kind) in `before` precedes each one in `after`.
 
         To save edges, they are linked through a junction: a node that begins before all others and
         never ends. Transactions on both sides get direct edges, so there should be few of them.
@@ -137,7 +140,7 @@ class Graph:
         yield _closed_by_time(path) if path else self._shortest_of(inner, _is_same, 2)
 
     def _within(self, nodes: Collection[int], kinds: int) -> Edges:
-        """Returns the edges between `nodes` whose reasons are all in `kinds`."""
+        """Returns the edges between `nodes` whose kind flags are all in `kinds`."""
         inside = frozenset(nodes)
         return {
             node: [
@@ -220,6 +223,7 @@ def _links(start: int, came: Mapping[int, tuple[int, Edge]], node: int, edge: Ed
 
 
 def _closed_by_time(path: list[Link]) -> list[Link]:
+    """Closes `path` into a cycle with a real-time edge from its last transaction to its first."""
     return [*path, Link(path[-1].after, path[0].before, TIME, b"")]
 
 

@@ -17,7 +17,10 @@ from kvstore.proof.judge.serializability.uses import KeyUses, Use
 
 
 def order_list(of: KeyUses, graph: Graph) -> list[Finding]:
-    """Adds the dependencies from one list to `graph`, and returns the list's own anomalies."""
+    """Adds the dependencies that one list reveals to `graph`.
+
+    Returns the anomalies that the list shows on its own, such as a fork or a lost append.
+    """
     reads = [use for use in of.uses if use.has_read]
     longest = max(reads, key=_length, default=None)
     findings: list[Finding] = []
@@ -36,6 +39,7 @@ def _length(use: Use) -> int:
 
 
 def _forks(of: KeyUses, reads: Sequence[Use], longest: Use) -> Iterator[Finding]:
+    """Yields a finding for each read that is not a prefix of the `longest` read."""
     whole = longest.found or b""
     for read in reads:
         found = read.found or b""
@@ -60,7 +64,10 @@ def _duplicates(of: KeyUses, elements: Sequence[bytes], read: Use) -> Iterator[F
 def _order(
     of: KeyUses, elements: Sequence[bytes], reads: Sequence[Use], graph: Graph
 ) -> list[Finding]:
-    """Adds the dependencies of a list whose reads are all prefixes of the longest."""
+    """Adds the dependencies of a list whose reads are all prefixes of `elements` to `graph`.
+
+    Returns the findings for intermediate reads, lost updates and lost appends.
+    """
     findings = []
     last: Use | None = None
     """The most recent writer so far."""

@@ -21,7 +21,7 @@ from kvstore.proof.judge.serializability.uses import KeyUses, Use
 
 @dataclass(slots=True)
 class Version:
-    """A value that was written, with the transactions that read it."""
+    """A value that was written to a register, with its writer and the transactions that read it."""
 
     writer: Use
     readers: Sequence[Use]
@@ -37,7 +37,10 @@ Versions = dict[tuple[bytes, bytes], Version]
 
 
 def order_register(of: KeyUses, graph: Graph, versions: Versions) -> list[Finding]:
-    """Adds what is known of one register to `graph` and `versions`, and returns its anomalies."""
+    """Adds one register's dependencies to `graph`, and its versions to `versions`.
+
+    Returns the anomalies that the register shows on its own, such as a lost update.
+    """
     findings: list[Finding] = []
     readers: dict[bytes | None, list[Use]] = {}
     for use in of.uses:
@@ -82,6 +85,7 @@ def _version(of: KeyUses, writer: Use, readers: Sequence[Use]) -> Version:
 
 
 def _order_by_time(key: bytes, versions: Sequence[Version], graph: Graph) -> None:
+    """Adds to `graph` the order between a register's `versions` that real time implies."""
     by_begin = sorted(versions, key=lambda version: version.last_begin_ns)
     begins_ns = [version.last_begin_ns for version in by_begin]
     for version in versions:

@@ -1,4 +1,4 @@
-"""Handles keys that are used both by transactions and by single operations.
+"""Prepares the check of keys that both transactions and single operations use.
 
 A get, put or append counts as a transaction of one operation, and is checked with the transactions
 that use its key. A key with other kinds of operation is removed from all transactions.
@@ -19,9 +19,11 @@ _WRITES: Final = (frozenset[Kind](), frozenset({Kind.PUT}), frozenset({Kind.APPE
 def join_shared(
     transactions: Sequence[Operation], objects: dict[bytes, list[Operation]]
 ) -> tuple[list[Operation], dict[bytes, set[Kind]]]:
-    """Returns the transactions plus the single operations on their keys, taken from `objects`.
+    """Turns the single operations on the transactions' keys into transactions of one step.
 
-    Also returns the keys that cannot be judged, with the kinds of their operations.
+    Removes these keys from `objects`, the operations by key. Returns all transactions, and the keys
+    that are neither registers nor lists and so cannot be checked, with the kinds of their
+    operations.
     """
     kinds: dict[bytes, set[Kind]] = {}
     for each in transactions:

@@ -29,7 +29,7 @@ from kvstore.proof.judge.serializability.uses import PROMISE, KeyUses, Use, uses
 def judge_transactions(
     transactions: Sequence[Operation], should_stop: Callable[[], bool] = never
 ) -> list[Finding]:
-    """Returns the anomalies; none if the reads allow a valid order.
+    """Checks that `transactions` are strictly serializable, and returns the anomalies.
 
     Each key is a list or a register. Raises ConfigurationError if a value was written to the same
     key twice, and OutOfTime if `should_stop` returns True.
@@ -71,6 +71,7 @@ class _Known:
         self._effective = self._find_effective()
 
     def _take_writes(self, key: bytes, use: Use) -> None:
+        """Records `use` as the writer of its values. Raises ConfigurationError for a duplicate."""
         of_key = self._writers.setdefault(key, {})
         for value in use.written:
             if value in of_key:

@@ -20,7 +20,7 @@ PROMISE: Final = "transactions"
 
 @dataclass(slots=True)
 class Use:
-    """What one transaction did with one key."""
+    """What one transaction read from one key, and what it wrote to that key."""
 
     transaction: int
     """The transaction's number."""
@@ -35,9 +35,10 @@ class Use:
 def uses_of(
     number: int, steps: Sequence[Step], lists: Container[bytes]
 ) -> tuple[dict[bytes, Use], list[bytes]]:
-    """Returns a transaction's uses by key, and the keys on which it contradicts itself.
+    """Summarizes what the transaction `number` read and wrote, by key.
 
-    `lists` has the keys that are lists; all others are registers.
+    Also returns the keys on which its reads contradict its own `steps`. `lists` has the keys that
+    are lists; all others are registers.
     """
     uses: dict[bytes, Use] = {}
     contradictory: list[bytes] = []
@@ -86,7 +87,7 @@ def _without_end(content: bytes, end: bytes) -> bytes | None:
 
 @dataclass(frozen=True, slots=True)
 class KeyUses:
-    """Everything that transactions did with one key."""
+    """The reads and writes of all transactions on one key."""
 
     key: bytes
     uses: Sequence[Use]

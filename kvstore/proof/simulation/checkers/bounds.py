@@ -27,7 +27,7 @@ While a disk stalls, a group receives at most one window of appends and some hea
 
 
 class BoundedHosts(Checker):
-    """Checks the bounds of a host: its requests, pending disk writes and cached logs.
+    """Checks that a node's admitted requests, pending disk writes and cached logs stay bounded.
 
     At the end of a run, with nothing in flight, all counts must be zero.
     """

@@ -30,7 +30,7 @@ _HOOKS: Final = ("on_start", "on_round", "on_send", "on_persisted", "on_crash", 
 
 
 class Node(Protocol):
-    """A running node, in the simulation or in a test."""
+    """The interface through which invariant checkers inspect a running node."""
 
     @property
     def replica_id(self) -> ReplicaId:
@@ -60,7 +60,7 @@ class Storage(Protocol):
 
 
 class Cluster(Protocol):
-    """A cluster, as checkers see it."""
+    """The interface through which invariant checkers inspect a cluster."""
 
     @property
     def nodes(self) -> Sequence[Node]:
@@ -128,7 +128,7 @@ class Change:
     kept: Index
     """The index up to which the log is unchanged since it was last seen, even across a restart."""
     entries: Sequence[Entry]
-    """The entries after index `kept`, whether appended or replacing earlier entries."""
+    """The entries after `unchanged_index`, whether appended or replacing earlier entries."""
     _status: Status | None = None
 
     @property
@@ -181,7 +181,7 @@ class _Known:
 
 
 class ReplicaWatch(Checker):
-    """Detects changes of replicas after each round of a node's work, and tells `checkers`."""
+    """Detects which replicas changed in each round of a node's work, and notifies `checkers`."""
 
     def __init__(self, checkers: Sequence[ReplicaChecker]) -> None:
         self._checkers: Final = checkers
@@ -197,7 +197,7 @@ class ReplicaWatch(Checker):
         """Reports each replica that changed since it was last seen."""
         of_node = self._known[node.replica_id]
         for group, replica in node.host.replicas.items():
-            # Most replicas are unchanged, so a View is built only for those that changed.
+            # Most replicas are unchanged, so a RaftState is built only for those that changed.
             seen = replica.core.glance() + replica.log.glance()
             known = of_node.get(group)
             if known is None or known.me != replica.me:
@@ -253,7 +253,7 @@ class Observers:
         }
 
     def tell(self, hook: str, *arguments: Any, nodes: Iterable[Storage] = ()) -> None:
-        """Calls `hook` on all checkers, which may inspect `nodes`.
+        """Calls the method named `hook` on all checkers, which may inspect `nodes`.
 
         Checkers read a node's log through the node's own code. Injected disk failures and bit rot
         are suspended meanwhile, so that they do not affect the checkers.
@@ -266,7 +266,7 @@ class Observers:
             node.files.is_watched = node.engine.is_watched = False
 
     def tell_of(self, node: Storage, hook: str, *arguments: Any) -> None:
-        """Calls `hook` on all checkers for an event of one node, which is the common case."""
+        """Calls the method named `hook` on all checkers, with `node` as the first argument."""
         files, engine = node.files, node.engine
         files.is_watched = engine.is_watched = True
         self._call(hook, (node, *arguments))
@@ -289,7 +289,7 @@ def _has_own(checker: object, name: str) -> bool:
 def rows_of(
     message: LeadershipRequest | LeadershipResponse,
 ) -> Iterator[tuple[GroupId, Term, MemberId]]:
-    """Yields the group, term and sender of each row of a message that covers many groups."""
+    """Yields the group, term and sender for each Raft group in a batched leadership check."""
     for at in range(0, len(message.numbers), ROW):
         sender, _to = message.member_epochs.get(at, (message.sender, message.to))
         yield GroupId(message.numbers[at]), Term(message.numbers[at + 1]), sender

@@ -43,6 +43,6 @@ class LetGoBeforeDeleted(ReplicaChecker):
             if group not in replicas and member in self._members[group][1]:
                 raise Violation(
                     "let go before deleted",
-                    f"member {member} gives up group {group}, whose members are"
+                    f"member {member} deletes its replica of group {group}, whose members are"
                     f" {sorted(self._members[group][1])}",
                 )

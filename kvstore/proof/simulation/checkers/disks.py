@@ -102,10 +102,10 @@ class _Witness:
 
 
 class DiskRecord(Checker):
-    """Keeps the DiskLog of every replica for other checkers, even while its node is down.
+    """Tracks which log entries each replica has on disk, even while its node is down.
 
-    The core trusts what its host says about the disk, and the host trusts its own bookkeeping. This
-    checker reads the records themselves, as the commit log has written and synced them.
+    The core trusts what its host says about the disk, and the host trusts its own bookkeeping. So
+    other checkers consult this one, which reads the records that the commit log wrote and synced.
     """
 
     def __init__(self) -> None:

@@ -139,7 +139,7 @@ class ConfigurationOverlap(ReplicaChecker):
 def do_overlap(one: Electorate, other: Electorate) -> bool:
     """Returns whether every quorum of `one` intersects every quorum of `other`.
 
-    A quorum contains a majority of each set in its electorate. So it suffices to find one set on
+    A quorum contains a majority of each of its voter sets. So it suffices to find one set on
     each side such that all their majorities intersect.
     """
     return any(_majorities_meet(first, second) for first in one for second in other)

@@ -80,14 +80,14 @@ class LogMatching(ReplicaChecker):
 
 @dataclass(slots=True)
 class _Committed:
-    """The committed entries of one group."""
+    """The terms of one group's committed entries, and how far each term advanced the commit."""
 
     terms: array[int] = field(default_factory=lambda: array("Q"))
     """By index - 1: the term of the entry."""
     seen_in: list[Term] = field(default_factory=list)
     """The terms in which the commit index was seen to advance, in ascending order."""
     up_to: list[Index] = field(default_factory=list)
-    """The commit index at the end of each term in `seen_in`."""
+    """The commit index at the end of each term in `commit_terms`."""
 
     def before(self, term: Term) -> Index:
         """Returns the highest commit index seen in terms below `term`."""

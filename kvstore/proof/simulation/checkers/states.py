@@ -75,8 +75,8 @@ class StateMachineSafety(ReplicaChecker):
             if known != seen:
                 raise Violation(
                     "state machine safety",
-                    f"{change.place} applied another entry {entry.index}, of term {entry.term},"
-                    f" than was applied elsewhere, of term {known[0]}",
+                    f"{change.place} applied another entry {entry.index}, of term {entry.term};"
+                    f" the entry applied elsewhere has term {known[0]}",
                 )
 
     def _check_state(self, node: MemberId, group: GroupId, state: PartitionState) -> None:

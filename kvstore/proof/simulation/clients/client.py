@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 _PREFIX: Final = b"key/"
 _PUT_UNTIL: Final = 0.45
+"""A uniform draw below this selects a put, then up to `_DELETE_UNTIL` a delete, else a get."""
 _DELETE_UNTIL: Final = 0.55
 _WITNESSED: Final = 0.5
 """Share of writes that another client reads as soon as they are acknowledged."""
@@ -76,7 +77,7 @@ class SimulatedClient(Machine):
             loop.spawn(self._work())
 
     def _new_session(self, *, knows_all: bool = False) -> Session:
-        """Returns a session with a new AsyncClient in the current process."""
+        """Returns a session with a new AsyncClient, which knows some or all nodes as endpoints."""
         open_client = partial(self.open_client, self._cluster, self._random, knows_all=knows_all)
         return Session(self.number, open_client(), self._journal, open_client)
 
@@ -88,7 +89,7 @@ class SimulatedClient(Machine):
 
     @property
     def session(self) -> Session:
-        """The session of the current process."""
+        """The current process's client, wrapped so that its operations are recorded."""
         if self._session is None:
             raise ValueError(f"{self.name} was not started")
         return self._session
@@ -111,6 +112,7 @@ class SimulatedClient(Machine):
     # The workers
 
     async def _work(self) -> None:
+        """Starts operations at random intervals, until the client is stopping."""
         random, load = self._random, self._load
         while True:
             await asyncio.sleep(random.expovariate(1 / load.think_s_mean))
@@ -136,6 +138,7 @@ class SimulatedClient(Machine):
         self._under_way -= 1
 
     async def _operate(self) -> None:
+        """Runs a get, put or delete of a random key."""
         random, load = self._random, self._load
         key = random.choice(self.keys)
         choice = random.random() * (_DELETE_UNTIL if load.only_writes else 1.0)
@@ -178,7 +181,7 @@ class SimulatedClient(Machine):
             self.loop.spawn(self._limited(self.operate(Kind.GET, key)))
 
     async def _operate_plainly(self, op: Kind, key: bytes, address: str) -> None:
-        """Runs one operation as a plain Get, Put or Delete RPC, without the client library."""
+        """Runs one operation as a Get, Put or Delete RPC to `address`, bypassing AsyncClient."""
         value, channel = self._value_for(op), self.open_channel(self._cluster, address)
         try:
             with self.session.asking(op, key, value) as answer:

@@ -85,6 +85,7 @@ class Guest(Machine):
             self.kernel.after(self._random.uniform(0.0, 5.0), partial(self._leave, loop))
 
     async def _live(self, loop: ProcessLoop) -> None:
+        """Runs several workload sessions on one new client, and then ends the process."""
         random = self._random
         open_client = partial(self.open_client, self._cluster, random)
         near_cache_bytes = random.choice((0, _NEAR_CACHE_BYTES))
@@ -114,6 +115,7 @@ class Guest(Machine):
             await asyncio.sleep(0)
 
     async def _work(self, session: Session) -> None:
+        """Runs a few steps of random workloads, and cancels some of them midway."""
         random, visits = self._random, self._visits
         for _ in range(random.randint(1, _STEPS_MAX)):
             await asyncio.sleep(random.expovariate(1 / visits.think_s_mean))

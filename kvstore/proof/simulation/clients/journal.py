@@ -32,7 +32,7 @@ Jumps = Sequence[tuple[int, float]]
 class Levels:
     """Checks that the state that served a read is fresh enough for the read's consistency level.
 
-    `slowest` is the rate of the slowest clock, which understates the age of a read the most.
+    `clock_rate_min` is the rate of the slowest clock, which understates the age of a read the most.
     """
 
     def __init__(self, slowest: float) -> None:
@@ -119,7 +119,10 @@ class RunJournal(Journal):
             self.end(operation, Answer(), None)
 
     def history(self, fastest: float, jumps: Jumps) -> History:
-        """Returns the history to be checked. `fastest` is the rate of the fastest clock."""
+        """Returns all operations for the history checker, plus a delete for each possible expiry.
+
+        The fastest clock's rate and the clock `jumps` determine how early a TTL can expire.
+        """
         return History([*self.operations, *ends_of(self._expirer, fastest, jumps)])
 
     def _note(self, kind: str, operation: Operation, value: bytes | None, *more: str) -> None:

@@ -42,7 +42,7 @@ class Keeper(Machine):
         """By test user: the meta group's term when the last permission change was acknowledged."""
         self._late_s = LATE_S / min([1.0, *cluster.shape.clock_rates.values()])
         self.is_stopping = False
-        """When set, the keeper makes no more changes."""
+        """When set, no more permissions are changed."""
 
     def caller(self) -> Caller:
         """Returns the identity that this machine presents: it uses a member node's certificate."""
@@ -50,12 +50,12 @@ class Keeper(Machine):
         return Caller(f"{self.name}:1", node=node)
 
     def start(self) -> None:
-        """Creates the users, and starts changing them."""
+        """Creates the users and starts changing their permissions, if auth is on."""
         if self._cluster.shape.is_guarded:
             self.new_process().spawn(self._keep())
 
     def left(self, healthy: list[str]) -> Iterator[str]:
-        """Yields what must still happen after the faults have ended."""
+        """Yields a message for each `healthy` node that lacks the newest changes to users."""
         if not self._cluster.shape.is_guarded:
             return
         nodes = [node for node in self._cluster.nodes if node.name in healthy]
@@ -77,6 +77,7 @@ class Keeper(Machine):
         )
 
     async def _receive(self, users: Users, visitor: Visitor) -> None:
+        """Creates `user`, starts its requests, and keeps revoking and restoring its permission."""
         await insist(partial(introduce, users, visitor))
         self._note(visitor)
         if self.loop is not None:
@@ -93,6 +94,7 @@ class Keeper(Machine):
         self.note("users", visitor.name, str(visitor.may))
 
     async def _visit(self, visitor: Visitor) -> None:
+        """Keeps sending requests as `user`, with a new client whenever its token changes."""
         while not self.is_stopping:
             token = visitor.token
             client = self.open_client(self._cluster, self._random, token=token)
@@ -102,7 +104,7 @@ class Keeper(Machine):
                     reaches = partial(self._reaches, self._terms[visitor.name])
                     await visit(client, visitor, self._random, reaches, self._late_s)
 
-    # What the keeper observes from outside the cluster
+    # Observations from outside the cluster
 
     def _meta_leader(self) -> SimulatedNode | None:
         led = [

@@ -23,7 +23,10 @@ _MAP: Final = "the cluster's map"
 
 
 class Prober(SimulatedClient):
-    """Writes and reads in every partition with a majority, and reads back the clients' data."""
+    """The client that checks liveness after the faults have ended.
+
+    It writes and reads in every partition with a majority, and reads back the other clients' data.
+    """
 
     def __init__(
         self,

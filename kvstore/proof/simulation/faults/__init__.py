@@ -22,6 +22,7 @@ from kvstore.proof.simulation.shape import Guests, Profile
 
 
 def _kinds_of(*profiles: str) -> tuple[str, ...]:
+    """Returns the names of the kinds of fault that are declared for any of `profiles`."""
     names = [name for each in profiles for name, kind in KINDS.items() if each in kind.profiles]
     return tuple(dict.fromkeys(names))
 

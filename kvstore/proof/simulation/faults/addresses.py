@@ -18,7 +18,7 @@ _PORTS: Final = (8000, 9000)
 
 @fault("new address", "crashes", lasts=3.0)
 def new_address(scene: Scene) -> Undo | None:
-    """Moves a node to an address that nobody knows."""
+    """Restarts a node at an address that its peers do not know."""
     movable = _movable(scene)
     if not movable:
         return None

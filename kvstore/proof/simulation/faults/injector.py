@@ -56,6 +56,7 @@ class Injector:
             self._next = self._cluster.kernel.after(delay_s, self._draw)
 
     def _draw(self) -> None:
+        """Schedules a random fault within a burst of load, and schedules the next draw."""
         random, kernel = self._random, self._cluster.kernel
         self._next = kernel.after(random.expovariate(1 / self._interval_s), self._draw)
         (name,) = random.choices(self._names, weights=[KINDS[each].weight for each in self._names])
@@ -122,6 +123,7 @@ class Injector:
         return healthy
 
     def _choose_healthy(self) -> list[str]:
+        """Chooses the nodes that are available after the fault phase: at least a majority."""
         cluster, soundness = self._cluster, self._cluster.soundness
         unsound = soundness.unsound()
         machines = {name: node for name, node in cluster.machines.items() if node.is_member}

@@ -89,7 +89,7 @@ def full_disk(scene: Scene) -> Undo | None:
 
 @fault("bit rot", "disk", weight=0.2)
 def bit_rot(scene: Scene) -> Undo | None:
-    """Corrupts the engine or the log.
+    """Corrupts a key in a node's engine, or flips a bit in its commit log.
 
     The last log segment is spared, because rot there cannot be told from a torn write.
     """

@@ -20,7 +20,7 @@ _KEPT_MIN = 2
 
 @fault("move", "moves", weight=12.0)
 def move(scene: Scene) -> Undo | None:
-    """Replaces, adds or removes one member of a partition."""
+    """Proposes to replace, add or remove one replica of a partition, or to cancel such a move."""
     for node in scene.nodes(State.RUNNING):
         if not node.is_up or not node.host.replicas[META_GROUP].is_leader:
             continue

@@ -65,7 +65,7 @@ def _worsen(scene: Scene, *, slowness: float, loss: float) -> Undo | None:
 
 @fault("reset", "network")
 def reset(scene: Scene) -> Undo | None:
-    """Resets a connection."""
+    """Resets a random connection of a client or a node."""
     machines = [*scene.clients, *scene.cluster.machines.values()]
     channels = [channel for machine in machines for channel in machine.channels]
     if not channels:

@@ -8,7 +8,9 @@ from kvstore.proof.simulation.faults.scene import Scene, Undo, both_ways, cut, f
 from kvstore.proof.simulation.runtime.machine import State
 
 _GONE_FOR_GOOD: Final = 0.2
+"""Share of wiped nodes that never come back."""
 _PLAIN: Final = 0.5
+"""The probability that a wiped node restarts without the `rejoin` setting, where that is safe."""
 
 
 @fault("kill", "crashes", lasts=0.3, weight=2.0)
@@ -80,7 +82,7 @@ def wipe(scene: Scene) -> Undo | None:
 @fault("long pause", "pauses", lasts=2.0)
 @fault("short pause", "pauses", lasts=0.2)
 def pause(scene: Scene) -> Undo | None:
-    """Pauses a node."""
+    """Pauses a random node's process, like SIGSTOP."""
     node = scene.a_node(State.RUNNING)
     if node is None:
         return None
@@ -90,7 +92,7 @@ def pause(scene: Scene) -> Undo | None:
 
 @fault("pause leader", "pauses", lasts=1.5)
 def pause_leader(scene: Scene) -> Undo | None:
-    """Pauses a leader."""
+    """Pauses the process of a node that leads a partition, like SIGSTOP."""
     node = scene.a_leader()
     if node is None:
         return None

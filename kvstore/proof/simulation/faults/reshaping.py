@@ -19,7 +19,7 @@ _DOWN_S: Final = (0.1, 2.0)
 
 @fault("join", "elastic", weight=3.0)
 def join(scene: Scene) -> Undo | None:
-    """Adds a new node."""
+    """Starts a new node that joins the cluster, unless the cluster is already large."""
     cluster = scene.cluster
     count = sum(node.state is not State.LOST for node in cluster.machines.values())
     is_full = count >= max(_NODES_MAX, cluster.shape.nodes + 1)

@@ -1,4 +1,4 @@
-"""The `fault` decorator, and the Scene on which faults act."""
+"""The `fault` decorator, and the context that every fault function receives."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Inject = Callable[["Scene"], Undo | None]
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """A kind of fault."""
+    """A kind of fault: the function that injects it, and how often and how long it occurs."""
 
     inject: Inject
     profiles: tuple[str, ...]
@@ -40,7 +40,11 @@ KINDS: Final[dict[str, Kind]] = {}
 def fault(
     name: str, *profiles: str, lasts: float = 1.0, weight: float = 1.0
 ) -> Callable[[Inject], Inject]:
-    """Registers the decorated function as a kind of fault."""
+    """Registers the decorated function as the fault `name`, which occurs in `profiles`.
+
+    `duration` is its mean duration in maximum election timeouts, and `weight` its relative
+    frequency.
+    """
 
     def declare(inject: Inject) -> Inject:
         KINDS[name] = Kind(inject, profiles, lasts, weight)
@@ -51,7 +55,7 @@ def fault(
 
 @dataclass(frozen=True, slots=True)
 class Scene:
-    """The cluster and clients on which faults act."""
+    """The cluster and the clients on which faults act, and the faults' random source."""
 
     cluster: Cluster
     clients: list[SimulatedClient]

@@ -25,7 +25,7 @@ _THINK_S_MEAN: Final = 0.15
 
 @dataclass(slots=True)
 class Write:
-    """One put, or one transaction over several keys."""
+    """One put or transaction of a recovery run, and what is known about its outcome."""
 
     keys: list[bytes]
     era: int
@@ -38,7 +38,7 @@ class Write:
 
 
 class Ledger:
-    """The writes of a run, and the checks of what a recovery must keep."""
+    """Writes unique keys during a recovery run, and checks which of them must have survived."""
 
     def __init__(self, partitions: int, random: Random) -> None:
         self._partitions = partitions
@@ -71,7 +71,7 @@ class Ledger:
         write.is_acknowledged = True
 
     def note_survivors(self, survivors: Iterable[SimulatedNode]) -> None:
-        """Notes the acknowledged puts that are in the log or the state of a running survivor."""
+        """Sets `must_survive` on the acknowledged puts that a survivor has logged or applied."""
         for node in survivors:
             for write in self.writes:
                 if write.is_acknowledged and write.receipts:

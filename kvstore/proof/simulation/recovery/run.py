@@ -61,13 +61,16 @@ def play(kernel: Kernel, script: Callable[[], object]) -> Exception | None:
 
 
 def run_recovery(seed: int, profile: Profile, trace_file: TextIO | None = None) -> Report:
-    """Runs one seed to its end or its first violation. A process can run only one at a time."""
+    """Simulates a disaster and its recovery for one seed, to the end or the first violation.
+
+    A process can run only one seed at a time.
+    """
     with collected():
         return RecoveryRun(seed, profile, Trace(trace_file)).report()
 
 
 class RecoveryRun:
-    """The scenario of one seed. Everything in it is determined by `seed` and `profile`."""
+    """One simulated disaster and its recovery, entirely determined by `seed` and `profile`."""
 
     def __init__(self, seed: int, profile: Profile, trace: Trace) -> None:
         self._seed, self._profile = seed, profile
@@ -120,6 +123,7 @@ class RecoveryRun:
     # Disasters
 
     def _roll_back(self, witness: _Witness) -> None:
+        """Copies all volumes, lets writes continue, and restarts all nodes from the copies."""
         stage, ledger = self._stage, self._ledger
         self._faults["rolled back"] += 1
         for write in ledger.writes:
@@ -235,6 +239,7 @@ class RecoveryRun:
             stage.wait_until_whole()
 
     def _judge(self, client: AsyncClient[bytes]) -> None:
+        """Checks that only announced losses occurred, and that all replicas are equal."""
         stage = self._stage
         stage.pass_time(self._shape.load.timeout_s)  # until the last writes have ended
 
@@ -250,7 +255,7 @@ class RecoveryRun:
 
 
 class _Witness:
-    """Keeps a cursor, a session token and a near cache from before the disaster."""
+    """A client with a watch cursor, a session token and a near cache from before the disaster."""
 
     def __init__(self, stage: Stage) -> None:
         self._stage = stage
@@ -294,8 +299,8 @@ class _Witness:
             raise Violation("revisions grow", f"{revision} follows {highest_revision}")
         with suppress(InvalidArgument):
             await fresh.merge_token(self._token, timeout_s=TIMEOUT_S)
-            raise Violation("old tokens fail", "a session token of before was accepted")
+            raise Violation("old tokens fail", "a token from before the recovery was accepted")
         with suppress(HistoryGone):
             async with fresh.watch(cursor=self._cursor, timeout_s=TIMEOUT_S) as changes:
                 await changes.take(wait_s=10.0)
-            raise Violation("old cursors fail", "a watch went on from a cursor of before")
+            raise Violation("old cursors fail", "a cursor from before the recovery was accepted")

@@ -29,7 +29,10 @@ _POLL_S: Final = 0.1
 
 
 class Stage:
-    """Runs the nodes of `shape`. Each method lets virtual time pass until its action is done."""
+    """Lets a script control a simulated cluster, an application and `kvstore recover`.
+
+    Each method lets virtual time pass until its action is done.
+    """
 
     def __init__(self, kernel: Kernel, shape: Shape) -> None:
         self.kernel: Final = kernel
@@ -54,7 +57,7 @@ class Stage:
         self.kernel.run_until(self.kernel.now_ns + int(seconds * NS_PER_S))
 
     def wait(self, what: str, holds: Callable[[], bool]) -> None:
-        """Waits for a condition. Raises Violation after TIMEOUT_S."""
+        """Runs until `condition` holds. After TIMEOUT_S, raises a Violation that names `what`."""
         deadline_s = self.cluster.now_s + TIMEOUT_S
         while not holds():
             if self.cluster.now_s > deadline_s:

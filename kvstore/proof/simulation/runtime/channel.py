@@ -44,12 +44,12 @@ class Connection:
         self.calls: dict[int, asyncio.Future[Answered]] = {}
         """The calls in flight, by number."""
         self.callers: dict[Any, Any] = {}
-        """The server's per-connection state about the caller, as in `ServedCall`."""
+        """The server's cache of the caller's identity on this connection."""
         self.is_broken = False
 
 
 class SimulatedChannel:
-    """Implements `Channel` over the simulated network."""
+    """A client's RPC channel to one address. Implements `Channel` over the simulated network."""
 
     def __init__(
         self,
@@ -128,7 +128,7 @@ class SimulatedChannel:
         self._loop.call_later(CONNECT_TIMEOUT_S, self._fail, attempt)
 
     def _knock(self, attempt: int) -> None:
-        """Handles a connection request at the target. The OS accepts even for a paused process."""
+        """Accepts or refuses a connection at the target, whose OS accepts even during a pause."""
         if not self._directory.is_on(self._target):
             return  # A machine without power does not reply.
         server = self._directory.server_on(self._target)

@@ -81,6 +81,8 @@ class _NameChange:
 
 @dataclass(slots=True)
 class _Folder:
+    """A directory: its visible entries, its durable entries, and the unsynced changes."""
+
     names: dict[str, _Node] = field(default_factory=dict)
     durable: dict[str, _Node] = field(default_factory=dict)
     waiting: list[_NameChange] = field(default_factory=list)
@@ -92,6 +94,8 @@ class _Folder:
 
 @dataclass(slots=True)
 class _Fault:
+    """An I/O error that hits `operation` after `after` more successful calls."""
+
     operation: str
     after: int
     error: int
@@ -367,7 +371,7 @@ class MemoryFileSystem:
 
 
 class MemoryFile:
-    """Implements `File` for a MemoryFileSystem."""
+    """An open file of a MemoryFileSystem. Implements `File`."""
 
     def __init__(self, files: MemoryFileSystem, node: _Node, path: str) -> None:
         self._files = files
@@ -450,7 +454,7 @@ class MemoryFile:
 
 
 class MemoryLock:
-    """Implements `Lock` for a MemoryFileSystem."""
+    """A held file lock of a MemoryFileSystem. Implements `Lock`."""
 
     def __init__(self, files: MemoryFileSystem, path: str) -> None:
         self._files = files

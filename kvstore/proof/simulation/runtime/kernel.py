@@ -33,7 +33,7 @@ class Process(Protocol):
 
 
 class Due:
-    """A scheduled event."""
+    """The base class of the events in the simulation's queue: timers and process callbacks."""
 
     __slots__ = ()
 
@@ -74,7 +74,7 @@ class Kernel:
         """The first violation, which ends the run."""
         self.trace: Final = trace
         self.processes: Final[list[Process]] = []
-        """All processes that were ever started, for `end`."""
+        """All processes that were ever started, for `shut_down`."""
         self._seed = seed
         self._order = 0
         self._ready: deque[Due] = deque()
@@ -99,7 +99,7 @@ class Kernel:
     # Scheduling
 
     def at(self, when_ns: int, due: Due) -> None:
-        """Schedules `due` for `when_ns`, or for now if that time has passed."""
+        """Schedules `event` for `when_ns`, or for now if that time has passed."""
         self._order += 1
         when_ns = max(when_ns, self.now_ns)
         heappush(self._timers, (when_ns, self._order, due))

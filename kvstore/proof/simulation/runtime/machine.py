@@ -51,7 +51,7 @@ class Reachable(Directory, Protocol):
 
     @property
     def client_timeout_s(self) -> float:
-        """The timeout of clients."""
+        """The default timeout of a client operation."""
         ...
 
 
@@ -72,7 +72,7 @@ class Machine:
         """The channels that the process has opened."""
 
     def note(self, kind: str, *fields: Field) -> None:
-        """Records an event of this machine in the trace."""
+        """Records an event of this machine in the trace, where it counts towards the hash."""
         self.kernel.trace.note(self.kernel.now_ns, kind, (self.name, *fields))
 
     def say(self, kind: str, *fields: Field) -> None:
@@ -86,7 +86,7 @@ class Machine:
         return _START_S if self.loop is None else self.loop.time()
 
     def boot_us(self) -> int:
-        """Returns the boot time.
+        """Returns the time since boot, in microseconds.
 
         Leases depend on its rate, so this clock drifts but never jumps.
         """

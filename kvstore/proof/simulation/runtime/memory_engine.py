@@ -45,7 +45,7 @@ class MemoryBatch:
 
 
 class MemoryView:
-    """Implements `EngineView` by copying the key range."""
+    """A point-in-time snapshot of a key range. Implements `EngineView` by copying the range."""
 
     def __init__(self, engine: MemoryEngine, start: bytes, end: bytes) -> None:
         self._engine = engine
@@ -96,7 +96,7 @@ class MemoryEngine:
         """While set, reads ignore bit rot, because a checker is reading."""
 
     def rot(self, place: int) -> bool:
-        """Corrupts one flushed key, chosen by `place`, until that key is written again.
+        """Corrupts one flushed key, selected by `choice`, until that key is written again.
 
         Returns False if there is no such key.
         """

@@ -49,7 +49,7 @@ class Conditions:
 
 @dataclass(slots=True)
 class LinkState:
-    """One link and its faults."""
+    """The delay and the current faults of the link from one machine to another."""
 
     distance_s: float = 0.0
     """A fixed extra delay. It is not a fault: routes differ, even between the two directions."""
@@ -120,14 +120,14 @@ class Network:
             self._kernel.after(delay_s, lambda each=each: self._arrive(state, each))  # type: ignore[misc]
 
     def worsen(self, link: Link, slowness: float, loss: float) -> None:
-        """Makes a link slower and lossier, until `mend` is called with the same arguments."""
+        """Makes a link slower and lossier, until `restore` gets the same arguments."""
         state = self.link(*link)
         state.slowness *= slowness
         state.loss += loss
         state.changed_ns = self._kernel.now_ns
 
     def mend(self, link: Link, slowness: float, loss: float) -> None:
-        """Undoes a call of `worsen`."""
+        """Undoes a call of `degrade` with the same arguments."""
         state = self.link(*link)
         state.slowness /= slowness
         state.loss -= loss
@@ -168,9 +168,9 @@ class Network:
     def send_on_stream(
         self, source: str, target: str, deliver: Deliver, give_up: Deliver | None = None
     ) -> None:
-        """Sends a stream packet.
+        """Sends a packet of a client connection, and calls `deliver` when it arrives.
 
-        If delivery takes too long, the packet is dropped and `give_up` is called, if given.
+        If delivery takes too long, the packet is dropped and `on_timeout` is called, if given.
         """
         if source == target:
             self._kernel.after(_LOOPBACK_S, deliver)

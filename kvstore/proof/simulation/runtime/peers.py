@@ -39,7 +39,7 @@ class Directory(Protocol):
 
 
 class SimulatedLinks:
-    """Implements `PeerLinks` for one process of a simulated node."""
+    """Sends a simulated node's message batches to its peers. Implements `PeerLinks`."""
 
     def __init__(
         self,
@@ -130,7 +130,7 @@ class SimulatedLinks:
         self.is_closed = True
 
     def _arrive(self, to: ReplicaId, stream: int, target: str, data: bytes) -> None:
-        """Handles a message batch at the target machine. Its process gets it when it next runs."""
+        """Delivers a message batch at the target machine. Its process gets it when it next runs."""
         server = self._directory.server_on(target)
         if server is None:
             if len(self._ways.get(to, ())) > 1:
@@ -148,7 +148,7 @@ class SimulatedLinks:
         server.loop.deliver(take)
 
     def _broke(self, to: ReplicaId, stream: int, refusal: CallFailed | None = None) -> None:
-        """Handles a refused or failed stream: the next address is tried after a backoff."""
+        """Replaces a refused or failed stream: the peer's next address is tried after a backoff."""
         if self._streams.get(to) == stream and not self._loop.is_dead and not self.is_closed:
             self._tries[to] += 1
             self._cut_since_s.pop(to, None)

@@ -200,7 +200,7 @@ class ProcessLoop:
         name: str | None = None,
         context: Context | None = None,
     ) -> asyncio.Task[T]:
-        """Starts a task, and keeps a reference to it for `bury`."""
+        """Starts a task, and keeps a reference to it for `dispose`."""
         task: asyncio.Task[T] = _new_task(coro, loop=self, name=name, context=context)
         self._tasks.append(task)
         if len(self._tasks) >= self._prune_at:

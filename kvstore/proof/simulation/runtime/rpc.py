@@ -40,7 +40,7 @@ class Shown:
 
 
 class Context:
-    """The part of ServedCall that handlers use."""
+    """The deadline, caller and responses of one RPC: the part of ServedCall that handlers use."""
 
     __slots__ = ("_deadline_s", "_loop", "_peer", "_shown", "callers", "end", "written")
 
@@ -156,7 +156,7 @@ def _until_the_end() -> Generator[None, None, None]:
 
 
 class SimulatedServer:
-    """Implements `Server` for one process of a simulated node."""
+    """The RPC server of a simulated node, which runs the real handlers. Implements `Server`."""
 
     def __init__(self, loop: ProcessLoop, machine: str) -> None:
         self.loop: Final = loop
@@ -218,10 +218,10 @@ class SimulatedServer:
         shown: Shown,
         callers: dict[Any, Any],
     ) -> None:
-        """Starts a unary call, and passes its result to `answer` unless the call is cancelled.
+        """Starts a unary call, and passes its result to `respond` unless the call is cancelled.
 
-        Must be called on this server's loop. `call` identifies the call for `cancel`. `shown` has
-        the client's credentials, and `callers` is the connection's cache of client identities.
+        Must be called on this server's loop. `call` identifies the call for `cancel`, and `callers`
+        is the connection's cache of client identities.
         """
         if not self.is_open:
             answer(CallFailed(Code.UNAVAILABLE, "the server is stopping"))

@@ -28,7 +28,7 @@ _FREQUENT: Final = frozenset({"round", "send", "receive", "persisted", "call", "
 
 
 class Event(NamedTuple):
-    """One event. `fields` distinguishes it from other events of its kind."""
+    """One event in a run's trace. `fields` distinguishes it from other events of its kind."""
 
     now_ns: int
     kind: str
@@ -40,7 +40,7 @@ class Event(NamedTuple):
 
 
 class Trace:
-    """The events of one run."""
+    """Hashes the events of one run, keeps the latest ones, and optionally writes all to a file."""
 
     __slots__ = ("_digest", "_digested", "_digested_at_once", "_file", "_recent", "_undigested")
 
@@ -129,7 +129,7 @@ class Failure:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The result of one seed."""
+    """The result of simulating one seed: its trace hash, its counts, and any failure."""
 
     seed: int
     profile: str

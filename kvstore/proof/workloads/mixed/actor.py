@@ -51,7 +51,7 @@ class Actor:
         return feature in self.features and self.random.random() < share
 
     def some_keys(self, most: int) -> list[bytes]:
-        """Returns the key assigned to this actor, and up to `most` others from any partitions."""
+        """Returns the key assigned to this actor, and up to `others_max` random other keys."""
         random = self.random
         others = [
             random.choice(self.space.keys if random.random() < _OTHER_KEY else self.hot)
@@ -60,7 +60,7 @@ class Actor:
         return list(dict.fromkeys([self.key, *others]))
 
     def with_fence(self, call: Call, fence: Fence | None) -> Call:
-        """Marks `call` as one whose writes carry `fence`."""
+        """Records in `call` that its writes carry the fencing token `fence`, and returns `call`."""
         if fence is not None:
             call.fence, call.feature_level = fence, self.space.feature_level
         return call
@@ -87,7 +87,10 @@ class Actor:
                     raise Violation("fences", detail) from fenced
 
     def found(self, keys: Sequence[bytes], records: Mapping[bytes, Record | None]) -> list[Access]:
-        """Returns the reads of a call that asked for `keys` and got `records`."""
+        """Returns the history's reads for a call that requested `keys` and received `records`.
+
+        Also remembers them in `last_reads`.
+        """
         reads = []
         for key in dict.fromkeys([*keys, *records]):
             record = records.get(key)
@@ -98,7 +101,7 @@ class Actor:
 
 
 async def together(*works: Awaitable[None]) -> None:
-    """Runs `works` concurrently. A KVStoreError ends only that task; the history records it."""
+    """Runs `tasks` concurrently. A KVStoreError ends only that task; the history records it."""
     for ending in await asyncio.gather(*works, return_exceptions=True):
         if ending is not None and not isinstance(ending, KVStoreError):
             raise ending

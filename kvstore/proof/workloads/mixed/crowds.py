@@ -1,4 +1,4 @@
-"""The starvation workload: a crowd of clients keeps one key busy, and others must progress.
+"""The contention workload: a crowd of clients keeps one key busy, and others must not starve.
 
 The limits hold only on a healthy cluster with idle processors, so this load runs in simulation.
 """
@@ -33,7 +33,7 @@ Use = Callable[[Actor], Awaitable[None]]
 
 
 class Crowds(Mixed):
-    """The starvation workload: a crowd of clients keeps one key busy.
+    """Checks that no caller starves while a crowd of clients keeps one key busy.
 
     Each call of `step` runs one crowd, and the calls must not overlap.
     """

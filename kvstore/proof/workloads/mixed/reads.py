@@ -41,7 +41,10 @@ def _call_at(level: Level, *features: Feature) -> Call:
 
 
 async def read_key(actor: Actor, *also: Feature, level: Level = Consistency.LINEARIZABLE) -> None:
-    """Reads the actor's key by one of the client's methods, perhaps with other keys."""
+    """Reads the actor's key with `get`, `read` or `get_many_records`, chosen at random.
+
+    The call is recorded as also using `extra_features`.
+    """
     client, key, way = actor.client, actor.key, actor.random.random()
     if level != Consistency.LINEARIZABLE and client.near_cache_status() is not None:
         also = (*also, Feature.NEAR_CACHE)

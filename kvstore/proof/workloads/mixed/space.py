@@ -16,7 +16,7 @@ _FENCES_KEPT: Final = 3
 
 
 class Space:
-    """Twenty keys under four hash tags, and one lock."""
+    """What all clients of the mixed workload share: twenty keys in four hash tags, and a lock."""
 
     def __init__(self, prefix: bytes) -> None:
         self.prefix: Final = prefix + b"data/"

@@ -1,4 +1,4 @@
-"""Transactions in each of the client's forms: `transaction`, `begin` and `run`."""
+"""Transactions through each of the client's APIs: transaction(), begin() and run()."""
 
 from __future__ import annotations
 
@@ -53,7 +53,10 @@ async def _overtake(actor: Actor, key: bytes, feature: Feature) -> None:
 
 
 async def perform(actor: Actor, feature: Feature, accesses: list[Access]) -> None:
-    """Runs a transaction of `accesses`, in a randomly chosen form."""
+    """Runs `accesses` as one transaction, through a random one of the client's transaction APIs.
+
+    `feature` is the kind of transaction, such as fenced or read-only.
+    """
     call = Call(accesses=accesses, is_spread=actor.space.is_spread(each.key for each in accesses))
     features = [Feature.CROSS_PARTITION if call.is_spread else Feature.TRANSACTION]
     if feature not in (Feature.CROSS_PARTITION, Feature.TRANSACTION):
@@ -113,28 +116,29 @@ async def _body(call: Call, transaction: AsyncTransaction[bytes]) -> None:
 
 
 async def begin(actor: Actor, call: Call, body: Body) -> None:
-    """Runs `body` once, in a `begin` block."""
+    """Runs `body` as one transaction attempt, with `AsyncClient.begin` and the fence of `call`."""
     async with actor.client.begin(fence=call.fence) as transaction:
         try:
             await body(transaction)
         except (ConditionFailed, NotANumber) as problem:
-            # Unlike `run`, the block does not confirm the reads that led to its error.
+            # Unlike `client.run`, the block does not confirm the reads that led to its error.
             raise TransactionConflict(str(problem)) from problem
 
 
 async def run(actor: Actor, call: Call, body: Body) -> None:
-    """Runs `body` until it commits."""
+    """Runs `body` until it commits, with `AsyncClient.run` and the fence of `call`."""
     try:
         await actor.client.run(body, fence=call.fence)
     except InvalidArgument as problem:
         if Feature.EXPLICIT_COMMIT not in call.features:
             raise
-        # `run` refuses an explicit commit in its function, which guarantees that nothing was
-        # applied.
+        # `client.run` refuses an explicit commit in its function, which guarantees that nothing
+        # was applied.
         raise TransactionConflict(str(problem)) from problem
 
 
 async def _compare_and_do(actor: Actor, call: Call) -> None:
+    """Runs `call` with `AsyncClient.transaction`, sometimes guarded by a comparison."""
     accesses = list(call.accesses)
     compare = []
     if actor.uses(Feature.CONDITION, 0.5):

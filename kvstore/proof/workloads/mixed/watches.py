@@ -63,9 +63,10 @@ async def _take_for(changes: AsyncWatch[bytes], seconds: float) -> list[Change[b
 
 
 class ReferenceRecorder:
-    """Records the change stream of all keys in parts.
+    """Records the complete change stream, against which the history checker verifies all calls.
 
-    Any client can record the next part, so the recording continues when a client dies.
+    It is recorded in parts. Any client can record the next part, so the recording continues when a
+    client dies.
     """
 
     def __init__(self, space: Space) -> None:

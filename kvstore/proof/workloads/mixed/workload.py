@@ -77,7 +77,7 @@ USES: Final[dict[Feature, Callable[[Actor], Awaitable[None]]]] = {
     Feature.SNAPSHOT: snapshots.read_snapshot,
     Feature.CLUSTER_BACKUP: snapshots.back_up_cluster,
 }
-"""How an actor uses each feature."""
+"""For each feature, the function with which an actor exercises it."""
 
 _WRITERS: Final = (Feature.PUT, Feature.TTL, Feature.CROSS_PARTITION, Feature.CROSS_PARTITION)
 """The features that write. Each phase enables one, so that readers have changes to see."""
@@ -101,7 +101,7 @@ class Mixed(Workload):
     is_spread = True
 
     def __init__(self, prefix: bytes, always: Sequence[Feature] = ()) -> None:
-        """`always` lists the features that are enabled in every phase."""
+        """`required_features` are enabled in every phase."""
         super().__init__(prefix)
         self._always = always
         self._space = Space(self._prefix)

@@ -38,8 +38,8 @@ it from any sum.
 def draw_action(actor: Actor, *, is_named: bool = False) -> Action:
     """Draws one of the enabled kinds of write.
 
-    With `is_named`, draws only kinds with a unique operand, so that the change stream reveals which
-    call made the write.
+    With `is_unique`, draws only kinds with a unique operand, so that the change stream reveals
+    which call made the write.
     """
     actions = [
         action
@@ -117,7 +117,10 @@ def note_result(access: Access, result: object) -> None:
 
 
 async def write(actor: Actor, access: Access, fence: Fence | None = None, *also: Feature) -> None:
-    """Performs one write."""
+    """Performs the write `access`, optionally fenced, and records it in the history.
+
+    The call is recorded as also using `extra_features`.
+    """
     fenced = () if fence is None else (Feature.FENCE,)
     call = actor.with_fence(Call((*features_of([access]), *fenced, *also), [access]), fence)
     with actor.calling(call):
@@ -126,7 +129,7 @@ async def write(actor: Actor, access: Access, fence: Fence | None = None, *also:
 
 
 async def write_key(actor: Actor, action: Action) -> None:
-    """Writes the actor's key."""
+    """Applies a write of the kind `action` to the actor's key."""
     await write(actor, draw_write(actor, action, actor.key))
 
 

@@ -1,1 +1,1 @@
-"""The process that runs scripts. It imports no client, and knows only its two pipes."""
+"""The process that runs Lua scripts. It has no kvstore client, only two pipes to the gateway."""

@@ -34,7 +34,10 @@ def limit_cpu_time(seconds: float) -> None:
 
 
 def main(cpu_s_max: float) -> None:
-    """Gives each script a new interpreter, which is prepared while the worker would be idle."""
+    """Runs scripts from the gateway in a loop, each with `cpu_s_max` of CPU time.
+
+    Each script gets a new Lua state, which is prepared while the worker would be idle.
+    """
     interpreter = Interpreter()
     confine()
     while True:

@@ -1,4 +1,4 @@
-"""The library `cjson`, on Python's json."""
+"""The Lua library `cjson`, implemented with Python's json module."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _SWITCHES: Final = {b"on": True, b"off": False}
 
 
 class Json:
-    """The library with the settings of one script. `null` is the value of `cjson.null`."""
+    """The Lua library `cjson`, with one script's settings. `null` is the value of `cjson.null`."""
 
     def __init__(self, null: Any) -> None:
         self._null = null

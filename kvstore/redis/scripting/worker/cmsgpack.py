@@ -1,4 +1,4 @@
-"""The library `cmsgpack`, on the package msgpack."""
+"""The Lua library `cmsgpack`, implemented with the msgpack package."""
 
 from __future__ import annotations
 

@@ -47,7 +47,7 @@ def _new_runtime() -> Any:
 
 @lru_cache(maxsize=64)
 def _compile(source: bytes, name: bytes) -> tuple[bytes | None, bytes | None]:
-    """Returns the bytecode, or the compiler's message."""
+    """Compiles Lua `source`. Returns the bytecode and None, or None and the compiler's message."""
     code, problem = _new_runtime().execute(_COMPILE, source, name)
     return code, problem
 
@@ -56,7 +56,7 @@ _SANDBOX: Final = _compile(Path(__file__).with_name("sandbox.lua").read_bytes(),
 
 
 class Interpreter:
-    """Runs a script. Nothing that the script changes survives `reset`."""
+    """Runs a Lua script in a sandbox. Nothing that the script changes survives `reset`."""
 
     def __init__(self) -> None:
         self.reset()
@@ -85,7 +85,8 @@ class Interpreter:
     def run(
         self, source: bytes, keys: list[bytes] | None, arguments: list[bytes] | None
     ) -> tuple[Any, ...]:
-        """Runs a script, and returns the final message for the gateway.
+        """Runs a script, and returns the final message for the gateway. If `keys` is None, only
+        compiles it.
 
         Raises MemoryError beyond the memory limit.
         """

@@ -13,14 +13,19 @@ _INT_MIN: Final = -(1 << 63)
 
 
 class Results:
-    """Reads tables with `rawget`, so no code of the script runs after it has returned."""
+    """Converts the Lua value that a script returns to plain Python data for the gateway.
+
+    Tables are read with `rawget`, so no code of the script runs after it has returned.
+    """
 
     def __init__(self, rawget: Callable[[Any, Any], Any], protocol: int) -> None:
         self._rawget = rawget
         self._protocol = protocol
 
     def plain(self, value: Any, depth: int = 0) -> Any:
-        """Truncates numbers, and ends arrays at their first nil, as Redis does."""
+        """Converts a Lua value as Redis does: numbers are truncated, and arrays end at their first
+        nil.
+        """
         if depth > REPLY_DEPTH_MAX:
             return b"err", b"ERR reached lua stack limit"
         if isinstance(value, bytes):

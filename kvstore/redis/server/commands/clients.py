@@ -169,7 +169,7 @@ def _describe(session: Session) -> bytes:
 
 
 def _peers(session: Session) -> list[Session]:
-    """Returns the connections that `session` may see, including itself."""
+    """Returns the connections that are logged in with the same token as `session`, including it."""
     return [each for each in session.shared.sessions.values() if each.login is session.login]
 
 
