@@ -210,6 +210,6 @@ class Admission:
         return SectionResult(
             Status.OVERLOADED,
             detail=f"this partition is short of space: {full} of its {len(voters)} replicas are on"
-            " disks that are full or do not answer, and without them there is no majority; free"
-            " some space there, and writes are accepted again; reads go on",
+            " disks that are full or hung, and too few of the others respond to form a majority;"
+            " free some space or start the missing nodes (see kvstore status); reads continue",
         )

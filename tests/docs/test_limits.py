@@ -21,9 +21,7 @@ from kvstore.security import access
 from kvstore.service import request_limits
 from kvstore.service.admin import revision_service
 from kvstore.service.admin.backup_service import BACKUPS_MAX, BACKUPS_OF_ALL_MAX
-from kvstore.service.kv import batch, events
-from kvstore.service.kv import gateway as plain_calls
-from kvstore.service.kv import gateway_watch as plain_watch
+from kvstore.service.kv import batch, events, gateway, gateway_watch
 from kvstore.service.kv.watch_messages import UnreadMessages
 from kvstore.service.rpc import handlers
 from kvstore.service.server import REQUESTS_BYTES_MAX
@@ -49,13 +47,14 @@ LIMITS = {
     "unanswered requests": REQUESTS_BYTES_MAX,
     "time for which a node works": handlers._TIMEOUT_S_MAX,
     "`timeout_s`": TIMEOUT_S_MAX,
-    "keys of `GetMany`": plain_calls.KEYS_MAX,
-    "records in the answer to `GetMany`": plain_calls._RESPONSE_BYTES_MAX,
+    "keys of `GetMany`": gateway.KEYS_MAX,
+    "records in the response to `GetMany`": gateway._RESPONSE_BYTES_MAX,
+    "responses above 16 KiB": limits.MESSAGE_BYTES_MAX // 2,
     "`min_indexes`": request_limits.ENTRIES_MAX["min_indexes"],
     "`max_staleness`": STALENESS_S_MAX,
     "`start`, `end` or `prefix` of a scan": limits.RANGE_BOUND_BYTES_MAX,
     "keys in a page": partition_view.PAGE_KEYS_MAX,
-    "page of `Scan`": plain_calls._PAGE_BYTES_MAX,
+    "page of `Scan`": gateway._PAGE_BYTES_MAX,
     "cursor": tokens.CURSOR_CHARACTERS_MAX,
     "session token": tokens.TOKEN_CHARS_MAX,
     "views": read_server.VIEWS_MAX,
@@ -79,7 +78,7 @@ LIMITS = {
     "time for which a prepared": steps.INTENT_MS_MAX,
     "`key` or `prefix` of a watch": limits.KEY_BYTES_MAX,
     "`start` or `end` of a watch": events._BOUND_BYTES_MAX,
-    "`Watch` streams": plain_watch.WATCHES_MAX,
+    "`Watch` streams": gateway_watch.WATCHES_MAX,
     "messages above 16 KiB of `Watch`": UnreadMessages(limits.MESSAGE_BYTES_MAX)._stalled.bytes_max,
     "waiting `Events`": events.CALLS_MAX,
     "ranges of `Events`": events.RANGES_MAX,
@@ -89,9 +88,9 @@ LIMITS = {
     "section that writes": DEFAULTS.batch_bytes_max,
     "keys or operations of a section": limits.SECTION_OPERATIONS_MAX,
     "operations and parts": weight.COMPLEX_WEIGHT_MAX,
-    "records in the answer to a section": read_server.ANSWER_BYTES_MAX,
-    "page in the answer": partition_view.PAGE_BYTES_MAX,
-    "answers to all sections": batch.ANSWERS_BYTES_MAX,
+    "records in the response to a section": read_server.ANSWER_BYTES_MAX,
+    "page in the response": partition_view.PAGE_BYTES_MAX,
+    "results of all sections": batch.ANSWERS_BYTES_MAX,
     "unanswered sections": AdmissionLimits().requests_max,
     "traced sections": TRACED_MAX,
     "name of a user": max(size for size in range(999) if access._NAME.fullmatch("a" * size)),

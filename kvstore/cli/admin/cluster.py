@@ -109,7 +109,11 @@ def _print_status_json(found: ClusterStatus) -> None:
 
 
 def _print_status(options: Options, found: ClusterStatus) -> None:
-    health = "healthy" if found.is_healthy else "not all nodes answer or not all partitions serve"
+    health = "healthy"
+    if not all(node.is_reachable for node in found.nodes):
+        health = "not all nodes respond"
+    elif not found.is_healthy:
+        health = "not all Raft groups have a leader"
     write_line(
         f"cluster {found.cluster_id}, map epoch {found.epoch}, level {found.level}: {health}"
     )

@@ -195,7 +195,10 @@ class SettingsFields(BaseModel):
     )
 
     commit_log_segment_bytes: Size = Field(
-        64 * _MIB, ge=4 * _MIB, le=1024 * _MIB, description="Size of each commit log file."
+        64 * _MIB,
+        ge=4 * _MIB,
+        le=1024 * _MIB,
+        description="Size of each commit log file; at least 8 MiB with the default value limit.",
     )
     commit_log_bytes_max: Size = Field(
         0,

@@ -56,7 +56,7 @@ _STEP_BYTES: Final = 64 << 10
 _MAY_BE_ALLOWED: Final = SectionResult(
     Status.UNAVAILABLE, detail="this node may not know the cluster's newest users"
 )
-_NO_ROOM: Final = "the result does not fit in the response with the other results: retry"
+_NO_ROOM: Final = "the node has no memory for this result, or the response is full; retry later"
 
 
 def _nobody_minds(_size: int) -> bool:

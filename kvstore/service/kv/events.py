@@ -73,7 +73,7 @@ class EventCalls:
             found = await self._found(request, groups, check(ranges), context)
         size = sum(len(events) for each in found for events in each.events)
         if size > SMALL_BYTES and not self._room.take(context, size):
-            raise ResourceExhausted("too many answers wait for their callers to read them")
+            raise ResourceExhausted("too many responses wait for their callers to read them")
         return pb.EventsResponse(
             partitions=map(_message, found),
             map=view.newer_map(request.map_epoch),

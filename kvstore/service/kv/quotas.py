@@ -231,8 +231,8 @@ class AnswerRoom:
                     await self._turn(place.caller, is_next=True)
         except TimeoutError:
             raise ResourceExhausted(
-                f"answers of {self.bytes} bytes wait for their callers to read them; the limit is"
-                f" {self._shares.bytes_max}, and no caller may have more than is left for others"
+                f"no memory for a large response: {self.bytes} bytes of responses wait for their"
+                f" callers to read them, and the limit is {self._shares.bytes_max}; retry later"
             ) from None
         finally:
             self._wake(place.caller)  # there may be space for one more
