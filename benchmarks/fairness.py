@@ -26,7 +26,7 @@ from benchmarks.support.options import parser_for
 from benchmarks.support.report import markdown_table, middle, write
 from kvstore import Client, LocalCluster
 from kvstore.proof.bench.load import LoadPlan
-from kvstore.proof.bench.outcome import Outcome
+from kvstore.proof.bench.outcome import LoadResult
 from kvstore.proof.bench.workloads import PUT
 
 MODEST_CALLERS: Final = 4
@@ -148,7 +148,7 @@ def slowed(pid: int) -> Iterator[None]:
         thread.join()
 
 
-def run(endpoints: str, loads: Sequence[LoadPlan]) -> list[Outcome]:
+def run(endpoints: str, loads: Sequence[LoadPlan]) -> list[LoadResult]:
     """Runs all `loads` concurrently, and returns the outcome of each client process, in order."""
     clients: list[ClientProcess] = []
     try:
@@ -165,7 +165,7 @@ def run(endpoints: str, loads: Sequence[LoadPlan]) -> list[Outcome]:
             client.end()
 
 
-def figures(outcomes: Sequence[Outcome]) -> dict[str, float]:
+def figures(outcomes: Sequence[LoadResult]) -> dict[str, float]:
     """Returns the combined throughput, latency and failures of several clients."""
     whole = outcomes[0]
     for other in outcomes[1:]:

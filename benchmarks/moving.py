@@ -18,9 +18,11 @@ from benchmarks.support.machine import facts
 from benchmarks.support.options import parser_for
 from benchmarks.support.report import markdown_table, middle, write
 from kvstore import Client, LocalCluster
-from kvstore.proof.bench.workloads import KeyChoice, Kind, Workload
+from kvstore.proof.bench.workloads import BenchOperation, BenchWorkload, KeyDistribution
 
-MIX: Final = Workload("half", {Kind.READ: 0.5, Kind.UPDATE: 0.5}, KeyChoice.UNIFORM)
+MIX: Final = BenchWorkload(
+    "half", {BenchOperation.READ: 0.5, BenchOperation.UPDATE: 0.5}, KeyDistribution.UNIFORM
+)
 THREE, JOINS, FOUR, DRAINED = "three nodes", "a fourth joins", "four nodes", "it is drained"
 _COLUMNS: Final = ("", "operations/s", "p50 (ms)", "p99 (ms)", "failures")
 _AT_REST: Final = 3

@@ -26,7 +26,7 @@ from benchmarks.support.options import parser_for
 from benchmarks.support.procfs import resident_bytes
 from benchmarks.support.report import markdown_table, write
 from kvstore import Client, KVStoreError, LocalCluster
-from kvstore.proof.bench.outcome import Histogram
+from kvstore.proof.bench.outcome import LatencyHistogram
 from kvstore.proof.bench.workloads import PUT, key_of
 
 IN_A_ROW: Final = 20
@@ -134,9 +134,9 @@ def put_one(client: Client, number: int) -> int | None:
     return time.perf_counter_ns() - began_ns
 
 
-def probe(client: Client) -> Histogram:
+def probe(client: Client) -> LatencyHistogram:
     """Returns the latencies of PROBES sequential puts."""
-    histogram = Histogram()
+    histogram = LatencyHistogram()
     for number in range(PROBES):
         latency_ns = put_one(client, number)
         if latency_ns is None:

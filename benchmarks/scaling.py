@@ -20,7 +20,7 @@ from benchmarks.support.options import parser_for
 from benchmarks.support.report import Pairs, markdown_table, write
 from kvstore import LocalCluster
 from kvstore.proof.bench.load import LoadPlan
-from kvstore.proof.bench.workloads import GET, PUT, Workload
+from kvstore.proof.bench.workloads import GET, PUT, BenchWorkload
 
 CALLERS: Final = 256
 PEAK_CALLERS: Final = 4096
@@ -49,7 +49,7 @@ class Comparison:
     first: Side
     second: Side
     callers: int = CALLERS
-    workloads: tuple[Workload, ...] = (PUT, GET)
+    workloads: tuple[BenchWorkload, ...] = (PUT, GET)
 
 
 def comparisons(many_keys: int) -> dict[str, Comparison]:

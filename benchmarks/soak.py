@@ -21,7 +21,7 @@ from benchmarks.support.procfs import open_files, resident_bytes, usage
 from benchmarks.support.report import markdown_table, write
 from kvstore import LocalCluster
 from kvstore.proof.bench.load import LoadPlan
-from kvstore.proof.bench.workloads import KeyChoice, Kind, Workload
+from kvstore.proof.bench.workloads import BenchOperation, BenchWorkload, KeyDistribution
 
 SAMPLES_MIN: Final = 6
 LIMITS: Final[Mapping[str, float]] = {
@@ -36,10 +36,15 @@ LIMITS: Final[Mapping[str, float]] = {
 # These counts are small, so a few more files are not a trend.
 _SLACK: Final[Mapping[str, float]] = {"open_files": 3.0, "files": 3.0}
 
-MIX: Final = Workload(
+MIX: Final = BenchWorkload(
     "soak",
-    {Kind.READ: 0.5, Kind.UPDATE: 0.4, Kind.READ_MODIFY_WRITE: 0.09, Kind.SCAN: 0.01},
-    KeyChoice.ZIPFIAN,
+    {
+        BenchOperation.READ: 0.5,
+        BenchOperation.UPDATE: 0.4,
+        BenchOperation.READ_MODIFY_WRITE: 0.09,
+        BenchOperation.SCAN: 0.01,
+    },
+    KeyDistribution.ZIPFIAN,
 )
 
 

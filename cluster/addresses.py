@@ -17,7 +17,7 @@ from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.partition.map import NODES_MAX, ClusterMap, NodeInfo
 
-_NOWHERE: Final = ":0"
+_PLACEHOLDER_PORT: Final = ":0"
 """The port that marks a placeholder address, which cannot be connected to."""
 
 
@@ -25,7 +25,7 @@ class AddressBook:
     """The known addresses of every node, ranked by how far their source can be trusted."""
 
     def __init__(
-        self, me: ReplicaId, first: Mapping[ReplicaId, str], named: Mapping[str, str]
+        self, me: ReplicaId, initial: Mapping[ReplicaId, str], configured: Mapping[str, str]
     ) -> None:
         """Starts with the addresses that are known without a cluster map.
 
@@ -33,12 +33,12 @@ class AddressBook:
         `configured` has the addresses from the settings, by node name.
         """
         self._me = me
-        self._first = dict(first)
-        self._named = dict(named)
+        self._initial = dict(initial)
+        self._configured = dict(configured)
         self._map: ClusterMap | None = None
-        self._heard: dict[ReplicaId, str] = {}
-        self._told: dict[ReplicaId, str] = {}
-        self._doubted: dict[ReplicaId, str] = {}
+        self._announced: dict[ReplicaId, str] = {}
+        self._reported: dict[ReplicaId, str] = {}
+        self._superseded: dict[ReplicaId, str] = {}
         """Announced or reported addresses that the map has since contradicted."""
 
     @property
@@ -49,17 +49,17 @@ class AddressBook:
         cluster map may be stale, and peers would trust a wrong address.
         """
         has_levels = self._map is not None and self._map.level >= ELASTIC
-        return self._heard.get(self._me, "") if has_levels else self.own
+        return self._announced.get(self._me, "") if has_levels else self.own
 
     @property
     def own(self) -> str:
         """This node's address, as far as the node knows."""
         info = None if self._map is None else self._map.replica(self._me)
-        return self._heard.get(self._me) or (
-            self._first[self._me] if info is None else info.address
+        return self._announced.get(self._me) or (
+            self._initial[self._me] if info is None else info.address
         )
 
-    def follow(self, cluster_map: ClusterMap) -> None:
+    def update_map(self, cluster_map: ClusterMap) -> None:
         """Adopts a first or newer cluster map, which usually supersedes the addresses that peers
         announced or reported earlier.
 
@@ -67,76 +67,84 @@ class AddressBook:
         still tried as a last resort.
         """
         before, self._map = self._map, cluster_map
-        for known in (self._heard, self._told):
+        for known in (self._announced, self._reported):
             for replica in list(known):
                 if replica != self._me and self._is_outdated(replica, known[replica], before):
-                    self._doubted[replica] = known.pop(replica)
-        for replica in filter(cluster_map.has_replaced, list(self._doubted)):
-            del self._doubted[replica]
+                    self._superseded[replica] = known.pop(replica)
+        for replica in filter(cluster_map.has_replaced, list(self._superseded)):
+            del self._superseded[replica]
 
-    def hear(self, replica: ReplicaId, address: str) -> None:
+    def record_announced(self, replica: ReplicaId, address: str) -> None:
         """Records the address that a node announced for itself.
 
         Any other node's claim to that address is dropped, unless the claim is this node's: this
         node has verified its own address, so the sender must have moved away earlier.
         """
-        if not address or (replica != self._me and address == self._heard.get(self._me)):
+        if not address or (replica != self._me and address == self._announced.get(self._me)):
             return
-        for other, at in list(self._heard.items()):
+        for other, at in list(self._announced.items()):
             if at == address:
-                del self._heard[other]
-        if self.knows(replica) or len(self._heard) < NODES_MAX:
-            self._heard[replica] = address
+                del self._announced[other]
+        if self.is_known(replica) or len(self._announced) < NODES_MAX:
+            self._announced[replica] = address
 
-    def learn(self, replica: ReplicaId, address: str) -> None:
+    def record_reported(self, replica: ReplicaId, address: str) -> None:
         """Records a peer's address as another node reports it.
 
         The peer need not be known here: it may have joined while this node was down, and such peers
         may be the only nodes left.
         """
-        if address.endswith(_NOWHERE) or (self._map and self._map.has_replaced(replica)):
+        if address.endswith(_PLACEHOLDER_PORT) or (self._map and self._map.has_replaced(replica)):
             return
-        if self.knows(replica) or len(self._told) < NODES_MAX:
-            self._told[replica] = address
+        if self.is_known(replica) or len(self._reported) < NODES_MAX:
+            self._reported[replica] = address
 
-    def ways(self) -> dict[ReplicaId, tuple[str, ...]]:
+    def candidates(self) -> dict[ReplicaId, tuple[str, ...]]:
         """Returns the addresses to try for each peer, in order."""
         if self._map is not None and self._map.replica(self._me) is not None:
-            ways = {node.replica: self._ways_to(node) for node in self._map.nodes}
+            candidates = {node.replica: self._candidates_for(node) for node in self._map.nodes}
         else:  # this node has just joined, and its first addresses may be stale by now
-            ways = {each: self._in_turn(each, address) for each, address in self._first.items()}
-        for replica, address in (*self._heard.items(), *self._told.items()):
-            ways.setdefault(replica, (address,))
-        return {replica: ways[replica] for replica in sorted(ways) if replica != self._me}
+            candidates = {
+                each: self._rank_addresses(each, address) for each, address in self._initial.items()
+            }
+        for replica, address in (*self._announced.items(), *self._reported.items()):
+            candidates.setdefault(replica, (address,))
+        return {
+            replica: candidates[replica] for replica in sorted(candidates) if replica != self._me
+        }
 
     def current(self) -> dict[ReplicaId, str]:
         """Returns the best known address of each node, with no address used twice."""
         found = {self._me: self.own}
-        ways, taken = self.ways(), {self.own}
-        for replica in sorted(ways, key=lambda each: each not in self._heard):
-            free = [address for address in ways[replica] if address not in taken]
-            found[replica] = free[0] if free else nowhere(replica)
+        candidates, taken = self.candidates(), {self.own}
+        for replica in sorted(candidates, key=lambda each: each not in self._announced):
+            free = [address for address in candidates[replica] if address not in taken]
+            found[replica] = free[0] if free else placeholder_address(replica)
             taken.add(found[replica])
         return found
 
-    def _ways_to(self, node: NodeInfo) -> tuple[str, ...]:
+    def _candidates_for(self, node: NodeInfo) -> tuple[str, ...]:
         if self._map is None or self._map.level < ELASTIC:
             return (node.address,)
-        return self._in_turn(node.replica, node.address, self._named.get(node.node_id))
+        return self._rank_addresses(node.replica, node.address, self._configured.get(node.node_id))
 
-    def _in_turn(self, replica: ReplicaId, *others: str | None) -> tuple[str, ...]:
+    def _rank_addresses(self, replica: ReplicaId, *others: str | None) -> tuple[str, ...]:
         """Returns the addresses to try for `replica`, most trusted first.
 
         The order is: announced by the node, reported by another node, `others`, superseded. Returns
         a placeholder if no address is usable.
         """
         first, last = (
-            (self._heard.get(replica), self._told.get(replica)),
-            self._doubted.get(replica),
+            (self._announced.get(replica), self._reported.get(replica)),
+            self._superseded.get(replica),
         )
         known = (*first, *others, last)
-        ways = [each for each in known if each and each != self.own and not each.endswith(_NOWHERE)]
-        return tuple(dict.fromkeys(ways)) or (nowhere(replica),)
+        candidates = [
+            each
+            for each in known
+            if each and each != self.own and not each.endswith(_PLACEHOLDER_PORT)
+        ]
+        return tuple(dict.fromkeys(candidates)) or (placeholder_address(replica),)
 
     def _is_outdated(self, replica: ReplicaId, address: str, before: ClusterMap | None) -> bool:
         """Returns whether the cluster map's change since the map `before` supersedes `address`."""
@@ -146,30 +154,32 @@ class AddressBook:
             return self._map is not None and self._map.has_replaced(replica)
         return now.address not in (was.address, address)
 
-    def knows(self, replica: ReplicaId) -> bool:
+    def is_known(self, replica: ReplicaId) -> bool:
         """Returns whether `replica` is in the cluster map or among the initial addresses."""
         known = self._map is not None and self._map.replica(replica) is not None
-        return known or replica in self._first
+        return known or replica in self._initial
 
 
-def moves_of(cluster_map: ClusterMap, said: Mapping[ReplicaId, str]) -> dict[ReplicaId, str]:
+def address_changes(
+    cluster_map: ClusterMap, announced: Mapping[ReplicaId, str]
+) -> dict[ReplicaId, str]:
     """Returns the new address of each node whose entry in `cluster_map` is out of date.
 
     `announced` has the address that each node announces for itself. A node whose address was taken
     over by another gets a placeholder until it announces a new one, because clients of release
     0.1.0 reject a map with duplicate addresses.
     """
-    taken = {address: replica for replica, address in said.items()}
-    moves = {}
+    taken = {address: replica for replica, address in announced.items()}
+    changes = {}
     for node in cluster_map.nodes:
-        address = said.get(node.replica, node.address)
+        address = announced.get(node.replica, node.address)
         if taken.get(address, node.replica) != node.replica:
-            address = nowhere(node.replica)
+            address = placeholder_address(node.replica)
         if address != node.address:
-            moves[node.replica] = address
-    return moves
+            changes[node.replica] = address
+    return changes
 
 
-def nowhere(replica: ReplicaId) -> str:
+def placeholder_address(replica: ReplicaId) -> str:
     """Returns a placeholder address for `replica`: a distinct loopback address with port 0."""
-    return f"127.{replica >> 16 & 255}.{replica >> 8 & 255}.{replica & 255}{_NOWHERE}"
+    return f"127.{replica >> 16 & 255}.{replica >> 8 & 255}.{replica & 255}{_PLACEHOLDER_PORT}"

@@ -25,7 +25,7 @@ from kvstore.cluster.ids import ReplicaId
 class DiskState(Enum):
     """The health of a node's disk, judged by how long log writes take."""
 
-    QUICK = auto()
+    HEALTHY = auto()
     STUCK = auto()
     """A write has been in progress for too long, so this node cannot send votes or
     acknowledgements."""
@@ -52,7 +52,7 @@ class DiskTimeout:
             raise ValueError(f"the timeouts of {self} must be in ascending order")
 
     @classmethod
-    def of_elections(cls, election_ticks_max: int) -> DiskTimeout:
+    def from_election_timeout(cls, election_ticks_max: int) -> DiskTimeout:
         """Returns timeouts of 2 (stuck), 4 (step down) and 8 (recovery) maximum
         election timeouts."""
         return cls(2 * election_ticks_max, 4 * election_ticks_max, 8 * election_ticks_max)
@@ -61,20 +61,20 @@ class DiskTimeout:
 class DiskWatch:
     """Derives the `DiskState` from the number of ticks that each log write takes."""
 
-    __slots__ = ("_timeout", "_wary_ticks", "_write", "_writing_ticks")
+    __slots__ = ("_recovery_ticks_left", "_timeout", "_write", "_writing_ticks")
 
     def __init__(self, timeout: DiskTimeout) -> None:
         self._timeout = timeout
         self._write: int | None = None
         self._writing_ticks = 0
-        self._wary_ticks = 0
+        self._recovery_ticks_left = 0
 
     @property
     def state(self) -> DiskState:
         """The disk's state as of the last tick."""
         if self._writing_ticks >= self._timeout.stuck_ticks:
             return DiskState.STUCK
-        return DiskState.SLOW if self._wary_ticks else DiskState.QUICK
+        return DiskState.SLOW if self._recovery_ticks_left else DiskState.HEALTHY
 
     @property
     def writing_ticks(self) -> int:
@@ -88,13 +88,13 @@ class DiskWatch:
         else:
             self._write, self._writing_ticks = write, 0
         if self._writing_ticks >= self._timeout.stuck_ticks:
-            self._wary_ticks = self._timeout.recovery_ticks
-        elif self._wary_ticks:
-            self._wary_ticks -= 1
+            self._recovery_ticks_left = self._timeout.recovery_ticks
+        elif self._recovery_ticks_left:
+            self._recovery_ticks_left -= 1
 
 
 @dataclass(frozen=True, slots=True)
-class HandOver:
+class TransferLeadership:
     """The decision to transfer leadership to replica `to`."""
 
     to: ReplicaId
@@ -105,14 +105,14 @@ class StepDown:
     """The decision to step down without waiting for a successor."""
 
 
-def way_out(
+def plan_step_down(
     timeout: DiskTimeout,
     *,
     writing_ticks: int,
-    heirs: Sequence[ReplicaId],
+    successors: Sequence[ReplicaId],
     attempt: int,
     others_can_elect: bool,
-) -> HandOver | StepDown | None:
+) -> TransferLeadership | StepDown | None:
     """Decides how a leader with a full or stuck disk gives up leadership; None means not yet.
 
     `writing_ticks` is the age of the leader's current log write. `successors` are the voters that
@@ -126,6 +126,6 @@ def way_out(
         return None
     if writing_ticks >= timeout.step_down_ticks:
         return StepDown()
-    if heirs:
-        return HandOver(heirs[attempt % len(heirs)])
+    if successors:
+        return TransferLeadership(successors[attempt % len(successors)])
     return None

@@ -18,7 +18,7 @@ class InvariantViolation(Exception):
     """
 
 
-class MemoryLost(InvariantViolation):
+class AcknowledgedEntriesLost(InvariantViolation):
     """The disk lost entries that this replica had acknowledged, as the state of its peers shows.
     The replica must not continue under the same id."""
 

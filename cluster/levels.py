@@ -29,7 +29,7 @@ LEVEL: Final = VERSIONED_RULES
 """The highest level that this release supports."""
 
 
-def may_rise(
+def can_raise_level(
     level: int, members: Collection[ReplicaId], announced: Mapping[ReplicaId, int]
 ) -> bool:
     """Returns whether the cluster may go beyond feature `level`: every member has announced that

@@ -29,7 +29,7 @@ class PeerContacts:
     __slots__ = (
         "_distant",
         "_full_until",
-        "_heard_at",
+        "_last_contact_at",
         "_me",
         "_now",
         "_observers",
@@ -45,14 +45,14 @@ class PeerContacts:
         self._suspect_after_ticks = suspect_after_ticks
         self._now = 0
         self._silent_since: dict[ReplicaId, int] = {}
-        self._heard_at: dict[ReplicaId, int] = {}
+        self._last_contact_at: dict[ReplicaId, int] = {}
         self._distant: set[ReplicaId] = set()
         self._observers: dict[ReplicaId, None] = {}
         self._unfit_until: dict[ReplicaId, int] = {}
         self._full_until: dict[ReplicaId, int] = {}
-        self.watch(peers)
+        self.set_tracked(peers)
 
-    def watch(self, peers: Iterable[ReplicaId], known: Iterable[ReplicaId] = ()) -> None:
+    def set_tracked(self, peers: Iterable[ReplicaId], known: Iterable[ReplicaId] = ()) -> None:
         """Sets the `peers` to monitor for silence, keeping the state of those already monitored.
 
         The other `known` peers become *distant*: they are not monitored, and so never suspected.
@@ -63,16 +63,18 @@ class PeerContacts:
         self._observers = {
             peer: None
             for peer in (*self._observers, *self._silent_since)
-            if peer in self._distant and self.is_heard(peer)
+            if peer in self._distant and self.is_alive(peer)
         }
         self._silent_since = {
             peer: self._silent_since.get(peer, self._now) for peer in sorted(kept)
         }
-        self._heard_at = {
-            peer: at for peer, at in self._heard_at.items() if peer in kept or peer in self._distant
+        self._last_contact_at = {
+            peer: at
+            for peer, at in self._last_contact_at.items()
+            if peer in kept or peer in self._distant
         }
 
-    def is_heard(self, peer: ReplicaId) -> bool:
+    def is_alive(self, peer: ReplicaId) -> bool:
         """Returns whether `peer` has sent a message within the last `suspect_after_ticks` ticks."""
         return self.is_reachable(peer, self._suspect_after_ticks)
 
@@ -87,35 +89,35 @@ class PeerContacts:
         not monitor them."""
         return self._observers.keys()
 
-    def heard(self, peer: ReplicaId) -> None:
+    def record_contact(self, peer: ReplicaId) -> None:
         """Records a message from `peer`. Ignores an unknown peer, which may have left."""
         if peer in self._silent_since:
-            self._silent_since[peer] = self._heard_at[peer] = self._now
+            self._silent_since[peer] = self._last_contact_at[peer] = self._now
         elif peer in self._distant:
-            self._heard_at[peer] = self._now
+            self._last_contact_at[peer] = self._now
             self._observers[peer] = None
 
-    def only_replies(self, peer: ReplicaId) -> None:
+    def remove_observer(self, peer: ReplicaId) -> None:
         """Stops sending keep-alives to `peer`, which has said that it does not monitor this node.
 
         Otherwise two nodes that once monitored each other would reply to each other forever.
         """
         self._observers.pop(peer, None)
 
-    def says_unfit(self, peer: ReplicaId, *, takes_entries: bool, for_ticks: int) -> None:
+    def record_unfit(self, peer: ReplicaId, *, accepts_entries: bool, for_ticks: int) -> None:
         """Records `peer`'s report that it is unfit to lead, because its disk is full or stuck.
 
         `accepts_entries` says whether it can still store log entries. The report is valid for
         `for_ticks` ticks, or until the peer sends another.
         """
         self._unfit_until[peer] = self._now + for_ticks
-        self._full_until[peer] = self._now if takes_entries else self._now + for_ticks
+        self._full_until[peer] = self._now if accepts_entries else self._now + for_ticks
 
-    def is_fit(self, peer: ReplicaId) -> bool:
+    def is_fit_to_lead(self, peer: ReplicaId) -> bool:
         """Returns True unless `peer` recently reported that it is unfit to lead."""
         return self._unfit_until.get(peer, 0) <= self._now
 
-    def takes_entries(self, peer: ReplicaId) -> bool:
+    def accepts_entries(self, peer: ReplicaId) -> bool:
         """Returns True unless `peer` recently reported that it cannot store entries."""
         return self._full_until.get(peer, 0) <= self._now
 
@@ -127,7 +129,7 @@ class PeerContacts:
         """
         self._now += 1
         if self._observers:
-            self._observers = {peer: None for peer in self._observers if self.is_heard(peer)}
+            self._observers = {peer: None for peer in self._observers if self.is_alive(peer)}
         # Time advances by one, so the silence of every peer passes through this exact value.
         begun = self._now - self._suspect_after_ticks
         return [peer for peer, since in self._silent_since.items() if since == begun]
@@ -146,7 +148,7 @@ class PeerContacts:
         limit = self._suspect_after_ticks if limit_ticks is None else limit_ticks
         return [peer for peer, since in self._silent_since.items() if self._now - since >= limit]
 
-    def reachable(self, replicas: Iterable[ReplicaId], within_ticks: int) -> int:
+    def count_reachable(self, replicas: Iterable[ReplicaId], within_ticks: int) -> int:
         """Returns how many of `replicas` were heard from less than `within_ticks` ticks ago."""
         return sum([self.is_reachable(replica, within_ticks) for replica in replicas])
 
@@ -157,9 +159,9 @@ class PeerContacts:
         """
         if replica == self._me:
             return True
-        at = self._heard_at.get(replica)
+        at = self._last_contact_at.get(replica)
         return at is not None and at > self._now - within_ticks
 
-    def may_store(self, replica: ReplicaId, within_ticks: int) -> bool:
+    def can_store_entries(self, replica: ReplicaId, within_ticks: int) -> bool:
         """Returns whether `replica` is reachable and, by its latest report, can store entries."""
-        return self.takes_entries(replica) and self.is_reachable(replica, within_ticks)
+        return self.accepts_entries(replica) and self.is_reachable(replica, within_ticks)

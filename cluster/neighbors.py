@@ -42,7 +42,7 @@ class Neighbors:
         self._reported_voters: frozenset[ReplicaId] = frozenset()
         self._called_until: dict[ReplicaId, int] = {}
 
-    def among(self, known: Iterable[ReplicaId]) -> list[ReplicaId]:
+    def select(self, known: Iterable[ReplicaId]) -> list[ReplicaId]:
         """Returns those of the `known` peers that this node must monitor, in the same order."""
         cluster_map = self._map
         if cluster_map is None or self._monitors_all(cluster_map):
@@ -58,7 +58,7 @@ class Neighbors:
         is_new = cluster_map.replica(self._me) is None
         return is_voter or is_new or cluster_map.level < VERSIONED_RULES
 
-    def follow_map(self, cluster_map: ClusterMap) -> None:
+    def update_map(self, cluster_map: ClusterMap) -> None:
         """Adopts a newer cluster map, and forgets the meta group voters that others reported.
 
         Those reports are no longer needed: the map's arrival shows that the meta group reaches this
@@ -67,7 +67,7 @@ class Neighbors:
         self._map = cluster_map
         self._reported_voters = frozenset()
 
-    def follow_groups(
+    def update_groups(
         self, meta_voters: frozenset[ReplicaId], members: frozenset[ReplicaId]
     ) -> bool:
         """Records the meta group's voters and the partitions' members according to the local Raft
@@ -79,14 +79,14 @@ class Neighbors:
         self._logged_voters, self._logged_members = meta_voters, members
         return before != (meta_voters, members)
 
-    def learn_voters(self, voters: Iterable[ReplicaId]) -> None:
+    def record_reported_voters(self, voters: Iterable[ReplicaId]) -> None:
         """Records the meta group's voters as another node reports them.
 
         After a long downtime, all neighbors in this node's own cluster map may be gone.
         """
         self._reported_voters = frozenset(voters)
 
-    def note_call(self, peer: ReplicaId) -> bool:
+    def record_forwarded_call(self, peer: ReplicaId) -> bool:
         """Records that this node forwards an RPC to `peer`, which must therefore be monitored.
 
         Returns True if no RPC was forwarded to that peer in the last `called_ticks`.

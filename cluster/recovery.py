@@ -57,7 +57,7 @@ class TransactionPart:
 
 
 @dataclass(frozen=True, slots=True)
-class Copy:
+class SurvivingReplica:
     """A surviving node's replica of one Raft group: the end of its log, its configuration and
     its open transactions."""
 
@@ -73,7 +73,7 @@ class Copy:
     """For the transactions that committed in this partition: their parts in other partitions."""
 
     @property
-    def end(self) -> tuple[int, int]:
+    def log_end(self) -> tuple[int, int]:
         """The term and index of the last entry, for comparing logs as an election does.
 
         Logs with the same end are identical.
@@ -87,7 +87,7 @@ class Survivor:
 
     node: NodeInfo
     map: ClusterMap | None
-    copies: Mapping[GroupId, Copy]
+    copies: Mapping[GroupId, SurvivingReplica]
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,10 +137,11 @@ def plan_recovery(
     """
     maps = {each.node.replica: each.map for each in survivors if each.map is not None}
     with_map = [each for each in survivors if each.node.replica in maps]
-    meta_source = min(_newest(with_map, META_GROUP) or maps)
+    meta_source = min(_newest_replicas(with_map, META_GROUP) or maps)
     old = maps[meta_source]
     newest = {
-        info.partition: _newest(survivors, group_of(info.partition)) for info in old.partitions
+        info.partition: _newest_replicas(survivors, group_of(info.partition))
+        for info in old.partitions
     }
     chosen = {partition: each[min(each)] for partition, each in newest.items() if each}
     # An interrupted recovery has erased the evidence of what the partitions lost.
@@ -157,7 +158,7 @@ def plan_recovery(
         at_risk=tuple([each for each in chosen if each not in complete]),
         empty=tuple([each for each in newest if each not in chosen]),
         committed=frozenset(committed & held),
-        broken=tuple(_broken(chosen, complete, committed)),
+        broken=tuple(_broken_transactions(chosen, complete, committed)),
     )
 
 
@@ -171,11 +172,13 @@ def has_missed_recovery(own_epoch: int, known_epoch: int) -> bool:
     return known_epoch - own_epoch > _EPOCHS_SKIPPED // 2
 
 
-def _newest(survivors: Sequence[Survivor], group: GroupId) -> dict[ReplicaId, Copy]:
+def _newest_replicas(
+    survivors: Sequence[Survivor], group: GroupId
+) -> dict[ReplicaId, SurvivingReplica]:
     """Returns the replicas of `group` that have its newest log. Empty logs do not count."""
     copies = {each.node.replica: each.copies[group] for each in survivors if group in each.copies}
-    end = max([copy.end for copy in copies.values()], default=(0, 0))
-    return {each: copies[each] for each in sorted(copies) if copies[each].end == end > (0, 0)}
+    end = max([copy.log_end for copy in copies.values()], default=(0, 0))
+    return {each: copies[each] for each in sorted(copies) if copies[each].log_end == end > (0, 0)}
 
 
 def _can_elect(survivors: Sequence[Survivor], group: GroupId) -> bool:
@@ -187,14 +190,14 @@ def _can_elect(survivors: Sequence[Survivor], group: GroupId) -> bool:
     present = {each.copies[group].member for each in survivors if group in each.copies}
     return any(
         copy.configuration.voters and is_majority(copy.configuration, lambda each: each in present)
-        for copy in _newest(survivors, group).values()
+        for copy in _newest_replicas(survivors, group).values()
     )
 
 
 def _recovered_map(
     old: ClusterMap,
     survivors: Sequence[Survivor],
-    newest: Mapping[PartitionId, Mapping[ReplicaId, Copy]],
+    newest: Mapping[PartitionId, Mapping[ReplicaId, SurvivingReplica]],
     now_us: int,
 ) -> ClusterMap:
     """Returns the map of the recovered cluster: `old` with only the survivors.
@@ -210,8 +213,8 @@ def _recovered_map(
     return replace(
         old,
         epoch=max(epoch, now_us // 1_000_000 - _EPOCH_ZERO_S),
-        nodes=_nodes(old, survivors),
-        partitions=_partitions(newest, alive, old.settings.replication_factor),
+        nodes=_recovered_nodes(old, survivors),
+        partitions=_recovered_partitions(newest, alive, old.settings.replication_factor),
         next_replica=ReplicaId(next_replica),
         level=max(old.level, VERSIONED_RULES),  # every survivor runs a release that knows it
         meta_voters=tuple(alive[:_META_VOTERS_MAX]),
@@ -219,7 +222,7 @@ def _recovered_map(
     )
 
 
-def _nodes(old: ClusterMap, survivors: Sequence[Survivor]) -> tuple[NodeInfo, ...]:
+def _recovered_nodes(old: ClusterMap, survivors: Sequence[Survivor]) -> tuple[NodeInfo, ...]:
     """Returns the survivors' entries for the recovered cluster map.
 
     Each comes from the map `old`, or from the survivor's own report if that map does not list it.
@@ -231,15 +234,17 @@ def _nodes(old: ClusterMap, survivors: Sequence[Survivor]) -> tuple[NodeInfo, ..
     return tuple(sorted(nodes, key=lambda node: node.replica))
 
 
-def _partitions(
-    newest: Mapping[PartitionId, Mapping[ReplicaId, Copy]], alive: list[ReplicaId], most: int
+def _recovered_partitions(
+    newest: Mapping[PartitionId, Mapping[ReplicaId, SurvivingReplica]],
+    alive: list[ReplicaId],
+    replicas_max: int,
 ) -> tuple[PartitionInfo, ...]:
     """Assigns each partition to up to `replicas_max` of the nodes that have its newest log, and
     spreads the leaders. A partition without a surviving log may go to any node in `alive`."""
     led: Counter[ReplicaId] = Counter()
     partitions: list[PartitionInfo] = []
     for partition, copies in newest.items():
-        replicas = sorted(list(copies) or alive, key=lambda each: led[each])[:most]
+        replicas = sorted(list(copies) or alive, key=lambda each: led[each])[:replicas_max]
         led[replicas[0]] += 1
         partitions.append(
             PartitionInfo(partition, tuple([member_of(each, 0) for each in replicas]))
@@ -247,8 +252,10 @@ def _partitions(
     return tuple(partitions)
 
 
-def _broken(
-    chosen: Mapping[PartitionId, Copy], complete: set[PartitionId], committed: set[bytes]
+def _broken_transactions(
+    chosen: Mapping[PartitionId, SurvivingReplica],
+    complete: set[PartitionId],
+    committed: set[bytes],
 ) -> Iterator[BrokenTransaction]:
     """Yields the multi-partition transactions whose writes in some partition are lost, or may be.
 

@@ -42,20 +42,22 @@ class Outcome(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class HashComparison:
     """The result of comparing the state hashes of a group's members: which hash is correct, and
     which members are damaged or did not respond."""
 
     outcome: Outcome
     hash: int | None
     """The hash of the state considered correct, or None if there is no such state."""
-    named: tuple[MemberId, ...] = ()
+    suspects: tuple[MemberId, ...] = ()
     """The damaged members if DIVERGED, or all members that responded if UNDECIDED. Sorted."""
     silent: tuple[MemberId, ...] = ()
     """The members that did not respond, sorted."""
 
 
-def verdict(configuration: Configuration, hashes: Mapping[MemberId, int | None]) -> Verdict:
+def compare_hashes(
+    configuration: Configuration, hashes: Mapping[MemberId, int | None]
+) -> HashComparison:
     """Compares the state `hashes` that a group's members reported, to find damaged replicas.
 
     A hash of None means that the replica could not read its state. Only voters count toward a
@@ -63,21 +65,21 @@ def verdict(configuration: Configuration, hashes: Mapping[MemberId, int | None])
     reported as damaged too. Hashes from non-members are ignored.
     """
     members = sorted(configuration.members)
-    answers = {member: hashes[member] for member in members if member in hashes}
-    silent = tuple(member for member in members if member not in answers)
-    damaged = tuple(member for member, found in answers.items() if found is None)
-    found = sorted({each for each in answers.values() if each is not None})
+    reported = {member: hashes[member] for member in members if member in hashes}
+    silent = tuple(member for member in members if member not in reported)
+    damaged = tuple(member for member, found in reported.items() if found is None)
+    found = sorted({each for each in reported.values() if each is not None})
     if len(found) <= 1:
-        right = found[0] if found else None
+        correct = found[0] if found else None
         if damaged:
-            return Verdict(Outcome.DIVERGED, right, damaged, silent)
-        return Verdict(Outcome.PARTIAL if silent else Outcome.AGREED, right, (), silent)
+            return HashComparison(Outcome.DIVERGED, correct, damaged, silent)
+        return HashComparison(Outcome.PARTIAL if silent else Outcome.AGREED, correct, (), silent)
     for each in found:
-        if is_majority(configuration, _has(answers, each)):
-            named = tuple(member for member, own in answers.items() if own != each)
-            return Verdict(Outcome.DIVERGED, each, named, silent)
-    return Verdict(Outcome.UNDECIDED, None, tuple(answers), silent)
+        if is_majority(configuration, _has_hash(reported, each)):
+            suspects = tuple(member for member, own in reported.items() if own != each)
+            return HashComparison(Outcome.DIVERGED, each, suspects, silent)
+    return HashComparison(Outcome.UNDECIDED, None, tuple(reported), silent)
 
 
-def _has(answers: Mapping[MemberId, int | None], value: int) -> Callable[[MemberId], bool]:
-    return lambda voter: answers.get(voter) == value
+def _has_hash(reported: Mapping[MemberId, int | None], value: int) -> Callable[[MemberId], bool]:
+    return lambda voter: reported.get(voter) == value

@@ -154,7 +154,7 @@ __all__ = [
     "Undecodable",
 ]
 
-_HOMES: Final = {
+_EXPORTS_BY_MODULE: Final = {
     "kvstore.client.async_client": "AsyncClient",
     "kvstore.client.watch.change": "Change ChangeKind",
     "kvstore.client.admin.hot_keys": "HotKey HotSpot",
@@ -192,7 +192,7 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module  # noqa: PLC0415 - keeps CLI startup fast
 
-    modules = (module for module, names in _HOMES.items() if name in names.split())
+    modules = (module for module, names in _EXPORTS_BY_MODULE.items() if name in names.split())
     value = getattr(import_module(next(modules, "kvstore.errors")), name)
     globals()[name] = value
     return value

@@ -21,7 +21,7 @@ def render() -> str:
         for family in families:
             labels = ", ".join(f"`{label}`" for label in family.labels)
             kind = f"{family.kind}: {labels}" if labels else str(family.kind)
-            parts.append(f"| `{family.name}` | {kind} | {family.help} | {family.worry} |\n")
+            parts.append(f"| `{family.name}` | {kind} | {family.help} | {family.alert_when} |\n")
     return "".join(parts)
 
 

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from kvstore.cli.process.redis_monitoring import METRICS
 from kvstore.redis.commands.missing import TOPICS
-from kvstore.redis.core.command import Command
-from kvstore.redis.server.gateway import SERVED
+from kvstore.redis.core.command import RedisCommand
+from kvstore.redis.server.gateway import ALL_COMMANDS
 
 PAGE = Path(__file__).parent.parent / "docs" / "redis-commands.md"
 
@@ -29,11 +29,11 @@ replies and errors, except as noted here. [Its limits](redis.md#limits) apply to
 _TITLES = {"generic": "Keys", "pubsub": "Pub/sub"}
 
 
-def _names(commands: list[Command]) -> str:
+def _names(commands: list[RedisCommand]) -> str:
     return ", ".join(sorted(command.name for command in commands))
 
 
-def _group(name: str, commands: list[Command]) -> Iterator[str]:
+def _group(name: str, commands: list[RedisCommand]) -> Iterator[str]:
     yield f"## {_TITLES.get(name) or name.replace('-', ' ').replace('_', ' ').capitalize()}\n"
     yield f"{_names(commands)}\n"
     by_difference = defaultdict(list)
@@ -49,7 +49,7 @@ def _group(name: str, commands: list[Command]) -> Iterator[str]:
 def _lines() -> Iterator[str]:
     yield _OPENING
     groups = defaultdict(list)
-    for command in SERVED:
+    for command in ALL_COMMANDS:
         groups[command.group].append(command)
     for name, commands in groups.items():
         yield from _group(name, commands)

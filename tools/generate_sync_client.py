@@ -31,12 +31,12 @@ _FOR_THREADS: Final = {
     "AsyncTransaction": ("Transaction", "Transaction({}, self._background, self)"),
     "AsyncWatch": ("SyncWatch", "SyncWatch({}, self._background, self)"),
     "Lock": ("SyncLock", "SyncLock({}, self._background, self)"),
-    "Self": ("Self", "self._sharing({})"),
-    "AsyncClient": ("Client", "self._sharing({})"),
+    "Self": ("Self", "self._derive({})"),
+    "AsyncClient": ("Client", "self._derive({})"),
 }
 """For each async return type, the blocking type and the expression that converts to it."""
 _FIRST: Final = {
-    "get": "if (known := self._known(key, consistency)) is not None:\n    return known[0]\n"
+    "get": "if (known := self._get_cached(key, consistency)) is not None:\n    return known[0]\n"
 }
 """Code that a method runs before it calls the async client."""
 _ON_ONE_KEY: Final = frozenset(
@@ -134,8 +134,8 @@ def _method(method: Function, held: str) -> str:
             asked += f"({', '.join(_passed_on(method.args))})"
         body = f"return {maker.format(asked)}"
         if method.name in _ON_ONE_KEY:
-            body = f"return self._do(lambda client: {asked.replace(held, 'client')})"
-        if "_sharing" in maker:  # `_sharing` cannot declare its return type
+            body = f"return self._run_key_call(lambda client: {asked.replace(held, 'client')})"
+        if "_derive" in maker:  # `_derive` cannot declare its return type
             gives = ast.unparse(method.returns or ast.Constant(None))
             body = f"view: {gives} = {maker.format(asked)}\nreturn view"
         body = _FIRST.get(method.name, "") + body

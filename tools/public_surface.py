@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import kvstore
 import kvstore.local
-from kvstore.cli.commands import inside, is_group, parser_of
+from kvstore.cli.commands import is_group, parser_of, subcommands
 from kvstore.metrics.catalogue import FAMILIES
 from kvstore.node.settings.settings import NodeSettings
 
@@ -142,7 +142,7 @@ def _commands(path: str = "") -> Iterator[tuple[str, Surface]]:
         },
     )
     if is_group(path):
-        for name in sorted(inside(path)):
+        for name in sorted(subcommands(path)):
             yield from _commands(f"{path} {name}".strip())
 
 

@@ -19,10 +19,10 @@ import uvloop
 
 from kvstore import AsyncClient, KVStoreError
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.net.http2.connecting import FAILURES, connect
+from kvstore.net.http2.connecting import CONNECT_ERRORS, connect
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
-from kvstore.service.rpc.listener import raise_limit
+from kvstore.service.rpc.listener import raise_open_files_limit
 
 VALUE_BYTES: Final = 256
 STARTS_AT_ONCE: Final = 8
@@ -60,7 +60,7 @@ async def watch_with_grpc(endpoints: str, number: int, begun: Begun, take: Take)
     for turn in count(number):
         try:
             link = await connect(addresses[turn % len(addresses)], _TIMEOUT_S, is_direct=False)
-        except FAILURES:
+        except CONNECT_ERRORS:
             await asyncio.sleep(_RETRY_S)
             continue
         try:
@@ -75,7 +75,7 @@ async def watch_with_grpc(endpoints: str, number: int, begun: Begun, take: Take)
             if error.code is not Code.UNAVAILABLE:
                 raise
         finally:
-            link.lose("the watcher leaves")
+            link.disconnect("the watcher leaves")
 
 
 KINDS: Final[dict[str, Callable[[str, int, Begun, Take], Coroutine[Any, Any, None]]]] = {
@@ -143,6 +143,6 @@ async def serve(kind: str, endpoints: str) -> None:
 
 
 if __name__ == "__main__":
-    raise_limit()
+    raise_open_files_limit()
     gc.disable()  # a collection would pause thousands of clients at once, unlike in production
     uvloop.run(serve(*sys.argv[1:]))

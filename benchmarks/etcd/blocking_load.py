@@ -12,23 +12,23 @@ from random import Random
 
 from kvstore import Client, KVStoreError
 from kvstore.proof.bench.load import LoadPlan
-from kvstore.proof.bench.outcome import SECOND_NS, Outcome
-from kvstore.proof.bench.processes import plan_of
-from kvstore.proof.bench.workloads import Kind, key_of
+from kvstore.proof.bench.outcome import SECOND_NS, LoadResult
+from kvstore.proof.bench.processes import plan_from_json
+from kvstore.proof.bench.workloads import BenchOperation, key_of
 
 
-def run(client: Client, plan: LoadPlan) -> Outcome:
+def run(client: Client, plan: LoadPlan) -> LoadResult:
     """Puts or gets random keys for the duration of `plan`."""
     (kind,) = plan.workload.mix
     random = Random(plan.seed * plan.processes + plan.process)
     value = random.randbytes(plan.value_bytes)
-    outcome = Outcome([kind], plan.seconds)
+    outcome = LoadResult([kind], plan.seconds)
     from_ns = time.monotonic_ns() + int(plan.warm_up_s * SECOND_NS)
     end_ns = from_ns + int(plan.seconds * SECOND_NS)
     while (began_ns := time.monotonic_ns()) < end_ns:
         key = key_of(int(random.random() * plan.keys))
         try:
-            if kind is Kind.READ:
+            if kind is BenchOperation.READ:
                 client.get(key)
             else:
                 client.put(key, value)
@@ -48,7 +48,7 @@ def main() -> None:
         client.get(b"bench")
         print(json.dumps({"ready": True}), flush=True)
         if sys.stdin.readline() == "go\n":
-            print(json.dumps({"outcome": run(client, plan_of(given)).to_wire()}), flush=True)
+            print(json.dumps({"outcome": run(client, plan_from_json(given)).to_wire()}), flush=True)
             sys.stdin.readline()
 
 

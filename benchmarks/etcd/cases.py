@@ -10,7 +10,7 @@ from typing import Final
 
 from benchmarks.support.clients import ClientProcess, kvstore_clients
 from benchmarks.support.local import plan
-from kvstore.proof.bench.workloads import GET, PUT, Workload, batches
+from kvstore.proof.bench.workloads import GET, PUT, BenchWorkload, batch_workload
 
 CONNECTIONS: Final = 4
 """The gRPC connections that the callers of one Go process share."""
@@ -34,7 +34,7 @@ class Case:
 
     name: str
     what: str
-    workload: Workload
+    workload: BenchWorkload
     callers: int
     """The number of callers in each process."""
     via: Via = Via.ASYNC_CLIENT
@@ -51,7 +51,7 @@ CASES: Final = (
     Case("put-256", "put, 256 tasks of one `AsyncClient`", PUT, 256),
     Case("put-1024", "put, 1,024 tasks", PUT, 1024),
     Case("get-256", "get, 256 tasks", GET, 256),
-    Case("batch-64", "batches of 64 puts, 16 tasks", batches(BATCH), 16),
+    Case("batch-64", "batches of 64 puts, 16 tasks", batch_workload(BATCH), 16),
     Case("put-processes", "put, 16 processes with one `Client` each", PUT, 1, Via.CLIENT, 16),
     Case("get-processes", "get, 16 processes with one `Client` each", GET, 1, Via.CLIENT, 16),
     Case("put-go-32", "put, 32 callers in Go, plain gRPC", PUT, 32, Via.GO),

@@ -110,7 +110,7 @@ def compare(
         if "valkey" in stores and "valkey" in case.stores:
             servers["valkey"] = running.enter_context(valkey(folder / "valkey"))
         _spread_leaders(ours)
-        if case.workload.reads:
+        if case.workload.needs_preload:
             for store, (endpoints, _) in servers.items():
                 _put_keys(store, endpoints, size, program)
         runs: Runs = {store: [] for store in servers}

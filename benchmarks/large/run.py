@@ -36,14 +36,14 @@ from benchmarks.support.options import parser_for
 from benchmarks.support.procfs import peak_bytes
 from benchmarks.support.report import Pairs, markdown_table, write
 from kvstore import LocalCluster
-from kvstore.proof.bench.workloads import KeyChoice, Kind, Workload
+from kvstore.proof.bench.workloads import BenchOperation, BenchWorkload, KeyDistribution
 from kvstore.spelling.values import parse_size
 
 STEPS: Final = ("rates", "restart", "scans", "rebuild", "join", "scrub")
 FEW_KEYS: Final = 10_000
 _WORKLOADS: Final = (
-    Workload("puts", {Kind.UPDATE: 1.0}, KeyChoice.UNIFORM),
-    Workload("gets", {Kind.READ: 1.0}, KeyChoice.UNIFORM),
+    BenchWorkload("puts", {BenchOperation.UPDATE: 1.0}, KeyDistribution.UNIFORM),
+    BenchWorkload("gets", {BenchOperation.READ: 1.0}, KeyDistribution.UNIFORM),
 )
 _PAGE_CACHE: Final = {"warm": cached, "cold": evicted}
 _WARM_UP_S: Final = 2.0
@@ -111,7 +111,11 @@ def _rates(cluster: LocalCluster, data: Data, folder: Path, given: Namespace) ->
 
 
 def _compare(
-    workload: Workload, page_cache: str, large: LocalCluster, small: LocalCluster, given: Namespace
+    workload: BenchWorkload,
+    page_cache: str,
+    large: LocalCluster,
+    small: LocalCluster,
+    given: Namespace,
 ) -> tuple[object, ...]:
     runs = []
     for _ in range(given.pairs):
@@ -133,7 +137,7 @@ def _compare(
 
 
 def _measure(
-    workload: Workload, cluster: LocalCluster, keys: int, given: Namespace, seed: int
+    workload: BenchWorkload, cluster: LocalCluster, keys: int, given: Namespace, seed: int
 ) -> dict[str, Any]:
     """Runs one load, and waits for its compactions, which would slow down the next run."""
     load = plan(

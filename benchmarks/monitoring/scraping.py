@@ -21,9 +21,9 @@ from benchmarks.support.options import parser_for
 from benchmarks.support.report import markdown_table, write
 from kvstore import AsyncClient
 from kvstore.local.plan import free_ports
-from kvstore.metrics.report import report
+from kvstore.metrics.report import render_metrics
 from kvstore.node.node import Node
-from kvstore.node.process import real_seams
+from kvstore.node.process import real_dependencies
 from kvstore.node.settings.settings_sources import load_settings
 from kvstore.system.machine import new_event_loop
 from kvstore.system.real import SystemClock
@@ -56,7 +56,7 @@ async def _scrape(partitions: int, scrapes: int) -> tuple[int, str, str]:
         node = await _start(partitions, Path(folder))
         took_ms, waits_ms, lines = [], [], 0
         for _ in range(scrapes):
-            writing = asyncio.create_task(report(node.sources))
+            writing = asyncio.create_task(render_metrics(node.metric_sources))
             began_s = before_s = time.process_time()
             longest_s = 0.0
             while not writing.done():
@@ -83,8 +83,10 @@ async def _start(partitions: int, folder: Path) -> Node:
             "replicas": 1,
         }
     )
-    node = await Node.start(settings, real_seams(asyncio.get_running_loop(), SystemClock(), {}))
-    await node.find_address()
+    node = await Node.start(
+        settings, real_dependencies(asyncio.get_running_loop(), SystemClock(), {})
+    )
+    await node.confirm_address()
     keys = [f"key-{number}" for number in range(_KEYS_PER_PARTITION * partitions)]
     async with AsyncClient(address, timeout_s=60) as kv:
         await kv.put_many(dict.fromkeys(keys, "value"))

@@ -17,8 +17,8 @@ from typing import Any, Final
 
 from benchmarks.support.procfs import cpu_seconds_of
 from kvstore.proof.bench.load import LoadPlan
-from kvstore.proof.bench.outcome import Outcome
-from kvstore.proof.bench.processes import together
+from kvstore.proof.bench.outcome import LoadResult
+from kvstore.proof.bench.processes import merge_results
 from kvstore.security.tls import Tls
 
 _READY_TIMEOUT_S: Final = 180.0
@@ -60,12 +60,12 @@ class ClientProcess:
         """Starts the load."""
         self._say("go")
 
-    def outcome(self, timeout_s: float) -> Outcome:
+    def outcome(self, timeout_s: float) -> LoadResult:
         """Waits for the load's outcome. The process keeps running, so its CPU time can be read."""
         while True:
             said = self._hear(timeout_s)
             if "outcome" in said:
-                return Outcome.from_wire(said["outcome"])
+                return LoadResult.from_wire(said["outcome"])
 
     def end(self) -> None:
         """Kills the process."""
@@ -118,7 +118,7 @@ def kvstore_clients(
 class Measured:
     """The result of one run. CPU times exclude the warm-up."""
 
-    outcome: Outcome
+    outcome: LoadResult
     server_cpu_s: float
     client_cpu_s: float
     ended_s: float
@@ -158,4 +158,4 @@ def measure(
     finally:
         for client in clients:
             client.end()
-    return Measured(together(outcomes), spent[0], spent[1], ended_s)
+    return Measured(merge_results(outcomes), spent[0], spent[1], ended_s)

@@ -9,7 +9,7 @@ from benchmarks.support.procfs import cpu_seconds_of
 from kvstore import Client, LocalCluster
 from kvstore.client import ClusterStatus
 from kvstore.proof.bench.load import LoadPlan
-from kvstore.proof.bench.workloads import Workload, key_of
+from kvstore.proof.bench.workloads import BenchWorkload, key_of
 
 _BYTES_AT_ONCE = 4 << 20
 _TIMEOUT_S = 60.0
@@ -55,7 +55,7 @@ def settle(
 
 
 def plan(
-    workload: Workload,
+    workload: BenchWorkload,
     callers: int,
     seconds: float,
     *,

@@ -11,7 +11,7 @@ import time
 from importlib.metadata import version
 from pathlib import Path
 
-from kvstore.system.machine import installed_form
+from kvstore.system.machine import installed_build
 
 
 def facts(folder: Path | None = None) -> dict[str, object]:
@@ -28,7 +28,7 @@ def facts(folder: Path | None = None) -> dict[str, object]:
         "python": platform.python_version() + _build(),
         "grpcio": version("grpcio"),
         "rocksdict": version("rocksdict"),
-        "kvstore": f"{revision()}, {installed_form()}",
+        "kvstore": f"{revision()}, {installed_build()}",
     }
 
 

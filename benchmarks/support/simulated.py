@@ -18,13 +18,13 @@ from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.partition.meta import SetMetaVoters
 from kvstore.control.leader_balancer import applied_map
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.proof.simulation.cluster import Cluster
+from kvstore.proof.simulation.cluster import SimulatedCluster
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.run import collected, logs_into
+from kvstore.proof.simulation.run import deferred_gc, logs_to_trace
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.runtime.network import Conditions
-from kvstore.proof.simulation.runtime.trace import Trace
-from kvstore.proof.simulation.shape import PORT, Load, Shape, node_names
+from kvstore.proof.simulation.runtime.network import NetworkConditions
+from kvstore.proof.simulation.runtime.trace import RunTrace
+from kvstore.proof.simulation.shape import PORT, ClientLoad, RunConfig, node_names
 
 VOTERS: Final = 5
 _STEP_S: Final = 0.05
@@ -66,10 +66,10 @@ class IdleCluster:
             )
             for name in names
         }
-        no_load = Load(0, 0, 1, 1.0, 1.0, 0, 0.0, 0.0, 1)
-        self.kernel: Final = Kernel(1, Trace())
-        shape = Shape(nodes, settings, Conditions(), _DISK_S, no_load, 0.0)
-        self.cluster: Final = Cluster(self.kernel, shape, ())
+        no_load = ClientLoad(0, 0, 1, 1.0, 1.0, 0, 0.0, 0.0, 1)
+        self.kernel: Final = Kernel(1, RunTrace())
+        shape = RunConfig(nodes, settings, NetworkConditions(), _DISK_S, no_load, 0.0)
+        self.cluster: Final = SimulatedCluster(self.kernel, shape, ())
 
     def wait(self, seconds: float) -> None:
         """Lets `seconds` pass."""
@@ -140,12 +140,12 @@ class IdleCluster:
 def idle_cluster(nodes: int, level: int = LEVEL, **changes: object) -> Iterator[IdleCluster]:
     """Runs an idle cluster of at least five `nodes`, whose release has feature `level`."""
     idle = IdleCluster(nodes, **changes)
-    with collected(), logs_into(idle.kernel):
+    with deferred_gc(), logs_to_trace(idle.kernel):
         try:
             idle.start(level)
             yield idle
         finally:
-            idle.kernel.end()
+            idle.kernel.shut_down()
 
 
 @contextmanager

@@ -7,7 +7,7 @@ from math import inf
 
 from kvstore.cluster.ids import GroupId, NodeId, PartitionId, ReplicaId, group_of
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.cluster.partition.meta import Effect, SetDraining, apply, last_copy
+from kvstore.cluster.partition.meta import Effect, SetDraining, apply, why_data_is_needed
 from kvstore.cluster.partition.outlook import (
     SILENT_AFTER_S,
     GroupReport,
@@ -31,15 +31,15 @@ def check_drain(
     state, node = result.state, cluster_map.node(node_id)
     if result.effect is Effect.REFUSED or state is None or node is None:
         return result.reason
-    known = nodes.get(node.replica)
-    if known is not None and known.silent_s > SILENT_AFTER_S:
-        reason = last_copy(state, node.replica)
+    report = nodes.get(node.replica)
+    if report is not None and report.silent_s > SILENT_AFTER_S:
+        reason = why_data_is_needed(state, node.replica)
         if reason:
             return f"node {node_id} is unreachable, and {reason}"
-    return _why_no_room(state, nodes, groups, settings)
+    return _why_no_space(state, nodes, groups, settings)
 
 
-def without_leader(
+def leaderless_partition(
     cluster_map: ClusterMap, replica: ReplicaId, groups: Mapping[GroupId, GroupReport]
 ) -> PartitionId | None:
     """Returns a partition of `replica` that cannot move because it has no leader, or None."""
@@ -47,7 +47,7 @@ def without_leader(
     return next((partition for partition in held if group_of(partition) not in groups), None)
 
 
-def _why_no_room(
+def _why_no_space(
     state: ClusterMap,
     nodes: Mapping[ReplicaId, NodeReport],
     groups: Mapping[GroupId, GroupReport],
@@ -59,12 +59,12 @@ def _why_no_room(
     started and not yet reported its free space is assumed to have enough; the planner waits for it.
     """
     free_bytes = {
-        node.replica: (inf if known.free_bytes is None else known.free_bytes)
+        node.replica: (inf if report.free_bytes is None else report.free_bytes)
         - settings.reserve_bytes
         for node in state.nodes
         if not node.is_draining
-        and (known := nodes.get(node.replica)) is not None
-        and known.silent_s <= SILENT_AFTER_S
+        and (report := nodes.get(node.replica)) is not None
+        and report.silent_s <= SILENT_AFTER_S
     }
 
     def size_bytes(partition: PartitionId) -> int:

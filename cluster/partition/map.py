@@ -183,7 +183,9 @@ class ClusterMap:
 
     _by_replica: dict[ReplicaId, NodeInfo] = field(init=False, repr=False, compare=False)
     _by_node_id: dict[NodeId, NodeInfo] = field(init=False, repr=False, compare=False)
-    _held: dict[ReplicaId, tuple[PartitionId, ...]] = field(init=False, repr=False, compare=False)
+    _partitions_by_replica: dict[ReplicaId, tuple[PartitionId, ...]] = field(
+        init=False, repr=False, compare=False
+    )
 
     def __post_init__(self) -> None:
         _check_name("cluster_id", self.cluster_id)
@@ -197,7 +199,7 @@ class ClusterMap:
         _check_number("level", self.level, 0, _U32_MAX)
         _check_number("recovery_index", self.recovery_index, 0, _U64_MAX)
         if not self.level:
-            _check_plain(self)
+            _check_level_zero(self)
         for voter in self.meta_voters:
             if voter not in by_replica:
                 raise InvalidMap(f"meta_voters: replica {voter} is not one of the nodes")
@@ -209,7 +211,9 @@ class ClusterMap:
         # cannot be assigned directly.
         object.__setattr__(self, "_by_replica", by_replica)
         object.__setattr__(self, "_by_node_id", {node.node_id: node for node in self.nodes})
-        object.__setattr__(self, "_held", {replica: tuple(ids) for replica, ids in held.items()})
+        object.__setattr__(
+            self, "_partitions_by_replica", {replica: tuple(ids) for replica, ids in held.items()}
+        )
 
     def replica(self, replica: ReplicaId) -> NodeInfo | None:
         """Returns the node with id `replica`, or None if it is not in the cluster."""
@@ -236,7 +240,7 @@ class ClusterMap:
     def partitions_of(self, replica: ReplicaId) -> tuple[PartitionId, ...]:
         """Returns the partitions that `replica` holds, sorted, including those that it is leaving.
         The result is empty for an unknown replica."""
-        return self._held.get(replica, ())
+        return self._partitions_by_replica.get(replica, ())
 
     def replicas_of(self, partition: PartitionId) -> tuple[ReplicaId, ...]:
         """Returns the replicas of `partition`, preferred leader first. Raises IndexError if
@@ -248,10 +252,10 @@ class ClusterMap:
 
 def _check_number(name: str, number: int, lowest: int, highest: int) -> None:
     if not lowest <= number <= highest:
-        raise _beyond(name, number, lowest, highest)
+        raise _out_of_range_error(name, number, lowest, highest)
 
 
-def _beyond(name: str, number: int, lowest: int, highest: int) -> InvalidMap:
+def _out_of_range_error(name: str, number: int, lowest: int, highest: int) -> InvalidMap:
     return InvalidMap(f"{name} is {number}; it must be {lowest} to {highest}")
 
 
@@ -263,7 +267,7 @@ def _check_name(name: str, text: str) -> None:
         )
 
 
-def _check_plain(cluster_map: ClusterMap) -> None:
+def _check_level_zero(cluster_map: ClusterMap) -> None:
     """Raises InvalidMap if the cluster map uses features that release 0.1.0 cannot read."""
     if (
         cluster_map.meta_voters
@@ -312,10 +316,12 @@ def _check_partitions(
             )
         for founder in info.founders:
             if not 1 <= founder < next_replica:
-                raise _beyond(f"partition {number}: founder", founder, 1, next_replica - 1)
+                raise _out_of_range_error(
+                    f"partition {number}: founder", founder, 1, next_replica - 1
+                )
         for holder in info.holders:
             if not 0 <= holder <= MEMBER_MAX:
-                raise _beyond(f"partition {number}: member", holder, 0, MEMBER_MAX)
+                raise _out_of_range_error(f"partition {number}: member", holder, 0, MEMBER_MAX)
             if replica_of(holder) not in nodes:
                 raise InvalidMap(
                     f"partition {number}: replica {replica_of(holder)} is not one of the nodes"

@@ -21,8 +21,8 @@ from kvstore.cluster.partition.moves import (
     begin_move,
     cancel_move,
     end_move,
-    no_partition,
-    partition_in,
+    find_partition,
+    no_partition_message,
 )
 from kvstore.cluster.partition.node_changes import (
     AddNode,
@@ -34,12 +34,12 @@ from kvstore.cluster.partition.node_changes import (
     SetDraining,
     add_node,
     describe_node,
-    last_copy,
     record_addresses,
     record_incarnations,
     remove_node,
     replace_replica,
     set_draining,
+    why_data_is_needed,
 )
 from kvstore.cluster.partition.placement import FIRST_EPOCH, with_first
 
@@ -63,7 +63,7 @@ __all__ = [
     "SetMetaVoters",
     "SetPreferredLeaders",
     "apply",
-    "last_copy",
+    "why_data_is_needed",
 ]
 
 
@@ -154,9 +154,9 @@ def _bootstrap(state: ClusterMap | None, command: BootstrapCluster) -> MetaResul
 def _set_preferred_leaders(state: ClusterMap, command: SetPreferredLeaders) -> MetaResult:
     preferred: dict[PartitionId, PartitionInfo] = {}
     for partition, leader in sorted(command.leaders.items()):
-        info = partition_in(state, partition)
+        info = find_partition(state, partition)
         if info is None:
-            return refused(state, no_partition(state, partition))
+            return refused(state, no_partition_message(state, partition))
         if leader == info.preferred_leader:
             continue
         if leader not in info.settled:

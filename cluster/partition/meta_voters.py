@@ -6,12 +6,12 @@ from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, ReplicaId, replica_of
 from kvstore.cluster.partition.meta import SetMetaVoters
-from kvstore.cluster.partition.outlook import Outlook
+from kvstore.cluster.partition.outlook import PlannerState
 
 _SIZES: Final = (5, 3)
 
 
-def next_voters(outlook: Outlook) -> SetMetaVoters | None:
+def next_voter_change(planner: PlannerState) -> SetMetaVoters | None:
     """Returns a command that adds, removes or replaces one voter of the meta group.
 
     Returns None if no change is needed, or while the group is still applying the previous change.
@@ -26,43 +26,45 @@ def next_voters(outlook: Outlook) -> SetMetaVoters | None:
     unresponsive voter instead. When the group shrinks, an unresponsive voter is removed first, even
     before a draining one.
     """
-    group, voters = outlook.groups.get(META_GROUP), set(outlook.map.voters)
+    group, voters = planner.groups.get(META_GROUP), set(planner.map.voters)
     if group is None:
         return None
     present = {replica_of(member) for member in group.voters}
-    missed = voters & {node.replica for node in outlook.silent} if present != voters else set()
-    if present != voters and not missed:
+    unreachable = voters & {node.replica for node in planner.silent} if present != voters else set()
+    if present != voters and not unreachable:
         return None
-    draining = {node.replica for node in outlook.map.nodes if node.is_draining}
-    gone = missed or voters & (draining | {node.replica for node in outlook.dead})
-    spare = [replica for replica in outlook.suited if replica not in voters]
+    draining = {node.replica for node in planner.map.nodes if node.is_draining}
+    to_remove = unreachable or voters & (draining | {node.replica for node in planner.dead})
+    spare = [replica for replica in planner.eligible if replica not in voters]
     usable = len(voters - draining) + len(spare)
     size = next((size for size in _SIZES if usable >= size), len(voters - draining))
     ready = {replica_of(member) for member in group.ready}
-    needs_newcomer = len(voters) < size and not gone and 2 * len(voters & ready) <= len(voters) + 1
-    is_too_large = len(voters) > size and size in _SIZES and not missed
+    needs_newcomer = (
+        len(voters) < size and not to_remove and 2 * len(voters & ready) <= len(voters) + 1
+    )
+    is_too_large = len(voters) > size and size in _SIZES and not unreachable
     if needs_newcomer or is_too_large:
-        gone = voters - ready or gone
+        to_remove = voters - ready or to_remove
 
     def crowd(replica: ReplicaId, others: set[ReplicaId]) -> int:
-        return sum(outlook.zones[other] == outlook.zones[replica] for other in others)
+        return sum(planner.zones[other] == planner.zones[replica] for other in others)
 
     worst = max(
-        gone or voters, key=lambda voter: (crowd(voter, voters), voter != group.leader, voter)
+        to_remove or voters, key=lambda voter: (crowd(voter, voters), voter != group.leader, voter)
     )
     staying = voters - {worst}
-    if len(voters) < size and not gone:
+    if len(voters) < size and not to_remove:
         staying = voters
-    elif (gone or len(voters) > size) and len(staying) >= size:
-        return _voting(staying)
+    elif (to_remove or len(voters) > size) and len(staying) >= size:
+        return _set_voters_command(staying)
     caught_up = [replica for replica in spare if replica in ready]
     if not caught_up:
         return None
     best = min(caught_up, key=lambda replica: (crowd(replica, staying), replica))
-    if gone or len(voters) < size or crowd(best, staying) < crowd(worst, staying):
-        return _voting(staying | {best})
+    if to_remove or len(voters) < size or crowd(best, staying) < crowd(worst, staying):
+        return _set_voters_command(staying | {best})
     return None
 
 
-def _voting(voters: set[ReplicaId]) -> SetMetaVoters | None:
+def _set_voters_command(voters: set[ReplicaId]) -> SetMetaVoters | None:
     return SetMetaVoters(tuple(sorted(voters))) if voters else None

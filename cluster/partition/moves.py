@@ -24,7 +24,7 @@ from kvstore.cluster.partition.effects import MetaResult, changed, refused, unch
 from kvstore.cluster.partition.map import ClusterMap, PartitionInfo
 from kvstore.cluster.partition.placement import with_first
 
-NOBODY: Final = MemberId(0)
+NO_MEMBER: Final = MemberId(0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,23 +70,23 @@ class EndMove:
 
 def begin_move(state: ClusterMap, command: Move) -> MetaResult:
     """Applies `Move`: marks the old member as leaving and adds the new one."""
-    info, old, new = partition_in(state, command.partition), command.old, command.new
+    info, old, new = find_partition(state, command.partition), command.old, command.new
     if info is None:
-        return refused(state, no_partition(state, command.partition))
+        return refused(state, no_partition_message(state, command.partition))
     if info.is_moving:
-        if (info.leaving, replica_of(info.coming)) == (_those(old), new):
+        if (info.leaving, replica_of(info.coming)) == (_as_tuple(old), new):
             return unchanged(state, f"this move of partition {info.partition} is under way")
         return refused(state, f"another move of partition {info.partition} is under way")
-    reason = _why_not_from(info, old, new) or _why_not_to(state, info, new)
+    reason = _why_cannot_leave(info, old, new) or _why_cannot_join(state, info, new)
     if reason:
         return refused(state, reason)
-    coming = member_of(new, state.epoch + 1) if new else NOBODY
+    coming = member_of(new, state.epoch + 1) if new else NO_MEMBER
     staying = [member for member in info.members if member != old]
     # The new member cannot lead yet, so it is listed last.
-    return _with_members(state, info, [*staying, *_those(coming)], _those(old), coming)
+    return _with_members(state, info, [*staying, *_as_tuple(coming)], _as_tuple(old), coming)
 
 
-def _why_not_from(info: PartitionInfo, old: MemberId, new: ReplicaId) -> str:
+def _why_cannot_leave(info: PartitionInfo, old: MemberId, new: ReplicaId) -> str:
     """Returns why `old` cannot be replaced by `new`, or "" if it can."""
     if old and old not in info.members:
         return f"member {old} does not hold partition {info.partition}"
@@ -97,7 +97,7 @@ def _why_not_from(info: PartitionInfo, old: MemberId, new: ReplicaId) -> str:
     return ""
 
 
-def _why_not_to(state: ClusterMap, info: PartitionInfo, new: ReplicaId) -> str:
+def _why_cannot_join(state: ClusterMap, info: PartitionInfo, new: ReplicaId) -> str:
     """Returns why `new` cannot join the partition, or "" if it can."""
     node = state.replica(new)
     if not new:
@@ -113,9 +113,9 @@ def _why_not_to(state: ClusterMap, info: PartitionInfo, new: ReplicaId) -> str:
 
 def cancel_move(state: ClusterMap, command: CancelMove) -> MetaResult:
     """Applies `CancelMove`: reverses the move in progress."""
-    info, member = partition_in(state, command.partition), command.member
+    info, member = find_partition(state, command.partition), command.member
     if info is None:
-        return refused(state, no_partition(state, command.partition))
+        return refused(state, no_partition_message(state, command.partition))
     if member and member in info.leaving:
         return unchanged(state, f"member {member} is leaving partition {info.partition} already")
     if not info.is_moving or member != info.coming:
@@ -124,32 +124,32 @@ def cancel_move(state: ClusterMap, command: CancelMove) -> MetaResult:
     members = [*staying, *info.leaving]
     if not members:
         return refused(state, f"no other node holds partition {info.partition}")
-    back = info.leaving[0] if info.leaving else NOBODY
+    back = info.leaving[0] if info.leaving else NO_MEMBER
     info = replace(info, cancelled_at=state.epoch + 1)
-    return _with_members(state, info, members, _those(member), back)
+    return _with_members(state, info, members, _as_tuple(member), back)
 
 
 def end_move(state: ClusterMap, command: EndMove) -> MetaResult:
     """Applies `EndMove`, and makes the member with the lowest leader load the preferred leader."""
-    info = partition_in(state, command.partition)
+    info = find_partition(state, command.partition)
     if info is None:
-        return refused(state, no_partition(state, command.partition))
+        return refused(state, no_partition_message(state, command.partition))
     if not info.is_moving:
         return unchanged(state, f"no move of partition {info.partition} is under way")
-    if (info.leaving, info.coming) != (_those(command.old), command.new):
+    if (info.leaving, info.coming) != (_as_tuple(command.old), command.new):
         return refused(state, f"another move of partition {info.partition} is under way")
     if info.cancelled_at != command.cancelled_at:
         return refused(state, f"a move of partition {info.partition} was cancelled since")
-    leader = _least_burdened(state, info)
-    return _with_members(state, info, with_first(info.members, leader), (), NOBODY)
+    leader = _least_loaded_leader(state, info)
+    return _with_members(state, info, with_first(info.members, leader), (), NO_MEMBER)
 
 
-def partition_in(state: ClusterMap, partition: PartitionId) -> PartitionInfo | None:
+def find_partition(state: ClusterMap, partition: PartitionId) -> PartitionInfo | None:
     """Returns the cluster map's entry for `partition`, or None if there is none."""
     return state.partitions[partition] if 0 <= partition < len(state.partitions) else None
 
 
-def no_partition(state: ClusterMap, partition: PartitionId) -> str:
+def no_partition_message(state: ClusterMap, partition: PartitionId) -> str:
     """Returns the error message for a partition that does not exist."""
     return f"there is no partition {partition}; there are {len(state.partitions)}"
 
@@ -171,11 +171,11 @@ def _with_members(
     return changed(state, partitions=partitions)
 
 
-def _those(member: MemberId) -> tuple[MemberId, ...]:
+def _as_tuple(member: MemberId) -> tuple[MemberId, ...]:
     return (member,) if member else ()
 
 
-def _least_burdened(state: ClusterMap, info: PartitionInfo) -> MemberId:
+def _least_loaded_leader(state: ClusterMap, info: PartitionInfo) -> MemberId:
     """Returns the partition's member that leads the fewest partitions for its node's weight.
 
     On a tie, that is the current preferred leader.

@@ -162,7 +162,7 @@ def set_draining(state: ClusterMap, command: SetDraining) -> MetaResult:
     node = state.node(command.node_id)
     if node is None:
         return refused(state, f"the cluster has no node {command.node_id}")
-    if command.is_draining and not node.is_draining and (reason := _too_few_left(state, node)):
+    if command.is_draining and not node.is_draining and (reason := _why_too_few_nodes(state, node)):
         return refused(state, f"node {node.node_id} cannot be drained: {reason}")
     return _with_nodes(
         state,
@@ -173,16 +173,16 @@ def set_draining(state: ClusterMap, command: SetDraining) -> MetaResult:
     )
 
 
-def _too_few_left(state: ClusterMap, node: NodeInfo) -> str:
+def _why_too_few_nodes(state: ClusterMap, node: NodeInfo) -> str:
     """Returns why draining or removing `node` would leave too few nodes for the replication factor,
     or "" if enough would remain.
 
     Draining nodes do not count as remaining, and their partitions need new nodes too.
     """
-    going = [each for each in state.nodes if each is node or each.is_draining]
-    if not any(state.partitions_of(each.replica) for each in going):
+    leaving = [each for each in state.nodes if each is node or each.is_draining]
+    if not any(state.partitions_of(each.replica) for each in leaving):
         return ""
-    left = len(state.nodes) - len(going)
+    left = len(state.nodes) - len(leaving)
     needed = state.settings.replication_factor
     if left >= needed:
         return ""
@@ -214,7 +214,7 @@ def _why_needed(state: ClusterMap, node: NodeInfo) -> str:
         return f"it still holds {len(held)} partitions, such as {held[0]}"
     if node.replica in state.voters:
         return "it still votes in the meta group"
-    return "" if node.is_draining else _too_few_left(state, node)
+    return "" if node.is_draining else _why_too_few_nodes(state, node)
 
 
 def replace_replica(state: ClusterMap, command: ReplaceReplica) -> MetaResult:
@@ -226,7 +226,7 @@ def replace_replica(state: ClusterMap, command: ReplaceReplica) -> MetaResult:
         return unchanged(state, "it has its new replica id already")
     if old.replica != command.replica or command.incarnation == 0:
         return refused(state, f"node {command.node_id} is replica {old.replica} by now")
-    reason = last_copy(state, old.replica)
+    reason = why_data_is_needed(state, old.replica)
     if reason:
         return refused(state, reason)
     new = state.next_replica
@@ -237,7 +237,9 @@ def replace_replica(state: ClusterMap, command: ReplaceReplica) -> MetaResult:
             *others,
             replace(old, replica=new, incarnation=command.incarnation),
         ),  # the highest id so far
-        partitions=tuple(_with_new(info, old.replica, new) for info in state.partitions),
+        partitions=tuple(
+            _with_replica_replaced(info, old.replica, new) for info in state.partitions
+        ),
         next_replica=ReplicaId(new + 1),
         meta_voters=tuple(
             sorted(new if voter == old.replica else voter for voter in state.meta_voters)
@@ -245,21 +247,21 @@ def replace_replica(state: ClusterMap, command: ReplaceReplica) -> MetaResult:
     )
 
 
-def last_copy(state: ClusterMap, replica: ReplicaId) -> str:
+def why_data_is_needed(state: ClusterMap, replica: ReplicaId) -> str:
     """Returns why the data of `replica` cannot be given up, or "" if every group has a majority
     without it.
 
     During a move, a group may have either its old or its new membership, so the check covers both.
     """
     voters = len(state.voters)
-    if replica in state.voters and not _outvote(voters):
+    if replica in state.voters and not _tolerates_one_failure(voters):
         kind = "nodes" if voters == len(state.nodes) else "nodes that vote"
         return f"the cluster has {voters} {kind}: without this one there is no majority"
     for partition in state.partitions_of(replica):
         info = state.partitions[partition]
         old = (*info.settled, *map(replica_of, info.leaving))
         count = min(len(group) for group in (info.replicas, old) if replica in group)
-        if not _outvote(count):
+        if not _tolerates_one_failure(count):
             return (
                 f"partition {partition} has {count} replicas: what this node has of it may be the"
                 " last copy"
@@ -267,12 +269,12 @@ def last_copy(state: ClusterMap, replica: ReplicaId) -> str:
     return ""
 
 
-def _outvote(voters: int) -> bool:
+def _tolerates_one_failure(voters: int) -> bool:
     """Returns whether a group of `voters` voters keeps its majority after losing one."""
     return 2 * (voters - 1) > voters
 
 
-def _with_new(info: PartitionInfo, old: ReplicaId, new: ReplicaId) -> PartitionInfo:
+def _with_replica_replaced(info: PartitionInfo, old: ReplicaId, new: ReplicaId) -> PartitionInfo:
     """Returns `info` with replica `old` replaced by `new`. If `old` was leaving the partition,
     it is simply dropped, since it has lost its data."""
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId, MemberId, PartitionId, ReplicaId, group_of, replica_of
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo, PartitionInfo
-from kvstore.cluster.partition.moves import NOBODY, Move
+from kvstore.cluster.partition.moves import NO_MEMBER, Move
 from kvstore.cluster.partition.ranges import range_of_partition
 from kvstore.cluster.partition.ring import distance, virtual_nodes
 
@@ -17,7 +17,7 @@ SILENT_AFTER_S: Final = 20.0
 """A node that has been silent for longer than this receives no new replicas."""
 Zone = str | ReplicaId
 """A failure domain. A node without a zone is a zone of its own, named by its replica id."""
-WHOLE_CLUSTER: Final = replica_of(NOBODY)
+WHOLE_CLUSTER: Final = replica_of(NO_MEMBER)
 """A placeholder replica id for matters that concern no particular node, such as growing a group."""
 
 
@@ -57,7 +57,7 @@ class PlannerSettings:
     """The disk space that must remain free on a node after it receives a partition."""
 
 
-class Outlook:
+class PlannerState:
     """The rebalancing planner's view of the cluster: the map, the reports of nodes and groups,
     and each node's projected load. It is updated with each move that is planned."""
 
@@ -76,7 +76,7 @@ class Outlook:
         self._names = {node.replica: node.node_id for node in cluster_map.nodes}
         self._hash64 = hash64
         self.silent = [node for node in cluster_map.nodes if self._silence_s(node) > SILENT_AFTER_S]
-        self.missed = [
+        self.missing = [
             node
             for node in self.silent
             if not node.is_draining and cluster_map.partitions_of(node.replica)
@@ -86,11 +86,11 @@ class Outlook:
             node
             for node in self.silent
             if self._silence_s(node) > settings.replace_after_s
-            and (node not in self.missed or len(self.missed) == 1)
+            and (node not in self.missing or len(self.missing) == 1)
         ]
         """The silent nodes whose replicas are moved to other nodes. `missing` nodes are left out if
         there are several at once, which suggests a network partition rather than a dead disk."""
-        self.suited = [node.replica for node in cluster_map.nodes if self._is_suited(node)]
+        self.eligible = [node.replica for node in cluster_map.nodes if self._is_eligible(node)]
         """The nodes that may receive replicas."""
         self.zones: dict[ReplicaId, Zone] = {
             node.replica: node.zone or node.replica for node in cluster_map.nodes
@@ -109,11 +109,11 @@ class Outlook:
         self._sending: set[ReplicaId] = set()
         self._find_transfers()
 
-    def group(self, info: PartitionInfo) -> GroupReport | None:
+    def group_report(self, info: PartitionInfo) -> GroupReport | None:
         """Returns the report of a partition's group, or None while the group has no leader."""
         return self.groups.get(group_of(info.partition))
 
-    def waits(self, replica: ReplicaId, reason: str) -> None:
+    def record_blocked(self, replica: ReplicaId, reason: str) -> None:
         """Records why the moves that concern node `replica` are blocked, to show to operators.
 
         Only the first, most urgent reason is kept.
@@ -131,7 +131,7 @@ class Outlook:
     @property
     def nobody_can_receive(self) -> bool:
         """Whether every eligible node is already receiving a partition."""
-        return self._receiving.issuperset(self.suited)
+        return self._receiving.issuperset(self.eligible)
 
     def are_sending(self, replicas: Set[ReplicaId]) -> bool:
         """Returns whether all of `replicas` are already sending a partition."""
@@ -139,30 +139,30 @@ class Outlook:
 
     def can_receive(self, replica: ReplicaId) -> bool:
         """Returns whether the target of a move is still eligible and has enough free space."""
-        free_bytes = self.nodes[replica].free_bytes if replica in self.suited else 0
+        free_bytes = self.nodes[replica].free_bytes if replica in self.eligible else 0
         return free_bytes is None or free_bytes > self.settings.reserve_bytes
 
     def sender(self, info: PartitionInfo, old: ReplicaId) -> ReplicaId:
         """Returns the node that would send the partition to the replacement of `old`. That is the
         current leader, since leadership is not transferred during a move."""
-        group = self.group(info)
+        group = self.group_report(info)
         return old if group is None else group.leader
 
     def can_send(self, info: PartitionInfo, old: ReplicaId) -> bool:
         """Returns whether the partition's sender is not already sending a partition."""
         return self.sender(info, old) not in self._sending
 
-    def is_free(self, info: PartitionInfo, old: MemberId) -> bool:
+    def is_movable(self, info: PartitionInfo, old: MemberId) -> bool:
         """Returns whether a move can replace `old` now, or add a member if `old` is 0.
 
         The group must have a leader and must have completed its last move.
         """
-        group = self.group(info)
+        group = self.group_report(info)
         return (
             group is not None
             and not info.is_moving
             and info.partition not in self._planned
-            and self._has_followed(info, group, old)
+            and self._group_matches_map(info, group, old)
         )
 
     def can_move(self, info: PartitionInfo, old: MemberId) -> bool:
@@ -172,19 +172,21 @@ class Outlook:
         Otherwise records the reason to wait. Used for urgent moves: if such a move is blocked, load
         balancing waits for it.
         """
-        group, partition = self.group(info), info.partition
+        group, partition = self.group_report(info), info.partition
         if group is None:
-            self.waits(replica_of(old), f"partition {partition} has no leader")
+            self.record_blocked(replica_of(old), f"partition {partition} has no leader")
             return False
-        if not info.is_moving and not self._has_followed(info, group, old):
-            self.waits(replica_of(old), f"a member of partition {partition} has yet to catch up")
-        can_move = self.is_free(info, old) and self.can_send(info, replica_of(old))
+        if not info.is_moving and not self._group_matches_map(info, group, old):
+            self.record_blocked(
+                replica_of(old), f"a member of partition {partition} has yet to catch up"
+            )
+        can_move = self.is_movable(info, old) and self.can_send(info, replica_of(old))
         self.is_busy |= not can_move
         return can_move
 
     def has_space(self, replica: ReplicaId, info: PartitionInfo) -> bool:
         """Returns whether the partition fits on the node's disk, leaving the reserve free."""
-        group, free_bytes = self.group(info), self.nodes[replica].free_bytes
+        group, free_bytes = self.group_report(info), self.nodes[replica].free_bytes
         size_bytes = 0 if group is None else group.size_bytes
         return free_bytes is not None and free_bytes - size_bytes >= self.settings.reserve_bytes
 
@@ -193,27 +195,27 @@ class Outlook:
         first, _ = range_of_partition(info.partition, len(self.map.partitions))
         return distance(first, virtual_nodes(self._names[replica], self._hash64))
 
-    def move(self, info: PartitionInfo, old: MemberId, new: ReplicaId) -> Move:
+    def plan_move(self, info: PartitionInfo, old: MemberId, new: ReplicaId) -> Move:
         """Returns the command that replaces member `old` with one on node `new`, and counts that
         move in the projected loads. The partition must be free to move."""
         self._planned.add(info.partition)
         self._receiving.add(new)
         self._sending.add(self.sender(info, replica_of(old)))
         self.loads[new] += 1
-        if old != NOBODY:
+        if old != NO_MEMBER:
             self.loads[replica_of(old)] -= 1
         return Move(info.partition, old, new)
 
     def _find_transfers(self) -> None:
         """Marks the sender and receiver of each move whose new member has not caught up yet."""
         for info in self.map.partitions:
-            group = self.group(info)
+            group = self.group_report(info)
             if info.coming and (group is None or info.coming not in group.ready):
                 self._receiving.add(replica_of(info.coming))
                 if group is not None:
                     self._sending.add(group.leader)
 
-    def _has_followed(self, info: PartitionInfo, group: GroupReport, old: MemberId) -> bool:
+    def _group_matches_map(self, info: PartitionInfo, group: GroupReport, old: MemberId) -> bool:
         """Returns whether the group's last move is done: all members in the cluster map vote.
 
         Member `old` is exempt, since it may never have caught up.
@@ -221,12 +223,12 @@ class Outlook:
         return group.voters >= frozenset(info.members) - {old}
 
     def _silence_s(self, node: NodeInfo) -> float:
-        known = self.nodes.get(node.replica)
-        return 0 if known is None else known.silent_s
+        report = self.nodes.get(node.replica)
+        return 0 if report is None else report.silent_s
 
-    def _is_suited(self, node: NodeInfo) -> bool:
-        known = self.nodes.get(node.replica)
-        return known is not None and not node.is_draining and node not in self.silent
+    def _is_eligible(self, node: NodeInfo) -> bool:
+        report = self.nodes.get(node.replica)
+        return report is not None and not node.is_draining and node not in self.silent
 
     def _fair_shares(self) -> dict[ReplicaId, float]:
         """Returns how many partitions each node should hold, by weight.

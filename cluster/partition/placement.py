@@ -32,7 +32,7 @@ M = TypeVar("M", bound=int)
 
 
 @dataclass(frozen=True, slots=True)
-class LedReplica:
+class TransferCandidates:
     """The voters to which a leader could transfer its group's leadership, with their lag."""
 
     lags: Mapping[ReplicaId, int]
@@ -49,7 +49,7 @@ def natural_order(node_id: NodeId) -> tuple[list[str | int], str]:
     # Text and digits alternate, beginning with text, so two keys never compare a str with an int.
     # The name itself breaks the tie between "n1" and "n01".
     parts = _DIGITS.split(node_id)
-    return [int(part) if place % 2 else part for place, part in enumerate(parts)], node_id
+    return [int(part) if position % 2 else part for position, part in enumerate(parts)], node_id
 
 
 def initial_map(
@@ -71,7 +71,7 @@ def initial_map(
     ids = {name: ReplicaId(number) for number, name in enumerate(names, start=1)}
     count = min(settings.replication_factor, len(names))
     each, extra = divmod(settings.partitions * count, len(names))
-    quotas = {name: each + (place < extra) for place, name in enumerate(names)}
+    quotas = {name: each + (position < extra) for position, name in enumerate(names)}
     points = [
         range_of_partition(PartitionId(number), settings.partitions)[0]
         for number in range(settings.partitions)
@@ -104,10 +104,10 @@ def with_first(members: Sequence[M], leader: M) -> tuple[M, ...]:
     return (leader, *others)
 
 
-def leaders_to_hand_over(
+def transfers_to_preferred(
     cluster_map: ClusterMap,
     me: ReplicaId,
-    leads: Mapping[PartitionId, LedReplica],
+    leads: Mapping[PartitionId, TransferCandidates],
     lag_max: int = CAUGHT_UP_LAG_ENTRIES,
 ) -> list[tuple[PartitionId, ReplicaId]]:
     """Returns the leadership transfers from `me` to preferred leaders, sorted by partition.
@@ -118,7 +118,7 @@ def leaders_to_hand_over(
 
     Moving partitions are skipped too: a new leader would have to restart any snapshot in flight.
     """
-    handed: list[tuple[PartitionId, ReplicaId]] = []
+    transfers: list[tuple[PartitionId, ReplicaId]] = []
     for partition in sorted(leads):
         if partition >= len(cluster_map.partitions):
             continue
@@ -126,11 +126,13 @@ def leaders_to_hand_over(
         preferred = info.preferred_leader
         lag = leads[partition].lags.get(preferred)
         if preferred != me and not info.is_moving and lag is not None and lag <= lag_max:
-            handed.append((partition, preferred))
-    return handed
+            transfers.append((partition, preferred))
+    return transfers
 
 
-def gathered_leaders(cluster_map: ClusterMap, replica: ReplicaId) -> dict[PartitionId, ReplicaId]:
+def concentrate_leaders(
+    cluster_map: ClusterMap, replica: ReplicaId
+) -> dict[PartitionId, ReplicaId]:
     """Returns the changes that make `replica` the preferred leader of every partition it holds."""
     return {
         info.partition: replica
@@ -160,7 +162,7 @@ def _loads(leaders: Sequence[ReplicaId]) -> list[int]:
 
 
 def drain_targets(
-    me: ReplicaId, leads: Mapping[K, LedReplica], lag_max: int = CAUGHT_UP_LAG_ENTRIES
+    me: ReplicaId, leads: Mapping[K, TransferCandidates], lag_max: int = CAUGHT_UP_LAG_ENTRIES
 ) -> list[tuple[K, ReplicaId]]:
     """Returns a new leader for each group that `me` leads before it stops, ignoring preferences.
 

@@ -22,17 +22,17 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 
 from kvstore.cluster.ids import GroupId, ReplicaId, replica_of
-from kvstore.cluster.partition.balance import balancing_moves, place_for
+from kvstore.cluster.partition.balance import balancing_moves, choose_target
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.cluster.partition.meta import DescribeNode, MetaCommand
-from kvstore.cluster.partition.meta_voters import next_voters
-from kvstore.cluster.partition.moves import NOBODY, CancelMove, Move
+from kvstore.cluster.partition.meta_voters import next_voter_change
+from kvstore.cluster.partition.moves import NO_MEMBER, CancelMove, Move
 from kvstore.cluster.partition.outlook import (
     WHOLE_CLUSTER,
     GroupReport,
     NodeReport,
-    Outlook,
     PlannerSettings,
+    PlannerState,
 )
 
 
@@ -62,67 +62,72 @@ def plan(
     """
     if not cluster_map.level:
         return Plan((), {})
-    if described := tuple(_descriptions(cluster_map, nodes)):
+    if described := tuple(_zone_and_weight_updates(cluster_map, nodes)):
         return Plan(described, {})  # moves depend on zones and weights
-    outlook = Outlook(cluster_map, nodes, groups, settings, hash64)
-    _note_silence(outlook)
-    commands: list[MetaCommand] = [*_hopeless_moves(outlook), *_surplus_replicas(outlook)]
-    for node in outlook.dead:
-        commands += _moves_from(node, outlook)
-    commands += _missing_replicas(outlook)
+    planner = PlannerState(cluster_map, nodes, groups, settings, hash64)
+    _record_unreachable_nodes(planner)
+    commands: list[MetaCommand] = [
+        *_cancel_stuck_moves(planner),
+        *_remove_surplus_replicas(planner),
+    ]
+    for node in planner.dead:
+        commands += _moves_from(node, planner)
+    commands += _add_missing_replicas(planner)
     for node in cluster_map.nodes:
-        if node.is_draining and node not in outlook.dead:
-            commands += _moves_from(node, outlook)
-    if not commands and not outlook.is_busy:
-        commands += _balance(outlook)
-    voters = next_voters(outlook)
-    return Plan((*commands, *([voters] if voters else [])), outlook.waiting)
+        if node.is_draining and node not in planner.dead:
+            commands += _moves_from(node, planner)
+    if not commands and not planner.is_busy:
+        commands += _balance(planner)
+    voters = next_voter_change(planner)
+    return Plan((*commands, *([voters] if voters else [])), planner.waiting)
 
 
-def _descriptions(
+def _zone_and_weight_updates(
     cluster_map: ClusterMap, nodes: Mapping[ReplicaId, NodeReport]
 ) -> Iterator[DescribeNode]:
     """Yields a command for each node whose configured zone or weight the cluster map lacks."""
     for node in cluster_map.nodes:
-        said = nodes.get(node.replica)
-        if said is None:
+        report = nodes.get(node.replica)
+        if report is None:
             continue
-        zone = node.zone if said.zone is None else said.zone
-        weight = node.weight if said.weight is None else said.weight
+        zone = node.zone if report.zone is None else report.zone
+        weight = node.weight if report.weight is None else report.weight
         if (zone, weight) != (node.zone, node.weight):
             yield DescribeNode(node.replica, zone, weight)
 
 
-def _note_silence(outlook: Outlook) -> None:
+def _record_unreachable_nodes(planner: PlannerState) -> None:
     """Records, for each unreachable node whose replicas are not being replaced yet, why not."""
-    names = [node.node_id for node in outlook.missed]
-    for node in outlook.missed:
+    names = [node.node_id for node in planner.missing]
+    for node in planner.missing:
         if len(names) > 1:
             reason = (
                 f"{', '.join(names)} are unreachable at once, which looks like a network"
                 f" partition, so none is replaced"
             )
-        elif node not in outlook.dead:
-            after_s = outlook.settings.replace_after_s
+        elif node not in planner.dead:
+            after_s = planner.settings.replace_after_s
             reason = f"it is unreachable; after {after_s:g} s its partitions move to other nodes"
         else:
             continue
-        outlook.waits(node.replica, reason)
+        planner.record_blocked(node.replica, reason)
 
 
-def _hopeless_moves(outlook: Outlook) -> Iterator[CancelMove]:
+def _cancel_stuck_moves(planner: PlannerState) -> Iterator[CancelMove]:
     """Cancels moves whose target can no longer receive data and is not yet a voter, and moves that
     would shrink a group to members without a reachable majority."""
-    silent = {node.replica for node in outlook.silent}
-    for info in outlook.map.partitions:
-        group = outlook.group(info)
+    silent = {node.replica for node in planner.silent}
+    for info in planner.map.partitions:
+        group = planner.group_report(info)
         if info.is_moving and group is None:
-            outlook.waits(replica_of(info.coming), f"partition {info.partition} has no leader")
+            planner.record_blocked(
+                replica_of(info.coming), f"partition {info.partition} has no leader"
+            )
         if (
             info.coming
             and group is not None
             and info.coming not in group.voters
-            and not outlook.can_receive(replica_of(info.coming))
+            and not planner.can_receive(replica_of(info.coming))
             and len(info.members) + len(info.leaving) > 1
         ):
             yield CancelMove(info.partition, info.coming)
@@ -133,60 +138,62 @@ def _hopeless_moves(outlook: Outlook) -> Iterator[CancelMove]:
             and group.voters != frozenset(info.members)
             and 2 * len(silent.intersection(info.replicas)) >= len(info.replicas)
         ):
-            yield CancelMove(info.partition, NOBODY)
+            yield CancelMove(info.partition, NO_MEMBER)
 
 
-def _surplus_replicas(outlook: Outlook) -> Iterator[Move]:
+def _remove_surplus_replicas(planner: PlannerState) -> Iterator[Move]:
     """Shrinks groups to the replication factor. Prefers to remove a member on a draining or dead
     node, and then the member on the node that is furthest above its share."""
-    going = {node.replica for node in outlook.map.nodes if node.is_draining or node in outlook.dead}
-    for info in outlook.map.partitions:
-        if len(info.members) > outlook.map.settings.replication_factor:
-            old = max(info.replicas, key=lambda each: (each in going, outlook.excess(each)))
+    leaving = {
+        node.replica for node in planner.map.nodes if node.is_draining or node in planner.dead
+    }
+    for info in planner.map.partitions:
+        if len(info.members) > planner.map.settings.replication_factor:
+            old = max(info.replicas, key=lambda each: (each in leaving, planner.excess(each)))
             member = info.members[info.replicas.index(old)]
-            if outlook.can_move(info, member):
-                yield outlook.move(info, member, WHOLE_CLUSTER)
+            if planner.can_move(info, member):
+                yield planner.plan_move(info, member, WHOLE_CLUSTER)
 
 
-def _moves_from(node: NodeInfo, outlook: Outlook) -> Iterator[Move]:
+def _moves_from(node: NodeInfo, planner: PlannerState) -> Iterator[Move]:
     """Yields moves that take partitions off `node`."""
-    for partition in outlook.map.partitions_of(node.replica):
-        info = outlook.map.partitions[partition]
+    for partition in planner.map.partitions_of(node.replica):
+        info = planner.map.partitions[partition]
         if node.replica not in info.replicas:
             continue
         old = info.members[info.replicas.index(node.replica)]
-        if outlook.can_move(info, old):
-            new = place_for(outlook, info, old)
+        if planner.can_move(info, old):
+            new = choose_target(planner, info, old)
             if new is not None:
-                yield outlook.move(info, old, new)
+                yield planner.plan_move(info, old, new)
 
 
-def _missing_replicas(outlook: Outlook) -> Iterator[Move]:
+def _add_missing_replicas(planner: PlannerState) -> Iterator[Move]:
     """Grows groups to the replication factor or, with too few nodes, to an odd size below it.
 
     An even size does not help: with two replicas, a single failure already stops the partition.
     """
-    wanted = outlook.map.settings.replication_factor
-    nodes = sum(not node.is_draining for node in outlook.map.nodes)
+    wanted = planner.map.settings.replication_factor
+    nodes = sum(not node.is_draining for node in planner.map.nodes)
     if nodes < wanted:
-        outlook.waits(
+        planner.record_blocked(
             WHOLE_CLUSTER,
             f"{wanted} replicas of each partition need {wanted} nodes; the cluster has {nodes}",
         )
         wanted = nodes - (nodes + 1) % 2
-    for info in outlook.map.partitions:
-        if len(info.members) < wanted and outlook.can_move(info, NOBODY):
-            new = place_for(outlook, info, NOBODY)
+    for info in planner.map.partitions:
+        if len(info.members) < wanted and planner.can_move(info, NO_MEMBER):
+            new = choose_target(planner, info, NO_MEMBER)
             if new is not None:
-                yield outlook.move(info, NOBODY, new)
+                yield planner.plan_move(info, NO_MEMBER, new)
 
 
-def _balance(outlook: Outlook) -> list[Move]:
-    wanted = outlook.map.settings.replication_factor
-    if any(len(info.members) < wanted for info in outlook.map.partitions):
+def _balance(planner: PlannerState) -> list[Move]:
+    wanted = planner.map.settings.replication_factor
+    if any(len(info.members) < wanted for info in planner.map.partitions):
         return []
-    moves = balancing_moves(outlook)
-    if moves and outlook.map.is_paused:
-        outlook.waits(WHOLE_CLUSTER, "rebalancing is paused")
+    moves = balancing_moves(planner)
+    if moves and planner.map.is_paused:
+        planner.record_blocked(WHOLE_CLUSTER, "rebalancing is paused")
         return []
     return moves

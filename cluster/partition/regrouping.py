@@ -28,7 +28,7 @@ class Members:
     learners: frozenset[MemberId] = frozenset()
 
 
-def membership_step(
+def next_membership(
     members: Members, wanted: Members, lags: Mapping[MemberId, int], lag_max: int
 ) -> Members | None:
     """Returns the next membership on the way from `members` to `wanted`, or None if none is due.
@@ -55,7 +55,9 @@ def membership_step(
     return None if step == members else step
 
 
-def meta_step(members: Members, wanted: Members, lags: Mapping[MemberId, int]) -> Members | None:
+def next_meta_membership(
+    members: Members, wanted: Members, lags: Mapping[MemberId, int]
+) -> Members | None:
     """Returns the meta group's next membership on the way to `wanted`, or None if none is due.
 
     Stricter than `next_membership`, because a node may have died just before it was chosen as a
@@ -63,7 +65,7 @@ def meta_step(members: Members, wanted: Members, lags: Mapping[MemberId, int]) -
     Such a member has acknowledged the cluster map that names the new voters, so it was alive after
     they were chosen.
     """
-    step = membership_step(members, wanted, lags, lag_max=0)
+    step = next_membership(members, wanted, lags, lag_max=0)
     if step is None or step.voters == members.voters:
         return step
     alive = sum(lags.get(voter) == 0 for voter in step.voters)

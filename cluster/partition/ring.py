@@ -32,10 +32,10 @@ def virtual_nodes(node_id: NodeId, hash64: Callable[[bytes], int]) -> tuple[int,
     return tuple(sorted(map(hash64, names)))
 
 
-def distance(point: int, spots: Sequence[int]) -> int:
+def distance(point: int, positions: Sequence[int]) -> int:
     """Returns the ring distance from `point` upward to the nearest of the sorted `positions`."""
-    place = bisect_left(spots, point)
-    return (spots[place % len(spots)] - point) % HASH_SPACE
+    index = bisect_left(positions, point)
+    return (positions[index % len(positions)] - point) % HASH_SPACE
 
 
 def assign(
@@ -52,19 +52,21 @@ def assign(
     """
     names = sorted(capacities)
     circle = sorted(
-        (spot, owner) for owner, name in enumerate(names) for spot in virtual_nodes(name, hash64)
+        (position, owner)
+        for owner, name in enumerate(names)
+        for position in virtual_nodes(name, hash64)
     )
-    spots = [spot for spot, _ in circle]
+    positions = [position for position, _ in circle]
     owners = [owner for _, owner in circle]
-    room = _Room([capacities[name] for name in names], len(points), count)
+    remaining = _RemainingCapacity([capacities[name] for name in names], len(points), count)
     placed = []
     for point in points:
-        room.next_point()
-        start = bisect_left(spots, point)
+        remaining.next_point()
+        start = bisect_left(positions, point)
         chosen: list[int] = []
         for owner in _distinct(owners, start):
-            if room.allows(owner):
-                room.take(owner)
+            if remaining.allows(owner):
+                remaining.take(owner)
                 chosen.append(owner)
             if len(chosen) == count:
                 break
@@ -82,7 +84,7 @@ def _distinct(owners: Sequence[int], start: int) -> Iterator[int]:
             yield owner
 
 
-class _Room:
+class _RemainingCapacity:
     """Tracks the remaining capacity of the nodes, so that every later point can still be placed.
 
     With m points left and capacity r for each node, the rest can be placed if and only if Σ min(r,
@@ -91,32 +93,34 @@ class _Room:
     number of scarce nodes skipped must not exceed the slack in that inequality.
     """
 
-    __slots__ = ("_count", "_left", "_others_allowed", "_room")
+    __slots__ = ("_count", "_free", "_others_allowed", "_points_left")
 
-    def __init__(self, room: list[int], points: int, count: int) -> None:
-        self._room = room
-        self._left = points + 1
+    def __init__(self, remaining: list[int], points: int, count: int) -> None:
+        self._free = remaining
+        self._points_left = points + 1
         self._count = count
         self._others_allowed = 0
-        if sum(min(free, points) for free in room) < points * count:
-            raise ValueError(f"capacities {room} are too small for {count} × {points} replicas")
+        if sum(min(free, points) for free in remaining) < points * count:
+            raise ValueError(
+                f"capacities {remaining} are too small for {count} × {points} replicas"
+            )
 
     def next_point(self) -> None:
         """Advances to the next ring point. The constructor was given the total number of points."""
-        self._left -= 1
-        left = self._left
-        scarce = sum(free >= left for free in self._room)
-        excess = sum(min(free, left) for free in self._room) - left * self._count
+        self._points_left -= 1
+        left = self._points_left
+        scarce = sum(free >= left for free in self._free)
+        excess = sum(min(free, left) for free in self._free) - left * self._count
         self._others_allowed = self._count - max(0, scarce - excess)
 
     def allows(self, owner: int) -> bool:
         """Returns whether node number `owner` may be assigned to the current point without
         leaving too little capacity for later points. False is final for this point."""
-        free = self._room[owner]
-        return free >= self._left or (free > 0 and self._others_allowed > 0)
+        free = self._free[owner]
+        return free >= self._points_left or (free > 0 and self._others_allowed > 0)
 
     def take(self, owner: int) -> None:
         """Assigns node number `owner` to the current point, which uses one unit of its capacity."""
-        if self._room[owner] < self._left:
+        if self._free[owner] < self._points_left:
             self._others_allowed -= 1
-        self._room[owner] -= 1
+        self._free[owner] -= 1

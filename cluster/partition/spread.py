@@ -23,15 +23,15 @@ def spread(candidates: Sequence[Sequence[ReplicaId]]) -> list[ReplicaId]:
         choice = min(options, key=loads.__getitem__)  # on a tie the first wins
         loads[choice] += 1
         chosen.append(choice)
-    while chain := _improvement(candidates, chosen, loads):
-        for thing, replica in chain:
-            loads[chosen[thing]] -= 1
+    while chain := _find_improvement(candidates, chosen, loads):
+        for item, replica in chain:
+            loads[chosen[item]] -= 1
             loads[replica] += 1
-            chosen[thing] = replica
+            chosen[item] = replica
     return chosen
 
 
-def _improvement(
+def _find_improvement(
     candidates: Sequence[Sequence[ReplicaId]],
     chosen: Sequence[ReplicaId],
     loads: dict[ReplicaId, int],
@@ -42,12 +42,12 @@ def _improvement(
     for source in sorted(loads, key=lambda replica: (-loads[replica], replica)):
         if loads[source] <= enough:
             break
-        if chain := _relief(source, candidates, chosen, loads):
+        if chain := _augmenting_path(source, candidates, chosen, loads):
             return chain
     return []
 
 
-def _relief(
+def _augmenting_path(
     source: ReplicaId,
     candidates: Sequence[Sequence[ReplicaId]],
     chosen: Sequence[ReplicaId],
@@ -57,23 +57,23 @@ def _relief(
 
     The chain ends at a replica with at least two fewer items. Replicas in between keep their count.
     """
-    things: dict[ReplicaId, list[int]] = {}
-    for thing, replica in enumerate(chosen):
-        things.setdefault(replica, []).append(thing)
-    came_by: dict[ReplicaId, int] = {source: -1}
+    items_by_replica: dict[ReplicaId, list[int]] = {}
+    for item, replica in enumerate(chosen):
+        items_by_replica.setdefault(replica, []).append(item)
+    reached_via: dict[ReplicaId, int] = {source: -1}
     queue = deque((source,))
     while queue:
         replica = queue.popleft()
         if loads[replica] <= loads[source] - 2:
             chain: list[tuple[int, ReplicaId]] = []
             while replica != source:
-                thing = came_by[replica]
-                chain.append((thing, replica))
-                replica = chosen[thing]
+                item = reached_via[replica]
+                chain.append((item, replica))
+                replica = chosen[item]
             return chain
-        for thing in things.get(replica, ()):
-            for option in candidates[thing]:
-                if option not in came_by:
-                    came_by[option] = thing
+        for item in items_by_replica.get(replica, ()):
+            for option in candidates[item]:
+                if option not in reached_via:
+                    reached_via[option] = item
                     queue.append(option)
     return []

@@ -16,22 +16,22 @@ from typing import Final
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.partition.map import PartitionInfo
 from kvstore.cluster.partition.moves import Move
-from kvstore.cluster.partition.outlook import Outlook, Zone
+from kvstore.cluster.partition.outlook import PlannerState, Zone
 
 _TRIED_MAX: Final = 1000
 """The maximum number of partition pairs to try per zone. Usually the first pair can swap."""
 
 
-def zone_swaps(outlook: Outlook, movable: Iterable[PartitionId]) -> list[Move]:
+def zone_swaps(planner: PlannerState, movable: Iterable[PartitionId]) -> list[Move]:
     """Returns moves that spread replicas over more zones without changing any node's load.
 
     The moves come in pairs, by which two of the `movable` partitions swap a member. All can run
     concurrently.
     """
-    if len(set(outlook.zones.values())) == len(outlook.zones):
+    if len(set(planner.zones.values())) == len(planner.zones):
         return []
     used = {
-        partition: Counter(outlook.zones[replica] for replica in outlook.map.replicas_of(partition))
+        partition: Counter(planner.zones[replica] for replica in planner.map.replicas_of(partition))
         for partition in sorted(movable)
     }
     crowded = {zone for zones in used.values() for zone, count in zones.items() if count > 1}
@@ -43,7 +43,7 @@ def zone_swaps(outlook: Outlook, movable: Iterable[PartitionId]) -> list[Move]:
             if first not in used or second not in used:
                 continue  # already part of a swap
             other = max(used[second], key=lambda each: used[second][each] - used[first][each])
-            swap = _swap(outlook, (first, zone), (second, other))
+            swap = _swap(planner, (first, zone), (second, other))
             if swap:
                 moves += swap
                 del used[first], used[second]
@@ -51,32 +51,40 @@ def zone_swaps(outlook: Outlook, movable: Iterable[PartitionId]) -> list[Move]:
 
 
 def _swap(
-    outlook: Outlook, one: tuple[PartitionId, Zone], other: tuple[PartitionId, Zone]
+    planner: PlannerState, one: tuple[PartitionId, Zone], other: tuple[PartitionId, Zone]
 ) -> list[Move]:
     """Returns the two moves by which two partitions exchange a member.
 
     `one` and `other` each name a partition and the zone of the member that it gives up. Returns []
     if either node is busy or lacks space.
     """
-    first, second = (outlook.map.partitions[partition] for partition, _ in (one, other))
-    giver, taker = _from(outlook, first, second, one[1]), _from(outlook, second, first, other[1])
+    first, second = (planner.map.partitions[partition] for partition, _ in (one, other))
+    first_node, second_node = (
+        _member_to_swap(planner, first, second, one[1]),
+        _member_to_swap(planner, second, first, other[1]),
+    )
     if (
-        {giver, taker} <= set(outlook.suited)
-        and not (outlook.is_receiving(giver) or outlook.is_receiving(taker))
-        and outlook.can_send(first, giver)
-        and outlook.can_send(second, taker)
-        and outlook.has_space(taker, first)
-        and outlook.has_space(giver, second)
-        and outlook.sender(first, giver) != outlook.sender(second, taker)
+        {first_node, second_node} <= set(planner.eligible)
+        and not (planner.is_receiving(first_node) or planner.is_receiving(second_node))
+        and planner.can_send(first, first_node)
+        and planner.can_send(second, second_node)
+        and planner.has_space(second_node, first)
+        and planner.has_space(first_node, second)
+        and planner.sender(first, first_node) != planner.sender(second, second_node)
     ):
         return [
-            outlook.move(info, info.members[info.replicas.index(old)], new)
-            for info, old, new in ((first, giver, taker), (second, taker, giver))
+            planner.plan_move(info, info.members[info.replicas.index(old)], new)
+            for info, old, new in (
+                (first, first_node, second_node),
+                (second, second_node, first_node),
+            )
         ]
     return []
 
 
-def _from(outlook: Outlook, info: PartitionInfo, to: PartitionInfo, zone: Zone) -> ReplicaId:
+def _member_to_swap(
+    planner: PlannerState, info: PartitionInfo, to: PartitionInfo, zone: Zone
+) -> ReplicaId:
     """Returns the node in `zone` that should leave partition `info` and join partition `to`.
 
     The node is not yet a member of `to` and, if possible, is not the preferred leader of `info`.
@@ -84,5 +92,5 @@ def _from(outlook: Outlook, info: PartitionInfo, to: PartitionInfo, zone: Zone) 
     return next(
         replica
         for replica in reversed(info.replicas)
-        if outlook.zones[replica] == zone and replica not in to.replicas
+        if planner.zones[replica] == zone and replica not in to.replicas
     )

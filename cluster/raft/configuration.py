@@ -18,7 +18,7 @@ from dataclasses import dataclass
 
 from kvstore.cluster.ids import MemberId
 
-_NOBODY: frozenset[MemberId] = frozenset()
+_NO_MEMBERS: frozenset[MemberId] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +26,7 @@ class MembershipChange:
     """A group's target membership. Raises ValueError if voters are missing or overlap learners."""
 
     voters: frozenset[MemberId]
-    learners: frozenset[MemberId] = _NOBODY
+    learners: frozenset[MemberId] = _NO_MEMBERS
 
     def __post_init__(self) -> None:
         if not self.voters:
@@ -44,11 +44,11 @@ class Configuration:
     not campaign meanwhile. Implements `VoterSets`.
     """
 
-    voters: frozenset[MemberId] = _NOBODY
-    outgoing: frozenset[MemberId] = _NOBODY
+    voters: frozenset[MemberId] = _NO_MEMBERS
+    outgoing: frozenset[MemberId] = _NO_MEMBERS
     """The previous voters during joint consensus; otherwise empty."""
-    learners: frozenset[MemberId] = _NOBODY
-    demoted: frozenset[MemberId] = _NOBODY
+    learners: frozenset[MemberId] = _NO_MEMBERS
+    demoted: frozenset[MemberId] = _NO_MEMBERS
     """The `outgoing` voters that become learners when joint consensus ends. Until then they vote,
     and are not listed in `learners`."""
 
@@ -68,7 +68,7 @@ class Configuration:
         return bool(self.outgoing)
 
     @property
-    def electors(self) -> frozenset[MemberId]:
+    def all_voters(self) -> frozenset[MemberId]:
         """All members that have a vote, including outgoing voters."""
         return self.voters | self.outgoing
 
@@ -77,7 +77,7 @@ class Configuration:
         """All members that receive entries: voters, outgoing voters and learners."""
         return self.voters | self.outgoing | self.learners
 
-    def elects(self, replica: MemberId) -> bool:
+    def is_voter(self, replica: MemberId) -> bool:
         """Returns whether `replica` is a voter, counting the outgoing voters of a joint
         consensus."""
         return replica in self.voters or replica in self.outgoing
@@ -86,7 +86,7 @@ class Configuration:
         """Returns all members other than `replica`, in a deterministic order."""
         return tuple(sorted(self.members - {replica}))
 
-    def changed_by(self, change: MembershipChange) -> Configuration:
+    def with_change(self, change: MembershipChange) -> Configuration:
         """Returns the next configuration toward `change`: joint if the voters differ, else final.
 
         Must not be called on a joint configuration, as only one change may run at a time (4.3).
@@ -100,6 +100,6 @@ class Configuration:
             demoted=change.learners & self.voters,
         )
 
-    def left(self) -> Configuration:
+    def leave_joint(self) -> Configuration:
         """Returns the configuration that ends joint consensus, with only the new voters (4.3)."""
         return Configuration(self.voters, learners=self.learners | self.demoted)

@@ -41,16 +41,16 @@ def decode_configuration(payload: bytes) -> Configuration:
     sets: list[frozenset[MemberId]] = []
     position = 1
     for _ in range(4):
-        some, position = _decode_set(payload, position)
-        sets.append(some)
+        members, position = _decode_set(payload, position)
+        sets.append(members)
     if position != len(payload):
         raise ValueError(f"{len(payload) - position} bytes follow the configuration")
     return Configuration(*sets)
 
 
 def _encode_set(replicas: Iterable[MemberId]) -> bytes:
-    rising = sorted(replicas)
-    return _COUNT.pack(len(rising)) + pack(f"<{len(rising)}Q", *rising)
+    ascending = sorted(replicas)
+    return _COUNT.pack(len(ascending)) + pack(f"<{len(ascending)}Q", *ascending)
 
 
 def _decode_set(payload: bytes, position: int) -> tuple[frozenset[MemberId], int]:

@@ -20,14 +20,14 @@ from kvstore.cluster.raft.messages import Entry, EntryKind
 _MEMBERSHIP: Final = EntryKind.MEMBERSHIP
 
 
-class Configurations:
+class ConfigurationHistory:
     """The configurations in a log, from that of the applied state to the latest.
 
     `current` is in effect and was appended at `current_index`. At startup, `current_index` may be
     the applied index although the entry was appended earlier.
     """
 
-    __slots__ = ("_held", "current", "current_index", "has_older")
+    __slots__ = ("_history", "current", "current_index", "has_older")
 
     def __init__(self, index: Index, configuration: Configuration) -> None:
         self.current = configuration
@@ -35,20 +35,20 @@ class Configurations:
         self.has_older = False
         """Whether superseded configurations are still held, to be released as entries
         are applied."""
-        self._held: list[tuple[Index, Configuration]] = []
-        self.restart(index, configuration)
+        self._history: list[tuple[Index, Configuration]] = []
+        self.reset(index, configuration)
 
-    def restart(self, index: Index, configuration: Configuration) -> None:
+    def reset(self, index: Index, configuration: Configuration) -> None:
         """Resets to the single `configuration` at `index`, as at startup or after a snapshot."""
-        self._held = [(index, configuration)]
-        self._look()
+        self._history = [(index, configuration)]
+        self._update_current()
 
     def add(self, index: Index, configuration: Configuration) -> None:
         """Records that `configuration` was appended at `index`, which puts it into effect."""
-        self._held.append((index, configuration))
-        self._look()
+        self._history.append((index, configuration))
+        self._update_current()
 
-    def note(self, entries: Sequence[Entry]) -> None:
+    def add_from_entries(self, entries: Sequence[Entry]) -> None:
         """Records the configurations among the appended `entries`. The last one takes effect."""
         for entry in entries:
             if entry.kind is _MEMBERSHIP:
@@ -61,38 +61,38 @@ class Configurations:
                     ) from problem
                 self.add(entry.index, configuration)
 
-    def cut(self, first: int) -> None:
+    def truncate(self, first: int) -> None:
         """Drops the configurations from index `first` on. Applied entries are never truncated."""
-        while self._held[-1][0] >= first:
-            self._held.pop()
-        self._look()
+        while self._history[-1][0] >= first:
+            self._history.pop()
+        self._update_current()
 
     def release(self, applied: int) -> None:
         """Forgets the configurations that were superseded at or below `applied`."""
-        held = self._held
-        while len(held) > 1 and held[1][0] <= applied:
-            del held[0]
-        self._look()
+        history = self._history
+        while len(history) > 1 and history[1][0] <= applied:
+            del history[0]
+        self._update_current()
 
     def at(self, index: int) -> Configuration:
         """Returns the configuration in effect at `index`, which must not be below the last
         `release`."""
-        return next(one for first, one in reversed(self._held) if first <= index)
+        return next(one for first, one in reversed(self._history) if first <= index)
 
-    def elects(self, replica: MemberId, commit: int) -> bool:
+    def may_be_voter(self, replica: MemberId, commit: int) -> bool:
         """Returns whether `replica` votes in the current configuration or in one that a truncation
         could restore (4.2.2).
 
         A replica whose removal is uncommitted may be the only one that can win an election: its log
         may be longer than those of the others, which still need its vote or its entries.
         """
-        for index, configuration in reversed(self._held):
-            if configuration.elects(replica):
+        for index, configuration in reversed(self._history):
+            if configuration.is_voter(replica):
                 return True
             if index <= commit:
                 return False
         return False
 
-    def _look(self) -> None:
-        self.current_index, self.current = self._held[-1]
-        self.has_older = len(self._held) > 1
+    def _update_current(self) -> None:
+        self.current_index, self.current = self._history[-1]
+        self.has_older = len(self._history) > 1

@@ -103,7 +103,7 @@ class Raft(ReplicaView):
         request and its entry is committed. A leader that is no longer a voter then steps down.
 
         Raises NotLeader, TransferInProgress, ChangeTooEarly, ChangeInProgress, LearnerNotReady,
-        VotersNotHeard or NothingToChange without appending anything. A quiet group does not know
+        VotersUnreachable or NothingToChange without appending anything. A quiet group does not know
         which peers are reachable, so it may reject a change of voters. It then stays awake for an
         election timeout, so that a retry can succeed.
         """
@@ -140,14 +140,14 @@ class Raft(ReplicaView):
         Heartbeats also retry a check whose responses were lost.
         """
         leader = self._roles.leader
-        return 0 if leader is None else leader.reads.begin_unsent_round()
+        return 0 if leader is None else leader.reads.begin_host_round()
 
-    def commit_known_to(self, peer: MemberId) -> Index:
+    def commit_index_for(self, peer: MemberId) -> Index:
         """Returns the commit index that this leader may send to `peer`, capped at its match
         index."""
-        return self._require_leader().replication.commit_known_to(peer)
+        return self._require_leader().replication.commit_index_for(peer)
 
-    def confirm(self, leader: MemberId, term: Term, commit: Index) -> bool:
+    def confirm_leader(self, leader: MemberId, term: Term, commit: Index) -> bool:
         """Returns whether this replica follows `leader` in `term`, and so has not voted in a later
         term.
 
@@ -155,7 +155,7 @@ class Raft(ReplicaView):
         `commit`. If the result is False, a regular heartbeat resolves the cause.
         """
         state = self._state
-        if state.term != term or state.leader != leader or state.owes_vote:
+        if state.term != term or state.leader != leader or state.has_unpersisted_vote:
             return False
         self._roles.follower.on_commit(leader, commit)
         return True
@@ -178,7 +178,7 @@ class Raft(ReplicaView):
         Raises NotLeader, TransferInProgress (if a transfer to another member is running) or
         ValueError (if `to` is not a voter).
         """
-        self._require_leader().hand_over(to)
+        self._require_leader().transfer_leadership(to)
         if self._state.quiet:
             self.wake()
 
@@ -215,7 +215,7 @@ class Raft(ReplicaView):
         if leader is None:
             if state.timer.tick():
                 if state.may_campaign:
-                    if not state.is_bound_against(state.replica):
+                    if not state.lease_forbids_vote_for(state.replica):
                         self._roles.campaign()
                 elif not state.has_vote:
                     state.quiet = True
@@ -250,7 +250,7 @@ class Raft(ReplicaView):
         elif isinstance(message, VoteResponse):
             self._roles.on_vote_response(message)
         elif term < state.term:
-            self._answer_stale(message)
+            self._respond_to_stale_leader(message)
         elif isinstance(message, (AppendResponse, HeartbeatResponse)):
             self._roles.on_response(message)
         else:
@@ -265,7 +265,7 @@ class Raft(ReplicaView):
             elif state.may_campaign:
                 roles.campaign(handover=True)
 
-    def _answer_stale(self, message: Message) -> None:
+    def _respond_to_stale_leader(self, message: Message) -> None:
         """Tells a leader of an older term about the current term.
 
         That leader may still have a majority, if this replica campaigned alone. Terms never
@@ -282,7 +282,7 @@ class Raft(ReplicaView):
         """Whether `ready()` has work for the host. This is the most frequent call into the core."""
         leader = self._roles.leader
         return (
-            self._state.has_news or self._log.has_news or (leader is not None and leader.has_work)
+            self._state.has_ready or self._log.has_ready or (leader is not None and leader.has_work)
         )
 
     def ready(self, now_us: int | None = None, with_committed: bool = True) -> Ready:
@@ -290,20 +290,20 @@ class Raft(ReplicaView):
         If `with_committed` is False, committed entries are left for a later `Ready`."""
         state, log, leader = self._state, self._log, self._roles.leader
         if leader is not None:
-            leader.collect(now_us)
-        state.number += 1
-        snapshot = log.hand_out_snapshot(state.number) if log.snapshot is not None else None
-        entries = log.hand_out(state.number)
-        hard_state, must_sync = state.hand_out_hard_state()
+            leader.send_pending(now_us)
+        state.ready_number += 1
+        snapshot = log.take_snapshot(state.ready_number) if log.snapshot is not None else None
+        entries = log.take_unstable(state.ready_number)
+        hard_state, must_sync = state.take_hard_state()
         bytes_max = state.config.committed_bytes_max
-        committed = log.hand_out_committed(bytes_max) if with_committed else ()
+        committed = log.take_committed(bytes_max) if with_committed else ()
         read_states: tuple[ReadState, ...] = ()
         if leader is not None:
             read_states = leader.reads.take()
             if committed:
                 leader.release(committed)
         bundle = Ready(
-            number=state.number,
+            number=state.ready_number,
             snapshot=snapshot,
             entries=entries,
             hard_state=hard_state,
@@ -324,10 +324,10 @@ class Raft(ReplicaView):
     def on_persisted(self, number: int) -> None:
         """Records that each `Ready` up to `number` is persisted and its snapshot installed."""
         state = self._state
-        if not state.persisted_number < number <= state.number:
+        if not state.persisted_number < number <= state.ready_number:
             raise InvariantViolation(
                 f"bundle {number} persisted after {state.persisted_number}, "
-                f"of {state.number} handed out"
+                f"of {state.ready_number} handed out"
             )
         state.persisted_number = number
         self._log.on_persisted(number)

@@ -70,19 +70,19 @@ class LeaseConfig:
         return protection_us * (_MILLION - self.drift_ppm) // (_MILLION + self.drift_ppm)
 
 
-class Protection:
+class LeasePromise:
     """A voter's promise not to help replace the leader that it last responded to, for a set
     time."""
 
     __slots__ = ("_leader", "_now_us", "_until_us", "duration_us")
 
-    def __init__(self, duration_us: int, *, may_have_answered: bool) -> None:
+    def __init__(self, duration_us: int, *, may_have_promised: bool) -> None:
         self.duration_us = duration_us
         self._now_us = 0
         self._leader: MemberId | None = None
         # None means that the period starts at the next tick, when the time is next known. Starting
         # it after the leader was heard only makes it longer, which is safe.
-        self._until_us: int | None = None if may_have_answered else 0
+        self._until_us: int | None = None if may_have_promised else 0
 
     def renew(self, leader: MemberId) -> None:
         """Renews the promise not to help replace `leader`, after a message from it."""
@@ -97,7 +97,7 @@ class Protection:
         if self._until_us is None:
             self._until_us = now_us + self.duration_us
 
-    def holds_against(self, candidate: MemberId) -> bool:
+    def forbids_vote_for(self, candidate: MemberId) -> bool:
         """Returns whether this voter's lease promise forbids helping to elect `candidate`."""
         until_us = self._until_us
         return candidate != self._leader and (until_us is None or self._now_us < until_us)
@@ -129,7 +129,7 @@ class Lease:
         while rounds and rounds[0][0] <= confirmed:
             self._until_us = rounds.popleft()[1] + self._duration_us
 
-    def holds(self, now_us: int) -> bool:
+    def is_valid(self, now_us: int) -> bool:
         """Returns whether the lease is valid at `now_us`."""
         self._observe(now_us)
         return now_us < self._until_us

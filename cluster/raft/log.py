@@ -25,7 +25,7 @@ from kvstore.cluster.errors import InvariantViolation
 from kvstore.cluster.ids import Index, Term
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import encode_configuration
-from kvstore.cluster.raft.configurations import Configurations
+from kvstore.cluster.raft.configurations import ConfigurationHistory
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.cluster.raft.snapshot import SnapshotMeta
 from kvstore.cluster.raft.storage import LogStorage
@@ -46,9 +46,9 @@ class RaftLog:
         "_storage",
         "_unstable",
         "applied",
+        "applying",
         "commit",
         "configurations",
-        "handed_out",
         "last_index",
         "last_term",
         "persisted",
@@ -78,13 +78,15 @@ class RaftLog:
         self.last_index = last
         self.last_term = storage.term(last)
         self.commit = Index(max(commit, applied))
-        self.handed_out = applied
+        self.applying = applied
         """The index of the last committed entry that was passed to the host to apply."""
         self.applied = applied
         self.persisted = last
         """The last index up to which the current log matches stable storage."""
-        self.configurations = Configurations(applied, configuration)
-        self.configurations.note(storage.membership_entries(Index(applied + 1), Index(last + 1)))
+        self.configurations = ConfigurationHistory(applied, configuration)
+        self.configurations.add_from_entries(
+            storage.membership_entries(Index(applied + 1), Index(last + 1))
+        )
 
     def first_index(self) -> Index:
         """Returns the first available index. Earlier entries were compacted."""
@@ -115,16 +117,16 @@ class RaftLog:
     def entries(self, low: int, bytes_max: int) -> tuple[Entry, ...]:
         """Returns the entries from `low` on that fit in `bytes_max` of payload, at least one."""
         if low >= self._offset:
-            return _fitting(self._unstable, low - self._offset, bytes_max)
+            return _limit_size(self._unstable, low - self._offset, bytes_max)
         stored = self._storage.entries(Index(low), Index(self._offset), bytes_max)
         if not self._unstable or stored[-1].index + 1 < self._offset:
             return tuple(stored)
         left = bytes_max - sum(len(entry.data) for entry in stored)
         if len(self._unstable[0].data) > left:
             return tuple(stored)
-        return (*stored, *_fitting(self._unstable, 0, left))
+        return (*stored, *_limit_size(self._unstable, 0, left))
 
-    def last_that_could_match(self, index: int, term: int, floor: int) -> int:
+    def find_conflict_by_term(self, index: int, term: int, floor: int) -> int:
         """Returns the last index at which this log could match another log, which has `term` at
         `index`.
 
@@ -176,15 +178,15 @@ class RaftLog:
                 return
             entries = entries[new:]
             if entries[0].index <= self.last_index:
-                self._cut(entries[0].index)
+                self._truncate(entries[0].index)
         if entries[0].index != self.last_index + 1:
             raise InvariantViolation(f"entry {entries[0].index} does not follow {self.last_index}")
         self._unstable.extend(entries)
         self.last_index = entries[-1].index
         self.last_term = entries[-1].term
-        self.configurations.note(entries)
+        self.configurations.add_from_entries(entries)
 
-    def _cut(self, first: int) -> None:
+    def _truncate(self, first: int) -> None:
         """Truncates the log from `first` on. The next `Ready` overwrites any stored entries."""
         if first <= self.commit:
             raise InvariantViolation(f"cut at {first}, but all up to {self.commit} is committed")
@@ -199,7 +201,7 @@ class RaftLog:
                 record[1] = min(record[1], keep)
         self.last_index = Index(keep)
         if first <= self.configurations.current_index:
-            self.configurations.cut(first)
+            self.configurations.truncate(first)
 
     def restore(self, snapshot: SnapshotMeta) -> None:
         """Discards the log and restarts it after `snapshot`, which must be beyond the commit index
@@ -215,9 +217,9 @@ class RaftLog:
         self._unstable.clear()
         self._offset = snapshot.index + 1
         self.snapshot = snapshot
-        self.last_index = self.commit = self.handed_out = snapshot.index
+        self.last_index = self.commit = self.applying = snapshot.index
         self.last_term = snapshot.term
-        self.configurations.restart(snapshot.index, snapshot.configuration)
+        self.configurations.reset(snapshot.index, snapshot.configuration)
 
     def commit_to(self, index: Index) -> None:
         """Moves the commit index forward; it never moves back."""
@@ -228,10 +230,10 @@ class RaftLog:
     @property
     def has_committed(self) -> bool:
         """Whether there are committed entries to pass to the host."""
-        return self.handed_out < self.commit and self.handed_out < self.persisted
+        return self.applying < self.commit and self.applying < self.persisted
 
     @property
-    def has_news(self) -> bool:
+    def has_ready(self) -> bool:
         """Whether there are unstable entries, committed entries or a snapshot for the host."""
         return bool(self._unstable) or self.snapshot is not None or self.has_committed
 
@@ -240,7 +242,7 @@ class RaftLog:
         """Whether a snapshot has been accepted but not yet installed."""
         return self.snapshot is not None or bool(self._installs)
 
-    def hand_out_snapshot(self, number: int) -> SnapshotMeta | None:
+    def take_snapshot(self, number: int) -> SnapshotMeta | None:
         """Returns the pending snapshot for the `Ready` with `number`. From then on, the host's log
         starts after the snapshot. Call it before `take_unstable`."""
         snapshot = self.snapshot
@@ -250,7 +252,7 @@ class RaftLog:
             self._in_flight.append([number, snapshot.index])
         return snapshot
 
-    def hand_out(self, number: int) -> tuple[Entry, ...]:
+    def take_unstable(self, number: int) -> tuple[Entry, ...]:
         """Returns the entries that the host has yet to persist, and records them as in flight in
         the `Ready` with `number`."""
         if not self._unstable:
@@ -261,15 +263,15 @@ class RaftLog:
         self._in_flight.append([number, self.last_index])
         return entries
 
-    def hand_out_committed(self, bytes_max: int) -> tuple[Entry, ...]:
+    def take_committed(self, bytes_max: int) -> tuple[Entry, ...]:
         """Returns the next committed and persisted entries that fit in `bytes_max`, and at least
         one if there are any."""
-        low = self.handed_out + 1
+        low = self.applying + 1
         high = min(self.commit, self.persisted) + 1
         if low >= high:
             return ()
         entries = tuple(self._storage.entries(Index(low), Index(high), bytes_max))
-        self.handed_out = entries[-1].index
+        self.applying = entries[-1].index
         return entries
 
     def on_persisted(self, number: int) -> None:
@@ -282,18 +284,18 @@ class RaftLog:
 
     def on_applied(self, index: Index) -> None:
         """Records that all entries up to `index` were applied."""
-        if not self.applied <= index <= self.handed_out:
+        if not self.applied <= index <= self.applying:
             if index <= self._installed:
                 return
             raise InvariantViolation(
-                f"applied {index} after {self.applied}, of {self.handed_out} handed out"
+                f"applied {index} after {self.applied}, of {self.applying} handed out"
             )
         self.applied = index
         if self.configurations.has_older:
             self.configurations.release(index)
 
 
-def _fitting(entries: list[Entry], start: int, bytes_max: int) -> tuple[Entry, ...]:
+def _limit_size(entries: list[Entry], start: int, bytes_max: int) -> tuple[Entry, ...]:
     """Returns the entries from position `start` on that fit in `bytes_max`, at least one."""
     size = 0
     end = start

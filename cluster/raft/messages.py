@@ -149,7 +149,7 @@ class HeartbeatRequest:
     commit: Index
     read_round: int = 0
     """The ReadIndex round that a response confirms (6.4), or 0 for none."""
-    fall_quiet: bool = False
+    quiesce: bool = False
     """Tells the receiver to stop ticking until woken, as everything is replicated and committed."""
 
     def __init__(
@@ -159,14 +159,14 @@ class HeartbeatRequest:
         term: Term,
         commit: Index,
         read_round: int = 0,
-        fall_quiet: bool = False,
+        quiesce: bool = False,
     ) -> None:
         self.sender = sender
         self.to = to
         self.term = term
         self.commit = commit
         self.read_round = read_round
-        self.fall_quiet = fall_quiet
+        self.quiesce = quiesce
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)

@@ -42,37 +42,37 @@ class Progress:
     """The replication state of one follower, as its leader sees it. `match` never decreases."""
 
     __slots__ = (
-        "_is_moving",
-        "_spoke_at",
+        "_has_recent_ack",
+        "_last_sent_at",
         "_window",
         "_window_bytes",
         "bytes_max",
-        "has_taken_request",
-        "heard_at",
+        "has_append_response",
+        "is_request_due",
+        "last_contact_at",
         "match",
         "messages_max",
         "next",
-        "owes_request",
         "protected_round",
         "read_round",
+        "sending_ticks",
         "snapshot_at",
         "snapshot_index",
-        "spoken_ticks",
         "state",
     )
 
     def __init__(
-        self, *, next_index: int, heard_at: int, messages_max: int, bytes_max: int
+        self, *, next_index: int, last_contact_at: int, messages_max: int, bytes_max: int
     ) -> None:
         self.state = ProgressState.PROBE
         self.match = 0
         """The highest index known to match and to be persisted on the follower."""
         self.next = next_index
         """The next index to send."""
-        self.owes_request = True
+        self.is_request_due = True
         """Whether a request is due even without entries: the next probe, or a check for lost
         requests."""
-        self.heard_at = heard_at
+        self.last_contact_at = last_contact_at
         """The leader's tick at which the follower was last heard from."""
         self.read_round = 0
         """The highest ReadIndex round that the follower has confirmed."""
@@ -83,10 +83,10 @@ class Progress:
         """The index of the snapshot in flight, or 0 if there is none."""
         self.snapshot_at = 0
         """The leader's tick at which that snapshot was sent."""
-        self.spoken_ticks = 0
+        self.sending_ticks = 0
         """The number of ticks in which a request was sent, since heartbeats were last due."""
-        self._spoke_at = -1
-        self.has_taken_request = False
+        self._last_sent_at = -1
+        self.has_append_response = False
         """Whether the follower accepted or rejected an AppendRequest since heartbeats were last
         due. No other response proves that these requests reach the follower and keep it from
         campaigning."""
@@ -95,7 +95,7 @@ class Progress:
         self._window: deque[tuple[int, int]] = deque()
         """Requests in flight, as (last index, payload bytes), in ascending order."""
         self._window_bytes = 0
-        self._is_moving = False
+        self._has_recent_ack = False
         """Whether any request in flight was acknowledged since the last heartbeat response."""
 
     @property
@@ -108,19 +108,19 @@ class Progress:
         """The payload bytes in flight."""
         return self._window_bytes
 
-    def room(self) -> int:
+    def sendable_bytes(self) -> int:
         """Returns how many payload bytes flow control allows sending to the follower now. 0 or
         less means none."""
         if self.state is not ProgressState.REPLICATE:
-            is_probe_due = self.state is ProgressState.PROBE and self.owes_request
+            is_probe_due = self.state is ProgressState.PROBE and self.is_request_due
             return self.bytes_max if is_probe_due else 0
         if len(self._window) >= self.messages_max:
             return 0
         return self.bytes_max - self._window_bytes
 
-    def wants(self, last_index: int) -> bool:
+    def needs_append(self, last_index: int) -> bool:
         """Returns whether the leader should send this follower an AppendRequest now."""
-        return self.owes_request or (self.next <= last_index and self.room() > 0)
+        return self.is_request_due or (self.next <= last_index and self.sendable_bytes() > 0)
 
     def fits(self, size: int) -> bool:
         """Returns whether a request of `size` bytes fits in the flow-control window, assuming
@@ -129,39 +129,39 @@ class Progress:
         # it could never be sent.
         return not self._window or size <= self.bytes_max - self._window_bytes
 
-    def sent(self, count: int, size: int, now: int) -> None:
+    def on_sent(self, count: int, size: int, now: int) -> None:
         """Records that an AppendRequest was sent at tick `now`, with `count` entries from index
         `next` on and `size` bytes of payload."""
-        self.owes_request = False
-        if now != self._spoke_at:
-            self._spoke_at = now
-            self.spoken_ticks += 1
+        self.is_request_due = False
+        if now != self._last_sent_at:
+            self._last_sent_at = now
+            self.sending_ticks += 1
         if count and self.state is ProgressState.REPLICATE:
             self.next += count
             self._window.append((self.next - 1, size))
             self._window_bytes += size
 
-    def snapshot_sent(self, index: int, now: int) -> None:
+    def on_snapshot_sent(self, index: int, now: int) -> None:
         """Records that a snapshot at `index`, which is above `match`, was sent at tick `now`."""
-        self._leave_for(ProgressState.SNAPSHOT, index + 1)
-        self.owes_request = False
+        self._reset_state(ProgressState.SNAPSHOT, index + 1)
+        self.is_request_due = False
         self.snapshot_index = index
         self.snapshot_at = now
 
-    def snapshot_failed(self) -> None:
+    def on_snapshot_failed(self) -> None:
         """Records that the snapshot in flight will not arrive. Nothing more is sent until the
         follower is heard from, which avoids a tight retry loop."""
-        self._leave_for(ProgressState.PROBE, self.match + 1)
-        self.owes_request = False
+        self._reset_state(ProgressState.PROBE, self.match + 1)
+        self.is_request_due = False
 
-    def accepted(self, index: int) -> bool:
+    def on_accepted(self, index: int) -> bool:
         """Records that the follower has persisted up to `index`. Returns whether `match`
         advanced."""
-        self.has_taken_request = True
+        self.has_append_response = True
         window = self._window
         while window and window[0][0] <= index:
             self._window_bytes -= window.popleft()[1]
-            self._is_moving = True
+            self._has_recent_ack = True
         if index < self.match:
             return False  # a stale response
         moved = index > self.match
@@ -170,39 +170,39 @@ class Progress:
             if self.next <= index:
                 self.next = index + 1
         elif index >= self.snapshot_index:
-            self._leave_for(ProgressState.REPLICATE, index + 1)
-            self.owes_request = False
+            self._reset_state(ProgressState.REPLICATE, index + 1)
+            self.is_request_due = False
         return moved
 
-    def rejected(self, index: int, could_match: int) -> bool:
+    def on_rejected(self, index: int, could_match: int) -> bool:
         """Records that the follower rejected an append, and moves `next` back to probe again.
 
         The follower's log does not match at `index`, nor anywhere above `could_match`. Returns
         False if the rejection is stale and was ignored.
         """
-        self.has_taken_request = True
+        self.has_append_response = True
         if self.state is ProgressState.REPLICATE:
             if index <= self.match:
                 return False
         elif self.state is ProgressState.SNAPSHOT or index != self.next - 1:
             return False
-        self._leave_for(ProgressState.PROBE, max(self.match + 1, min(index, could_match + 1)))
-        self.owes_request = True
+        self._reset_state(ProgressState.PROBE, max(self.match + 1, min(index, could_match + 1)))
+        self.is_request_due = True
         return True
 
-    def heartbeat_answered(self, last_index: int) -> None:
+    def on_heartbeat_response(self, last_index: int) -> None:
         """After a heartbeat response, schedules an AppendRequest that checks for lost messages.
 
         Does nothing if the follower has the log up to `last_index`, or is acknowledging the
         requests in flight.
         """
-        is_moving, self._is_moving = self._is_moving, False
-        if is_moving and self.state is ProgressState.REPLICATE:
+        has_recent_ack, self._has_recent_ack = self._has_recent_ack, False
+        if has_recent_ack and self.state is ProgressState.REPLICATE:
             return
         if self.match < last_index:  # always so while probing
-            self.owes_request = True
+            self.is_request_due = True
 
-    def _leave_for(self, state: ProgressState, next_index: int) -> None:
+    def _reset_state(self, state: ProgressState, next_index: int) -> None:
         """Switches to `state` and forgets everything in flight."""
         self.state = state
         self.next = next_index

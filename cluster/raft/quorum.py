@@ -13,7 +13,7 @@ from typing import Protocol
 from kvstore.cluster.ids import MemberId
 
 
-class Electorate(Protocol):
+class VoterSets(Protocol):
     """The voters that form a quorum together: one set, or two during joint consensus."""
 
     @property
@@ -28,7 +28,7 @@ class Electorate(Protocol):
 
 
 @unique
-class Tally(Enum):
+class VoteResult(Enum):
     """The result of an election so far: still open, won or lost."""
 
     OPEN = "open"
@@ -36,36 +36,36 @@ class Tally(Enum):
     LOST = "lost"
 
 
-def agreed(electorate: Electorate, reached: Callable[[MemberId], int]) -> int:
+def quorum_value(voter_sets: VoterSets, value_of: Callable[[MemberId], int]) -> int:
     """Returns the highest value, such as a match index, that a majority has reached.
 
     `value_of` returns the value of one voter.
     """
-    value = _agreed(electorate.voters, reached)
-    outgoing = electorate.outgoing
-    return min(value, _agreed(outgoing, reached)) if outgoing else value
+    value = _quorum_value(voter_sets.voters, value_of)
+    outgoing = voter_sets.outgoing
+    return min(value, _quorum_value(outgoing, value_of)) if outgoing else value
 
 
-def is_majority(electorate: Electorate, present: Callable[[MemberId], bool]) -> bool:
+def is_majority(voter_sets: VoterSets, present: Callable[[MemberId], bool]) -> bool:
     """Returns whether `present` is true for a majority."""
-    outgoing = electorate.outgoing
-    return _is_majority(electorate.voters, present) and (
+    outgoing = voter_sets.outgoing
+    return _is_majority(voter_sets.voters, present) and (
         not outgoing or _is_majority(outgoing, present)
     )
 
 
-def tally(electorate: Electorate, votes: Mapping[MemberId, bool]) -> Tally:
+def tally(voter_sets: VoterSets, votes: Mapping[MemberId, bool]) -> VoteResult:
     """Returns whether an election is won, lost or still open. `votes` says who granted or
     refused a vote; those of non-voters are ignored."""
-    incoming = _tally(electorate.voters, votes)
-    outgoing = _tally(electorate.outgoing, votes) if electorate.outgoing else Tally.WON
-    if Tally.LOST in (incoming, outgoing):
-        return Tally.LOST
-    return incoming if outgoing is Tally.WON else Tally.OPEN
+    incoming = _tally(voter_sets.voters, votes)
+    outgoing = _tally(voter_sets.outgoing, votes) if voter_sets.outgoing else VoteResult.WON
+    if VoteResult.LOST in (incoming, outgoing):
+        return VoteResult.LOST
+    return incoming if outgoing is VoteResult.WON else VoteResult.OPEN
 
 
-def _agreed(voters: frozenset[MemberId], reached: Callable[[MemberId], int]) -> int:
-    values = [reached(voter) for voter in voters]
+def _quorum_value(voters: frozenset[MemberId], value_of: Callable[[MemberId], int]) -> int:
+    values = [value_of(voter) for voter in voters]
     values.sort()
     return values[(len(values) - 1) // 2]
 
@@ -74,14 +74,14 @@ def _is_majority(voters: frozenset[MemberId], present: Callable[[MemberId], bool
     return 2 * sum([present(voter) for voter in voters]) > len(voters)
 
 
-def _tally(voters: frozenset[MemberId], votes: Mapping[MemberId, bool]) -> Tally:
+def _tally(voters: frozenset[MemberId], votes: Mapping[MemberId, bool]) -> VoteResult:
     granted = refused = 0
     for voter in voters:
         vote = votes.get(voter)
         granted += vote is True
         refused += vote is False
     if 2 * granted > len(voters):
-        return Tally.WON
+        return VoteResult.WON
     if 2 * (len(voters) - refused) <= len(voters):
-        return Tally.LOST
-    return Tally.OPEN
+        return VoteResult.LOST
+    return VoteResult.OPEN

@@ -23,7 +23,7 @@ class TooManyReads(ProposalRefused):
     """The number of reads awaiting confirmation has reached its limit."""
 
 
-class Reads:
+class ReadIndexQueue:
     """The pending ReadIndex requests of one leader in one term."""
 
     __slots__ = ("_count", "_count_max", "_rounds", "confirmed", "round", "waiting")
@@ -59,7 +59,7 @@ class Reads:
         self._count += 1
         self.waiting.append(context)
 
-    def serve(self, context: int, commit: Index) -> None:
+    def add_confirmed(self, context: int, commit: Index) -> None:
         """Adds a read that is already confirmed, as by a lease, with `commit` as its read index.
         Raises TooManyReads."""
         if len(self.confirmed) >= self._count_max:

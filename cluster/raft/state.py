@@ -23,7 +23,7 @@ from random import Random
 from kvstore.cluster.ids import MemberId, Term
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.configuration import Configuration
-from kvstore.cluster.raft.lease import Protection
+from kvstore.cluster.raft.lease import LeasePromise
 from kvstore.cluster.raft.log import RaftLog
 from kvstore.cluster.raft.messages import Message
 from kvstore.cluster.raft.ready import HardState, Role
@@ -32,27 +32,27 @@ from kvstore.cluster.raft.ready import HardState, Role
 class ElectionTimer:
     """Counts ticks since the last leader contact, granted vote or campaign (dissertation 3.4)."""
 
-    __slots__ = ("_max", "_min", "_random", "alone", "elapsed", "timeout")
+    __slots__ = ("_max", "_min", "_random", "elapsed", "is_sole_voter", "timeout")
 
     def __init__(self, config: RaftConfig, random: Random) -> None:
         self._min = config.election_ticks_min
         self._max = config.election_ticks_max
         self._random = random
-        self.alone = False
+        self.is_sole_voter = False
         """Whether this replica is the group's only voter."""
         self.elapsed = 0
         self.timeout = 0
-        self.redraw()
+        self.randomize()
 
     def restart(self) -> None:
         """Restarts the election timer with the same timeout."""
         self.elapsed = 0
 
-    def redraw(self) -> None:
+    def randomize(self) -> None:
         """Restarts the election timer with a new random timeout."""
         self.elapsed = 0
         # A sole voter has no leader to wait for.
-        self.timeout = 1 if self.alone else self._random.randint(self._min, self._max)
+        self.timeout = 1 if self.is_sole_voter else self._random.randint(self._min, self._max)
 
     def tick(self) -> bool:
         """Advances by one tick. Returns whether the election timeout has expired."""
@@ -64,8 +64,8 @@ class ReplicaState:
     """The state that the roles of one replica share. The roles do not reference each other."""
 
     __slots__ = (
-        "_handed_out_commit",
         "_hard_state_number",
+        "_reported_commit",
         "changed",
         "config",
         "configuration",
@@ -73,11 +73,11 @@ class ReplicaState:
         "log",
         "messages",
         "messages_after_persist",
-        "number",
         "peers",
         "persisted_number",
         "protection",
         "quiet",
+        "ready_number",
         "replica",
         "role",
         "term",
@@ -102,14 +102,14 @@ class ReplicaState:
         """The latest configuration in the log, committed or not."""
         self.peers: tuple[MemberId, ...] = ()
         """The other members of `configuration`."""
-        self.follow_log()
-        self.protection: Protection | None = None
+        self.update_configuration()
+        self.protection: LeasePromise | None = None
         """This replica's lease promise to elect no other leader (6.4.1); None if leases are off."""
         if config.lease is not None:
-            self.protection = Protection(
+            self.protection = LeasePromise(
                 config.lease.protection_us(config.election_ticks_min),
                 # A replica responds to heartbeats only in a persisted term.
-                may_have_answered=hard_state.term > 0,
+                may_have_promised=hard_state.term > 0,
             )
         self.term = hard_state.term
         self.vote = hard_state.vote
@@ -120,21 +120,21 @@ class ReplicaState:
         """Whether the role, term or leader changed since the last `Ready`."""
         self.messages: list[Message] = []
         self.messages_after_persist: list[Message] = []
-        self.number = 0
+        self.ready_number = 0
         """The number of the last `Ready` that was passed to the host."""
         self.persisted_number = 0
         """The number of the last `Ready` that was persisted."""
         self._hard_state_number = 0
         """The number of the `Ready` that carries, or will carry, the last change of
         term or vote."""
-        self._handed_out_commit = hard_state.commit
+        self._reported_commit = hard_state.commit
 
     @property
     def has_vote(self) -> bool:
         """Whether this replica is a voter, or its removal is not yet known to be committed
         (dissertation 4.2.2). Non-voters, such as learners (4.2.1), never campaign."""
         log = self.log
-        return log.configurations.elects(self.replica, log.commit)
+        return log.configurations.may_be_voter(self.replica, log.commit)
 
     @property
     def may_campaign(self) -> bool:
@@ -142,27 +142,27 @@ class ReplicaState:
         because as leader it could not serve anything that the snapshot covers."""
         return self.has_vote and not self.log.is_installing
 
-    def is_bound_against(self, candidate: MemberId) -> bool:
+    def lease_forbids_vote_for(self, candidate: MemberId) -> bool:
         """Returns whether this voter has granted a leader lease that forbids voting for
         `candidate`."""
         protection = self.protection
-        return protection is not None and protection.holds_against(candidate)
+        return protection is not None and protection.forbids_vote_for(candidate)
 
-    def follow_log(self) -> None:
+    def update_configuration(self) -> None:
         """Adopts the latest configuration in the log (4.1)."""
         configuration = self.log.configurations.current
         self.configuration = configuration
         self.peers = configuration.peers_of(self.replica)
-        alone = configuration.electors == {self.replica}
-        if alone is not self.timer.alone:
-            self.timer.alone = alone
-            self.timer.redraw()
+        is_sole_voter = configuration.all_voters == {self.replica}
+        if is_sole_voter is not self.timer.is_sole_voter:
+            self.timer.is_sole_voter = is_sole_voter
+            self.timer.randomize()
 
     def set_vote(self, term: Term, vote: MemberId | None) -> None:
         """Sets the term and vote, which the next `Ready` persists together."""
         self.term = term
         self.vote = vote
-        self._hard_state_number = self.number + 1
+        self._hard_state_number = self.ready_number + 1
 
     def set_leader(self, role: Role, leader: MemberId | None) -> None:
         """Sets the role and leader, which the next `Ready` reports to the host."""
@@ -171,36 +171,36 @@ class ReplicaState:
         self.changed = True
 
     @property
-    def owes_vote(self) -> bool:
+    def has_unpersisted_vote(self) -> bool:
         """Whether the current term and vote are not yet known to be on stable storage."""
         return self._hard_state_number > self.persisted_number
 
     def send(self, message: Message) -> None:
         """Queues a message that does not acknowledge entries. The message is held until the term
         and vote are persisted."""
-        if self.owes_vote:
+        if self.has_unpersisted_vote:
             self.messages_after_persist.append(message)
         else:
             self.messages.append(message)
 
     @property
-    def has_news(self) -> bool:
+    def has_ready(self) -> bool:
         """Whether there are messages to send, or the term, vote, commit index, role or leader has
         changed since the last `Ready`."""
         return (
             bool(self.messages)
-            or self._handed_out_commit != self.log.commit
+            or self._reported_commit != self.log.commit
             or bool(self.messages_after_persist)
             or self.changed
-            or self._hard_state_number > self.number
+            or self._hard_state_number > self.ready_number
         )
 
-    def hand_out_hard_state(self) -> tuple[HardState | None, bool]:
+    def take_hard_state(self) -> tuple[HardState | None, bool]:
         """Returns the hard state for the `Ready` being assembled (None if unchanged since the
         last), and whether it must be synced."""
         commit = self.log.commit
-        must_sync = self._hard_state_number == self.number
-        if not must_sync and self._handed_out_commit == commit:
+        must_sync = self._hard_state_number == self.ready_number
+        if not must_sync and self._reported_commit == commit:
             return None, False
-        self._handed_out_commit = commit
+        self._reported_commit = commit
         return HardState(self.term, self.vote, commit), must_sync

@@ -49,8 +49,8 @@ class ReplicaView:
     def is_changing_members(self) -> bool:
         """Whether `configuration` may still change: it is joint, or it is not known to be committed
         and could be rolled back (4.1)."""
-        held = self._log.configurations
-        return held.current.is_joint or held.current_index > self._log.commit
+        history = self._log.configurations
+        return history.current.is_joint or history.current_index > self._log.commit
 
     @property
     def commit(self) -> Index:
@@ -82,7 +82,7 @@ class ReplicaView:
         """Whether the replica is quiescent (its group is idle), so that `tick()` does nothing."""
         return self._state.quiet
 
-    def glance(self) -> tuple[Role, Term, MemberId | None, Index, Index]:
+    def basic_status(self) -> tuple[Role, Term, MemberId | None, Index, Index]:
         """Returns role, term, vote, commit index and applied index. Cheaper than `status`."""
         state, log = self._state, self._log
         return state.role, state.term, state.vote, log.commit, log.applied

@@ -11,7 +11,7 @@ _KEY_LENGTH: Final = Struct("<I")
 _MODULUS: Final = 1 << 64
 
 
-class Contents:
+class ContentsChecksum:
     """An order-independent checksum of key-value pairs: their count and the sum of their hashes.
 
     The hash of a pair is the 64-bit XXH3 of `u32 key length | key | value`, little-endian. The hash
@@ -19,13 +19,13 @@ class Contents:
     does not preserve them. The hash detects accidents, not deliberate tampering.
     """
 
-    __slots__ = ("_lasting", "hash", "records")
+    __slots__ = ("_without_ttl", "hash", "records")
 
     def __init__(self) -> None:
         self.records = 0
         self.hash = 0
         """The hash of all pairs so far."""
-        self._lasting = (0, 0)
+        self._without_ttl = (0, 0)
         """The count and hash of the pairs that have no TTL."""
 
     def add(self, key: bytes, value: bytes, *, expires: bool) -> None:
@@ -34,10 +34,10 @@ class Contents:
         self.records += 1
         self.hash = (self.hash + digest) % _MODULUS
         if not expires:
-            records, before = self._lasting
-            self._lasting = (records + 1, (before + digest) % _MODULUS)
+            records, before = self._without_ttl
+            self._without_ttl = (records + 1, (before + digest) % _MODULUS)
 
-    def is_left_of(self, earlier: Contents) -> bool:
+    def matches_after_expiry(self, earlier: ContentsChecksum) -> bool:
         """Returns whether these contents could be `earlier` after some keys expired: the pairs
         without a TTL match, and the number of pairs has not grown."""
-        return self._lasting == earlier._lasting and self.records <= earlier.records
+        return self._without_ttl == earlier._without_ttl and self.records <= earlier.records

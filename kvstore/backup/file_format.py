@@ -66,7 +66,7 @@ class FrameKind(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Header:
+class BackupHeader:
     """Describes the cluster that the backup was taken from."""
 
     cluster_id: str
@@ -100,7 +100,7 @@ class SectionSummary:
 
 
 @dataclass(frozen=True, slots=True)
-class Footer:
+class BackupFooter:
     """The last frame of a file, which summarizes the whole file."""
 
     sections: tuple[SectionSummary, ...]
@@ -179,7 +179,7 @@ def _inflate(stored: bytes) -> bytes:
     return payload
 
 
-def encode_header(header: Header) -> bytes:
+def encode_header(header: BackupHeader) -> bytes:
     """Encodes the payload of the header frame, in the header's `format_version`."""
     cluster_id, written_by, *numbers, is_snapshot, has_users = astuple(header)
     data = _HEADER.pack(*numbers) + encode_list([cluster_id.encode(), written_by.encode()])
@@ -187,7 +187,7 @@ def encode_header(header: Header) -> bytes:
     return _FLAGS.pack(flags) + data if flags else data
 
 
-def decode_header(data: bytes, version: int) -> Header:
+def decode_header(data: bytes, version: int) -> BackupHeader:
     """Decodes the payload of the header frame of a file of format `version`. Raises CodecError."""
     flags = 0
     try:
@@ -203,7 +203,7 @@ def decode_header(data: bytes, version: int) -> Header:
     except (error, ValueError) as problem:
         raise CodecError(f"the header does not follow its format: {problem}") from problem
     features = bool(flags & _SNAPSHOT), bool(flags & _USERS)
-    header = Header(cluster_id, written_by, *(*numbers, *features))
+    header = BackupHeader(cluster_id, written_by, *(*numbers, *features))
     if not 1 <= header.partitions <= PARTITIONS_MAX:
         raise CodecError(f"the header names {header.partitions} partitions")
     return header
@@ -235,14 +235,14 @@ def decode_end(data: bytes) -> SectionEnd:
     return SectionEnd(*_unpack(_END, data, "a section's end"))
 
 
-def encode_footer(footer: Footer) -> bytes:
+def encode_footer(footer: BackupFooter) -> bytes:
     """Encodes the payload of the footer frame."""
     table = b"".join(map(_encode_summary, footer.sections))
     sums = _FOOTER.pack(footer.records, footer.bytes_before, footer.file_hash)
     return _COUNT.pack(len(footer.sections)) + table + sums
 
 
-def decode_footer(data: bytes) -> Footer:
+def decode_footer(data: bytes) -> BackupFooter:
     """Decodes the payload of the footer frame. Raises CodecError."""
     if len(data) < _COUNT.size + _FOOTER.size:
         raise CodecError("the footer is cut short")
@@ -251,7 +251,7 @@ def decode_footer(data: bytes) -> Footer:
         raise CodecError(f"a footer of {count} sections does not take {len(data)} bytes")
     table = data[_COUNT.size : -_FOOTER.size]
     sections = tuple(_decode_summary(*fields) for fields in _SUMMARY.iter_unpack(table))
-    return Footer(sections, *_FOOTER.unpack_from(data, len(data) - _FOOTER.size))
+    return BackupFooter(sections, *_FOOTER.unpack_from(data, len(data) - _FOOTER.size))
 
 
 def _encode_summary(section: SectionSummary) -> bytes:

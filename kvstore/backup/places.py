@@ -15,14 +15,14 @@ from pathlib import Path
 from tempfile import mkstemp
 from typing import BinaryIO, Final
 
-STANDARD: Final = Path("-")
+STDIO: Final = Path("-")
 """The path that stands for standard input or output."""
-_GIVEN: Final = ("/dev/std", "/dev/fd/", "/proc/self/fd/")
+_DESCRIPTOR_PATHS: Final = ("/dev/std", "/dev/fd/", "/proc/self/fd/")
 
 
 def is_standard_output(path: Path) -> bool:
     """Returns whether `path` refers to standard output under any name, such as /dev/stdout."""
-    if path == STANDARD:
+    if path == STDIO:
         return True
     try:
         there, output = path.stat(), os.fstat(1)
@@ -34,12 +34,12 @@ def is_standard_output(path: Path) -> bool:
 def is_stream(path: Path) -> bool:
     """Returns whether `path` is a device, a pipe, or an inherited descriptor such as /dev/stdin.
     None of these can be replaced by a rename."""
-    if path == STANDARD or str(path).startswith(_GIVEN):
+    if path == STDIO or str(path).startswith(_DESCRIPTOR_PATHS):
         return True
     return path.exists() and not path.is_file()
 
 
-def stream_at(path: Path) -> AbstractContextManager[BinaryIO] | None:
+def open_stream(path: Path) -> AbstractContextManager[BinaryIO] | None:
     """Opens `path` for writing if it is a stream; otherwise returns None."""
     if is_standard_output(path):
         return nullcontext(sys.stdout.buffer)
@@ -47,7 +47,7 @@ def stream_at(path: Path) -> AbstractContextManager[BinaryIO] | None:
 
 
 @contextmanager
-def naming(path: Path) -> Iterator[None]:
+def errors_with_path(path: Path) -> Iterator[None]:
     """Adds `path` to any OSError without a file name, such as that for a full disk."""
     try:
         yield
@@ -58,7 +58,7 @@ def naming(path: Path) -> Iterator[None]:
 
 
 @contextmanager
-def replacing(path: Path) -> Iterator[BinaryIO]:
+def atomic_write(path: Path) -> Iterator[BinaryIO]:
     """Opens a new file, which replaces the one at `path` unless the block raises an exception."""
     target = Path(os.path.realpath(path))
     try:
@@ -69,13 +69,13 @@ def replacing(path: Path) -> Iterator[BinaryIO]:
     try:
         with os.fdopen(descriptor, "wb") as file:
             yield file
-            complete(file, scratch, target)
-        give_name(scratch, target)
+            sync_and_close(file, scratch, target)
+        rename_durably(scratch, target)
     finally:
         scratch.unlink(missing_ok=True)
 
 
-def complete(file: BinaryIO, scratch: Path, path: Path) -> None:
+def sync_and_close(file: BinaryIO, scratch: Path, path: Path) -> None:
     """Syncs and closes `file`, which is at `scratch` and will replace the file at `path`.
 
     Before this call, only its owner can read the file. The file then gets the mode and, if
@@ -94,7 +94,7 @@ def complete(file: BinaryIO, scratch: Path, path: Path) -> None:
     file.close()
 
 
-def give_name(scratch: Path, path: Path) -> None:
+def rename_durably(scratch: Path, path: Path) -> None:
     """Renames `scratch` to `path`, and syncs the directory so that the name survives a crash."""
     os.replace(scratch, path)
     if not hasattr(os, "O_DIRECTORY"):

@@ -15,15 +15,15 @@ from typing import BinaryIO, Self
 import xxhash
 
 from kvstore.backup import file_format
-from kvstore.backup.file_format import Footer, FrameKind, Header, SectionSummary
-from kvstore.codec.backup import SectionTally
+from kvstore.backup.file_format import BackupFooter, BackupHeader, FrameKind, SectionSummary
+from kvstore.codec.backup import SectionVerifier
 from kvstore.codec.byteslist import CodecError
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.security.access import Access
 from kvstore.security.access_format import decode_access
 
 _DAMAGED = "it is damaged: use another copy or another backup"
-_CUT_SHORT = "it is cut short: copy it again, or use another backup"
+_TRUNCATED = "it is cut short: copy it again, or use another backup"
 
 
 Chunk = list[tuple[bytes, bytes]]
@@ -46,17 +46,17 @@ class BackupReader:
         self.position_bytes = 0
         """The number of bytes read so far."""
         version = self._check_prologue(file.read(file_format.PROLOGUE_BYTES))
-        kind, payload, frame = self._frame()
+        kind, payload, frame = self._read_frame()
         self._digest.update(frame)
         if kind is not FrameKind.HEADER:
             raise self._damaged(file_format.PROLOGUE_BYTES, "there is no header")
         try:
-            self.header: Header = file_format.decode_header(payload, version)
+            self.header: BackupHeader = file_format.decode_header(payload, version)
         except CodecError as problem:
             raise self._damaged(file_format.PROLOGUE_BYTES, str(problem)) from problem
         self.users: Access | None = self._read_users() if self.header.has_users else None
         """The users and roles; None if the backup was made without them."""
-        self.footer: Footer
+        self.footer: BackupFooter
         """The file's footer, set once all chunks have been read."""
 
     @classmethod
@@ -84,7 +84,7 @@ class BackupReader:
         while True:
             at = self.position_bytes
             file_hash = self._digest.intdigest()
-            kind, payload, frame = self._frame()
+            kind, payload, frame = self._read_frame()
             try:
                 if kind is FrameKind.FOOTER:
                     self._check_footer(file_format.decode_footer(payload), sections, at, file_hash)
@@ -97,8 +97,8 @@ class BackupReader:
             except CodecError as problem:
                 raise self._damaged(at, str(problem)) from problem
             self._digest.update(frame)
-            tally = SectionTally(start.partition, self.header.partitions)
-            yield from self._rows(tally)
+            tally = SectionVerifier(start.partition, self.header.partitions)
+            yield from self._read_rows(tally)
             sections.append(SectionSummary(at, start, tally.end()))
 
     def _read_users(self) -> Access:
@@ -106,7 +106,7 @@ class BackupReader:
         at, data = self.position_bytes, bytearray()
         try:
             while True:
-                kind, payload, frame = self._frame()
+                kind, payload, frame = self._read_frame()
                 self._digest.update(frame)
                 if kind is not FrameKind.USERS:
                     raise CodecError(f"a {kind.name} frame is out of order")
@@ -118,11 +118,11 @@ class BackupReader:
         except CodecError as problem:
             raise self._damaged(at, f"the users are unreadable: {problem}") from problem
 
-    def _rows(self, tally: SectionTally) -> Iterator[Chunk]:
+    def _read_rows(self, tally: SectionVerifier) -> Iterator[Chunk]:
         """Yields the chunks of one partition's data (a section of the file)."""
         while True:
             at = self.position_bytes
-            kind, payload, frame = self._frame()
+            kind, payload, frame = self._read_frame()
             self._digest.update(frame)
             try:
                 if kind is FrameKind.SECTION_END:
@@ -137,11 +137,11 @@ class BackupReader:
             yield chunk
 
     def _check_footer(
-        self, footer: Footer, sections: list[SectionSummary], at: int, file_hash: int
+        self, footer: BackupFooter, sections: list[SectionSummary], at: int, file_hash: int
     ) -> None:
         """Raises CodecError unless `footer` matches what was read and ends the file."""
         records = sum(section.end.records for section in sections)
-        if len(sections) != self.header.partitions or footer != Footer(
+        if len(sections) != self.header.partitions or footer != BackupFooter(
             tuple(sections), records, at, file_hash
         ):
             raise CodecError("the footer does not match the file's contents")
@@ -167,12 +167,12 @@ class BackupReader:
         self.position_bytes = len(data)
         return version
 
-    def _frame(self) -> tuple[FrameKind, bytes, bytes]:
+    def _read_frame(self) -> tuple[FrameKind, bytes, bytes]:
         """Reads the next frame, and returns its kind, its payload and its raw bytes."""
         at = self.position_bytes
         head = self._file.read(file_format.FRAME_HEADER_BYTES)
         if len(head) < file_format.FRAME_HEADER_BYTES:
-            raise CorruptionError(f"{self._name} ends at byte {at + len(head)}: {_CUT_SHORT}")
+            raise CorruptionError(f"{self._name} ends at byte {at + len(head)}: {_TRUNCATED}")
         try:
             length = file_format.payload_bytes(head)
             # A damaged length must not allocate more memory than the size of the file.
@@ -180,7 +180,7 @@ class BackupReader:
             if len(stored) < length:
                 raise CorruptionError(
                     f"{self._name} ends at byte {at + len(head) + len(stored)}, within the frame at"
-                    f" byte {at}: {_CUT_SHORT}"
+                    f" byte {at}: {_TRUNCATED}"
                 )
             kind, payload = file_format.decode_frame(head, stored)
         except ValueError as problem:

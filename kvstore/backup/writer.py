@@ -18,8 +18,8 @@ from typing import BinaryIO, Self
 import xxhash
 
 from kvstore.backup import file_format
-from kvstore.backup.file_format import Footer, FrameKind, Header, SectionSummary
-from kvstore.backup.places import complete, give_name, naming, stream_at
+from kvstore.backup.file_format import BackupFooter, BackupHeader, FrameKind, SectionSummary
+from kvstore.backup.places import errors_with_path, open_stream, rename_durably, sync_and_close
 from kvstore.codec.backup import SectionEnd, SectionStart
 from kvstore.errors import ConfigurationError, InvariantViolation
 from kvstore.security.access import Access
@@ -27,7 +27,7 @@ from kvstore.security.access_format import encode_access
 
 
 @dataclass(slots=True)
-class _Mark:
+class _Savepoint:
     """A position in the file to which the writer can return."""
 
     offset: int
@@ -52,22 +52,22 @@ class BackupWriter:
         self.partial = self._path.with_name(self._path.name + ".partial")
         """The temporary path of the file while it is being written."""
         self._digest = xxhash.xxh3_64()
-        self._open: tuple[SectionStart, _Mark] | None = None
-        self._snapshot: _Mark | None = None
+        self._open: tuple[SectionStart, _Savepoint] | None = None
+        self._snapshot: _Savepoint | None = None
         """Where the first section begins, if the backup is a snapshot."""
         self._sections: list[SectionSummary] = []
         self._is_partial = False
         self.bytes = 0
         """The size of the file so far."""
         self._closing = ExitStack()
-        stream = stream_at(path)
+        stream = open_stream(path)
         self._stream = None if stream is None else self._closing.enter_context(stream)
-        self._passed_on = 0
+        self._streamed_bytes = 0
         """The number of bytes copied to the stream. The rest are still in the temporary file."""
         self._file: BinaryIO = (
             self._new_file() if self._stream is None else tempfile.TemporaryFile()  # noqa: SIM115
         )
-        self._place = self.partial if self._stream is None else Path(tempfile.gettempdir())
+        self._error_path = self.partial if self._stream is None else Path(tempfile.gettempdir())
         """The path that write errors report."""
 
     def __enter__(self) -> Self:
@@ -82,19 +82,19 @@ class BackupWriter:
         with suppress(OSError):
             self._closing.close()
 
-    def header(self, header: Header, users: Access | None = None) -> None:
+    def write_header(self, header: BackupHeader, users: Access | None = None) -> None:
         """Writes the header, and `users` if `header.has_users` is set. Call this once, before any
         other write."""
         if header.has_users != (users is not None):
             raise InvariantViolation("`users` does not match `header.has_users`")
-        self._put(file_format.encode_prologue(header.format_version))
-        self._frame(FrameKind.HEADER, file_format.encode_header(header))
+        self._write(file_format.encode_prologue(header.format_version))
+        self._write_frame(FrameKind.HEADER, file_format.encode_header(header))
         if users is not None:
-            self._users(encode_access(users))
+            self._write_users(encode_access(users))
         if header.is_snapshot:
-            self._snapshot = self._mark()
+            self._snapshot = self._savepoint()
 
-    def _users(self, data: bytes) -> None:
+    def _write_users(self, data: bytes) -> None:
         if len(data) > file_format.USERS_BYTES_MAX:
             raise ConfigurationError(
                 f"users and roles take {len(data)} bytes; the limit of a backup is"
@@ -102,8 +102,8 @@ class BackupWriter:
             )
         step = file_format.USERS_FRAME_BYTES
         for start in range(0, len(data), step):
-            self._frame(FrameKind.USERS, data[start : start + step], compress=self._compress)
-        self._frame(FrameKind.USERS, b"")
+            self._write_frame(FrameKind.USERS, data[start : start + step], compress=self._compress)
+        self._write_frame(FrameKind.USERS, b"")
 
     def start_over(self) -> None:
         """Discards all partitions written so far, because the cluster's snapshot was lost.
@@ -112,63 +112,63 @@ class BackupWriter:
         """
         if self._snapshot is None:
             raise InvariantViolation("only a snapshot backup can start over")
-        self._return_to(self._snapshot)
+        self._roll_back_to(self._snapshot)
         self._open, self._sections = None, []
 
-    def start(self, start: SectionStart) -> None:
+    def begin_section(self, start: SectionStart) -> None:
         """Begins one partition's section of the file.
 
         If that section is already open, empties it.
         """
         if self._open is not None:
-            before, mark = self._open
+            before, savepoint = self._open
             if before.partition != start.partition:
                 raise InvariantViolation("a section begins although another has not ended")
-            self._return_to(mark)
-        self._open = start, self._mark()
-        self._frame(FrameKind.SECTION_START, file_format.encode_start(start))
+            self._roll_back_to(savepoint)
+        self._open = start, self._savepoint()
+        self._write_frame(FrameKind.SECTION_START, file_format.encode_start(start))
 
-    def rows(self, rows: bytes) -> None:
+    def write_rows(self, rows: bytes) -> None:
         """Adds a verified chunk (codec/backup.py) to the partition that is being written."""
-        self._frame(FrameKind.ROWS, rows, compress=self._compress)
+        self._write_frame(FrameKind.ROWS, rows, compress=self._compress)
 
-    def end(self, end: SectionEnd) -> None:
+    def end_section(self, end: SectionEnd) -> None:
         """Ends the data of the partition that is being written."""
         section, self._open = self._open, None
         if section is None:
             raise InvariantViolation("a section was ended without being begun")
-        self._frame(FrameKind.SECTION_END, file_format.encode_end(end))
-        start, mark = section
-        self._sections.append(SectionSummary(mark.offset, start, end))
+        self._write_frame(FrameKind.SECTION_END, file_format.encode_end(end))
+        start, savepoint = section
+        self._sections.append(SectionSummary(savepoint.offset, start, end))
         if self._snapshot is None:
-            self._pass_on()
+            self._copy_to_stream()
 
-    def finish(self) -> Footer:
+    def finish(self) -> BackupFooter:
         """Completes, syncs and renames the file. Raises ConfigurationError if another file has
         taken the name in the meantime."""
         records = sum(section.end.records for section in self._sections)
-        footer = Footer(tuple(self._sections), records, self.bytes, self._digest.intdigest())
-        self._frame(FrameKind.FOOTER, file_format.encode_footer(footer))
+        footer = BackupFooter(tuple(self._sections), records, self.bytes, self._digest.intdigest())
+        self._write_frame(FrameKind.FOOTER, file_format.encode_footer(footer))
         if self._stream is None:
-            self._give_name()
+            self._rename_into_place()
         else:
-            self._pass_on()
+            self._copy_to_stream()
             self._stream.flush()
         return footer
 
-    def _mark(self) -> _Mark:
-        return _Mark(self.bytes, self._digest.copy())
+    def _savepoint(self) -> _Savepoint:
+        return _Savepoint(self.bytes, self._digest.copy())
 
-    def _return_to(self, mark: _Mark) -> None:
-        self._file.seek(mark.offset - self._passed_on)
+    def _roll_back_to(self, savepoint: _Savepoint) -> None:
+        self._file.seek(savepoint.offset - self._streamed_bytes)
         self._file.truncate()
-        self.bytes, self._digest = mark.offset, mark.digest_before.copy()
+        self.bytes, self._digest = savepoint.offset, savepoint.digest_before.copy()
 
     def _new_file(self) -> BinaryIO:
-        self._check_free()
+        self._check_path_unused()
         try:
             # Create exclusively, or two writers would share the file and both rename it.
-            file = open(self.partial, "xb", opener=_private)  # noqa: SIM115
+            file = open(self.partial, "xb", opener=_open_private)  # noqa: SIM115
         except FileExistsError:
             raise ConfigurationError(
                 f"{self.partial} exists: a backup to {self._path} is under way, or was killed;"
@@ -177,34 +177,34 @@ class BackupWriter:
         self._is_partial = True
         return file
 
-    def _give_name(self) -> None:
-        complete(self._file, self.partial, self._path)
-        self._check_free()
-        give_name(self.partial, self._path)
+    def _rename_into_place(self) -> None:
+        sync_and_close(self._file, self.partial, self._path)
+        self._check_path_unused()
+        rename_durably(self.partial, self._path)
         self._is_partial = False
 
-    def _pass_on(self) -> None:
+    def _copy_to_stream(self) -> None:
         if self._stream is not None:
             self._file.seek(0)
             shutil.copyfileobj(self._file, self._stream)
             self._file.seek(0)
             self._file.truncate(0)
-            self._passed_on = self.bytes
+            self._streamed_bytes = self.bytes
 
-    def _check_free(self) -> None:
+    def _check_path_unused(self) -> None:
         if not self._replace and self._path.exists():
             raise ConfigurationError(f"{self._path} exists: choose another name, or give --force")
 
-    def _frame(self, kind: FrameKind, payload: bytes, *, compress: bool = False) -> None:
-        self._put(file_format.encode_frame(kind, payload, compress=compress))
+    def _write_frame(self, kind: FrameKind, payload: bytes, *, compress: bool = False) -> None:
+        self._write(file_format.encode_frame(kind, payload, compress=compress))
 
-    def _put(self, data: bytes) -> None:
-        with naming(self._place):
+    def _write(self, data: bytes) -> None:
+        with errors_with_path(self._error_path):
             self._file.write(data)
         self._digest.update(data)
         self.bytes += len(data)
 
 
-def _private(name: str, flags: int) -> int:
+def _open_private(name: str, flags: int) -> int:
     """Opens a new file that only its owner may read."""
     return os.open(name, flags, 0o600)

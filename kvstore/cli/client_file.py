@@ -6,9 +6,9 @@ import os
 from collections.abc import Collection
 from pathlib import Path
 
-from kvstore.cli.fast.short_settings import VARIABLE, client_file
+from kvstore.cli.fast.short_settings import CONFIG_FILE_VARIABLE, default_config_path
 from kvstore.errors import ConfigurationError
-from kvstore.system.machine import with_home
+from kvstore.system.machine import expand_home
 
 
 def read_client_file(names: Collection[str]) -> tuple[Path, dict[str, str]]:
@@ -16,15 +16,15 @@ def read_client_file(names: Collection[str]) -> tuple[Path, dict[str, str]]:
     file is missing. Raises ConfigurationError if the file is unusable or has a name outside
     `names`.
     """
-    named = os.environ.get(VARIABLE)
-    path = with_home(Path(named)) if named else Path(client_file())
-    if not named and not path.is_file():
+    explicit_path = os.environ.get(CONFIG_FILE_VARIABLE)
+    path = expand_home(Path(explicit_path)) if explicit_path else Path(default_config_path())
+    if not explicit_path and not path.is_file():
         return path, {}
     from kvstore.node.settings.settings_file import read_settings  # noqa: PLC0415 - few have the file
 
     found = {name.replace("_", "-"): str(value) for name, value in read_settings(path).items()}
-    if strangers := sorted(found.keys() - set(names)):
+    if unknown := sorted(found.keys() - set(names)):
         raise ConfigurationError(
-            f"config file {path} has unknown option {strangers[0]}; valid: {', '.join(names)}"
+            f"config file {path} has unknown option {unknown[0]}; valid: {', '.join(names)}"
         )
     return path, found

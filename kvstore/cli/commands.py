@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from importlib import import_module
 from typing import Final, NoReturn
 
-from kvstore.cli.options import add_shared_options, uncollected
+from kvstore.cli.options import add_shared_options, gc_disabled
 from kvstore.cli.parser import Parser
 from kvstore.errors import ConfigurationError
 
@@ -136,7 +136,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
 }
 """The module and the summary of each command, by name. Groups have no module."""
 
-SECTIONS: Final = {
+HELP_SECTIONS: Final = {
     "read and write keys": "put get exists delete increment append ttl touch txn shell",
     "ranges of keys": "scan count watch delete-range",
     "copy data": "import export backup restore mirror",
@@ -148,10 +148,10 @@ SECTIONS: Final = {
 }
 """The headings of `kvstore --help`, each with its commands."""
 
-NODE: Final = "serve"
+SERVE_COMMAND: Final = "serve"
 """The only command that takes node settings instead of client options such as --endpoints."""
 _ABOUT: Final = "A distributed key-value store: partitioned, replicated, durable, linearizable."
-_ALONE: Final = {
+_STANDALONE_OPTIONS: Final = {
     "--version": "Print the version.",
     "--install-completion": "Install tab completion for your shell.",
     "--show-completion": "Print the completion script for your shell.",
@@ -165,7 +165,7 @@ exit codes:
                                            7  verify: not decided within its limits
                                            8  done, but the output could not be written"""
 
-_ELSEWHERE: Final = {
+_NAMES_IN_OTHER_TOOLS: Final = {
     "put": ("add", "mset", "save", "set", "store", "write"),
     "put KEY VALUE --ttl TIME": ("psetex", "setex"),
     "put KEY VALUE --if-absent": ("setnx",),
@@ -199,7 +199,7 @@ _ELSEWHERE: Final = {
 """Maps each kvstore command to its names in redis-cli, etcdctl and Unix shells."""
 
 
-def find(words: Sequence[str]) -> tuple[str, Sequence[str]]:
+def find_command(words: Sequence[str]) -> tuple[str, Sequence[str]]:
     """Splits a command line into the name of its command or group, and the remaining words.
 
     Raises ConfigurationError for an unknown command.
@@ -208,7 +208,7 @@ def find(words: Sequence[str]) -> tuple[str, Sequence[str]]:
     while rest and not rest[0].startswith("-") and is_group(name):
         deeper = f"{name} {rest[0]}".strip()
         if deeper not in COMMANDS:
-            _refuse(name, rest[0])
+            _raise_unknown_command(name, rest[0])
         name, rest = deeper, rest[1:]
     return name, rest
 
@@ -218,7 +218,7 @@ def is_group(name: str) -> bool:
     return not name or not COMMANDS[name][0]
 
 
-def inside(group: str = "") -> dict[str, str]:
+def subcommands(group: str = "") -> dict[str, str]:
     """Returns the direct subcommands of a group, or of kvstore itself, with their summaries."""
     start = f"{group} " if group else ""
     return {
@@ -234,22 +234,22 @@ def parser_of(name: str) -> Parser:
     if is_group(name):
         return _parser_of_group(name)
     module, summary = COMMANDS[name]
-    with uncollected():
+    with gc_disabled():
         loaded = import_module(f"kvstore.cli.{module}")
     add = getattr(loaded, f"add_{name.rsplit(maxsplit=1)[-1].replace('-', '_')}")
     parser = Parser(name, add.__doc__ or summary)
     add(parser)
-    if name != NODE:
+    if name != SERVE_COMMAND:
         add_shared_options(parser)
     return parser
 
 
 def _parser_of_group(name: str) -> Parser:
     about = COMMANDS[name][1] if name else _ABOUT
-    summaries = inside(name)
+    summaries = subcommands(name)
     width = max(map(len, summaries)) + 2
     lines = [about]
-    for heading, commands in ({"commands": " ".join(summaries)} if name else SECTIONS).items():
+    for heading, commands in ({"commands": " ".join(summaries)} if name else HELP_SECTIONS).items():
         lines += ("", f"{heading}:")
         lines += (f"  {each:<{width}}{summaries[each]}" for each in commands.split())
     parser = Parser(name, "\n".join(lines))
@@ -259,23 +259,25 @@ def _parser_of_group(name: str) -> Parser:
     parser.set_defaults(run=lambda *_: parser.error("missing command"))
     if not name:
         parser.epilog = _EXIT_CODES
-        for option, text in _ALONE.items():
+        for option, text in _STANDALONE_OPTIONS.items():
             parser.add_argument(option, dest="alone", action="store_const", const=option, help=text)
     add_shared_options(parser)
     return parser
 
 
-def _refuse(group: str, word: str) -> NoReturn:
+def _raise_unknown_command(group: str, word: str) -> NoReturn:
     """Raises ConfigurationError for an unknown command, with a suggestion."""
-    from kvstore.spelling.misspelt import nearest  # noqa: PLC0415 - only for this error
+    from kvstore.spelling.misspelt import closest_match  # noqa: PLC0415 - only for this error
 
     if not group:
-        for here, words in _ELSEWHERE.items():
+        for command, words in _NAMES_IN_OTHER_TOOLS.items():
             if word.lower() in words:
-                raise ConfigurationError(f"there is no command {word!r} here: use kvstore {here}")
+                raise ConfigurationError(
+                    f"there is no command {word!r} here: use kvstore {command}"
+                )
     start = f"{group} " if group else ""
-    meant = nearest(f"{start}{word}"[:50].lower(), COMMANDS, alike=0.75)
-    hint = f"; did you mean kvstore {meant}?" if meant else ""
+    suggestion = closest_match(f"{start}{word}"[:50].lower(), COMMANDS, similarity_min=0.75)
+    hint = f"; did you mean kvstore {suggestion}?" if suggestion else ""
     raise ConfigurationError(
         f"no such command {word!r}{hint} (see {f'kvstore {group}'.strip()} --help)"
     )

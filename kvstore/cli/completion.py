@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from kvstore.cli.commands import COMMANDS, inside, parser_of
+from kvstore.cli.commands import COMMANDS, parser_of, subcommands
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.printing import write_line
 from kvstore.errors import ConfigurationError
@@ -53,7 +53,7 @@ complete --command kvstore --no-files --arguments "({_FISH}get-args {_FISH_LINE}
     "powershell": _POWERSHELL,
     "pwsh": _POWERSHELL,
 }
-_FILES: Final = {
+_INSTALL_PATHS: Final = {
     "bash": (".bash_completions/kvstore.sh", ".bashrc", "source ~/.bash_completions/kvstore.sh"),
     "zsh": (".zfunc/_kvstore", ".zshrc", "fpath+=~/.zfunc; autoload -Uz compinit; compinit"),
     "fish": (".config/fish/completions/kvstore.fish", "", ""),
@@ -72,18 +72,18 @@ def candidates(before: Sequence[str], text: str) -> dict[str, str]:
         deeper = f"{name} {word}".strip()
         name = deeper if deeper in COMMANDS else name
     parser = parser_of(name)
-    option, is_given, value = text.partition("=")
-    if text.startswith("--") and is_given:
-        found = {f"{option}={each}": "" for each in parser.values_after(option, value)}
+    option, equals, value = text.partition("=")
+    if text.startswith("--") and equals:
+        found = {f"{option}={each}": "" for each in parser.complete_value(option, value)}
     elif text.startswith("-"):
         found = parser.option_names()
     else:
-        found = parser.values_after(before[-1], text) if before else {}
-        found = found or inside(name)
+        found = parser.complete_value(before[-1], text) if before else {}
+        found = found or subcommands(name)
     return {each: found[each] for each in sorted(found) if each.startswith(text)}
 
 
-def answer(instruction: str, environment: Mapping[str, str]) -> int:
+def print_completions(instruction: str, environment: Mapping[str, str]) -> int:
     """Prints the tab completions that a shell's completion script requests. Returns the exit code.
 
     `instruction` names the shell, as in "complete_bash". `environment` holds the command line.
@@ -98,12 +98,12 @@ def answer(instruction: str, environment: Mapping[str, str]) -> int:
     else:
         line = environment.get("_TYPER_COMPLETE_ARGS", "")
         words = _split(line)[1:]
-        is_begun = bool(words) and not line.endswith(" ")
-        before, text = (words[:-1], words[-1]) if is_begun else (words, "")
+        is_mid_word = bool(words) and not line.endswith(" ")
+        before, text = (words[:-1], words[-1]) if is_mid_word else (words, "")
     found = candidates(before, text)
     if environment.get("_TYPER_COMPLETE_FISH_ACTION") == "is-args":
         return ExitCode.DONE if found else ExitCode.NO
-    for line in _lines(shell, found):
+    for line in _format_candidates(shell, found):
         write_line(line)
     return ExitCode.DONE
 
@@ -118,18 +118,18 @@ def _split(line: str) -> list[str]:
     return line.split()
 
 
-def _lines(shell: str, found: Mapping[str, str]) -> Iterator[str]:
+def _format_candidates(shell: str, found: Mapping[str, str]) -> Iterator[str]:
     if shell == "zsh":
         if not found:
             yield "_files"
             return
         plain = str.maketrans(dict.fromkeys("\"'$`\\"))
-        shown = (f'"{v}":"{t.translate(plain).replace(":", "")}"' for v, t in found.items())
-        yield f"_arguments '*: :(({' '.join(shown)}))'"
+        quoted = (f'"{v}":"{t.translate(plain).replace(":", "")}"' for v, t in found.items())
+        yield f"_arguments '*: :(({' '.join(quoted)}))'"
         return
-    between = {"fish": "\t", "powershell": ":::", "pwsh": ":::"}.get(shell)
+    separator = {"fish": "\t", "powershell": ":::", "pwsh": ":::"}.get(shell)
     for value, text in found.items():
-        yield value if between is None else f"{value}{between}{text or ' '}"
+        yield value if separator is None else f"{value}{separator}{text or ' '}"
 
 
 def show_script() -> int:
@@ -141,19 +141,19 @@ def show_script() -> int:
 def install_script() -> int:
     """Installs the tab-completion script for the user's shell, and returns the exit code."""
     shell = _current_shell()
-    if shell not in _FILES:
+    if shell not in _INSTALL_PATHS:
         raise ConfigurationError(
             f"add the output of kvstore --show-completion to the profile of {shell}"
         )
-    script, settings, line = _FILES[shell]
+    script, rc_name, line = _INSTALL_PATHS[shell]
     path = home_folder() / script
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(_SCRIPTS[shell] + "\n", encoding="utf-8")
-    if settings:
-        read_at_start = home_folder() / settings
-        before = read_at_start.read_text(encoding="utf-8") if read_at_start.exists() else ""
+    if rc_name:
+        rc_path = home_folder() / rc_name
+        before = rc_path.read_text(encoding="utf-8") if rc_path.exists() else ""
         if line not in before:
-            with read_at_start.open("a", encoding="utf-8") as file:
+            with rc_path.open("a", encoding="utf-8") as file:
                 file.write(f"\n{line}\n")
     write_line(f"installed {path}; tab completion works in new {shell} sessions")
     return ExitCode.DONE

@@ -7,7 +7,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from enum import IntEnum, unique
 
-from kvstore.cli.printing import OutputLost, discard_output, flush_or_discard, say, shortened
+from kvstore.cli.printing import (
+    OutputLost,
+    discard_output,
+    flush_or_discard,
+    print_message,
+    shortened,
+)
 from kvstore.errors import (
     ConditionFailed,
     ConfigurationError,
@@ -66,7 +72,7 @@ def exit_code_of(problem: KVStoreError) -> ExitCode:
     return ExitCode.UNAVAILABLE
 
 
-def guarded(work: Callable[[], int]) -> int:
+def run_reporting_errors(work: Callable[[], int]) -> int:
     """Runs `work` and returns its exit code. Reports errors instead of raising them."""
     try:
         try:
@@ -75,7 +81,7 @@ def guarded(work: Callable[[], int]) -> int:
             code = ending.code if isinstance(ending.code, int) else ExitCode.DONE
         sys.stdout.flush()
     except KVStoreError as problem:
-        complain(str(problem))
+        print_error(str(problem))
         code = exit_code_of(problem)
     except KeyboardInterrupt:
         # Dataclasses use exec. If Ctrl-C interrupts that, CPython (run_eval_code_obj) marks the
@@ -87,13 +93,13 @@ def guarded(work: Callable[[], int]) -> int:
             sys.stderr.write("\n")
         code = ExitCode.INTERRUPTED
     except OutputLost as lost:
-        code = _lost(lost)
+        code = _report_lost_output(lost)
     except OSError as problem:
         name = f"{problem.filename}: " if problem.filename else ""
-        complain(f"{name}{problem.strerror or problem}")
+        print_error(f"{name}{problem.strerror or problem}")
         code = ExitCode.USAGE
     except Exception:
-        complain("this is a bug in kvstore; please report it with what follows")
+        print_error("this is a bug in kvstore; please report it with what follows")
         import traceback  # noqa: PLC0415 - seldom
 
         traceback.print_exc()
@@ -101,29 +107,29 @@ def guarded(work: Callable[[], int]) -> int:
     return int(code)
 
 
-def no_such_key(key: bytes) -> int:
+def report_missing_key(key: bytes) -> int:
     """Prints that `key` does not exist, and returns exit code 1."""
-    say(f"there is no key {shortened(key)}")
+    print_message(f"there is no key {shortened(key)}")
     return ExitCode.NO
 
 
-def complain(message: str) -> None:
+def print_error(message: str) -> None:
     """Flushes standard output, and prints `message` on standard error, shortened if very long."""
     flush_or_discard()
     if len(message) > _MESSAGE_MAX:
         half = _MESSAGE_MAX // 2
         message = f"{message[:half]} … {message[-half:]}"
     with suppress(OSError):
-        say(message)
+        print_message(message)
 
 
-def _lost(lost: OutputLost) -> ExitCode:
+def _report_lost_output(lost: OutputLost) -> ExitCode:
     """Reports that standard output could not be written, and returns the exit code for that."""
     discard_output()
-    if lost.done:
-        complain(f"done, but the result could not be written to standard output: {lost}")
+    if lost.is_applied:
+        print_error(f"done, but the result could not be written to standard output: {lost}")
     elif isinstance(lost.cause, ConnectionError):
         return ExitCode.BROKEN_PIPE
     else:
-        complain(f"standard output could not be written: {lost}")
+        print_error(f"standard output could not be written: {lost}")
     return ExitCode.OUTPUT_LOST

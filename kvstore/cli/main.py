@@ -7,9 +7,9 @@ import sys
 from collections.abc import Sequence
 
 try:
-    from kvstore.cli.exits import guarded
-    from kvstore.cli.fast.run import run_at_once
-    from kvstore.cli.fast.short_call import NotDone
+    from kvstore.cli.exits import run_reporting_errors
+    from kvstore.cli.fast.run import run_fast_path
+    from kvstore.cli.fast.short_call import NeedsFullClient
     from kvstore.cli.printing import prepare_streams
 except KeyboardInterrupt:  # Ctrl-C during imports exits as in `run_reporting_errors`
     exec("")  # noqa: S102 - see there
@@ -40,19 +40,21 @@ def main(arguments: Sequence[str] | None = None) -> int:
     # Otherwise gRPC's core prints warnings next to our one-line error.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     if "_KVSTORE_COMPLETE" in os.environ:
-        from kvstore.cli.completion import answer  # noqa: PLC0415 - for Tab in a shell
+        from kvstore.cli.completion import print_completions  # noqa: PLC0415 - for Tab in a shell
 
-        return guarded(lambda: answer(os.environ["_KVSTORE_COMPLETE"], os.environ))
-    return guarded(lambda: _run(argv))
+        return run_reporting_errors(
+            lambda: print_completions(os.environ["_KVSTORE_COMPLETE"], os.environ)
+        )
+    return run_reporting_errors(lambda: _run(argv))
 
 
 def _run(argv: Sequence[str]) -> int:
     """Runs a command line and returns its exit code. Simple commands such as `get` first try the
     fast path, which avoids importing the client."""
     try:
-        return run_at_once(argv)
-    except NotDone as problem:
-        identity = problem.identity
+        return run_fast_path(argv)
+    except NeedsFullClient as problem:
+        client_id = problem.client_id
     from kvstore.cli.run import run  # noqa: PLC0415 - slow to import
 
-    return run(argv, identity=identity)
+    return run(argv, client_id=client_id)

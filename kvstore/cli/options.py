@@ -13,13 +13,13 @@ from random import SystemRandom
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from kvstore.cli.client_file import read_client_file
-from kvstore.cli.fast.short_settings import VARIABLE
+from kvstore.cli.fast.short_settings import CONFIG_FILE_VARIABLE
 from kvstore.cli.parser import duration
-from kvstore.cli.printing import say, write_json, write_line, write_table, write_value
+from kvstore.cli.printing import print_message, write_json, write_line, write_table, write_value
 from kvstore.cluster.ids import META_GROUP, GroupId, partition_of
 from kvstore.codec.text import to_json
 from kvstore.errors import ConfigurationError, InvalidArgument, Unavailable
-from kvstore.system.machine import with_home
+from kvstore.system.machine import expand_home
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -33,8 +33,8 @@ T = TypeVar("T")
 DEFAULT_ENDPOINTS: Final = "127.0.0.1:7001"
 DEFAULT_TIMEOUT_S: Final = 5.0
 TIMEOUT_S_MAX: Final = 3600.0
-_HERE: Final = ("127.0.0.1", "localhost", "[::1]")
-_CONNECT_S: Final = 0.2
+_LOOPBACK_HOSTS: Final = ("127.0.0.1", "localhost", "[::1]")
+_CONNECT_TIMEOUT_S: Final = 0.2
 
 
 @unique
@@ -46,7 +46,7 @@ class Output(StrEnum):
     JSON = "json"
 
 
-_SHARED: Final[dict[str, dict[str, Any]]] = {
+_SHARED_OPTIONS: Final[dict[str, dict[str, Any]]] = {
     "--endpoints": {
         "metavar": "HOST:PORT,…",
         "help": "Nodes to ask first; the client finds the others through them. "
@@ -80,7 +80,7 @@ _SHARED: Final[dict[str, dict[str, Any]]] = {
         "[KVSTORE_TOKEN_FILE; or KVSTORE_TOKEN with the token itself]",
     },
 }
-_TOKEN: Final = "KVSTORE_TOKEN"  # noqa: S105 - a name
+_TOKEN_VARIABLE: Final = "KVSTORE_TOKEN"  # noqa: S105 - a name
 """The variable for the login token.
 
 No option takes the token itself, because command lines are visible to other users and kept in shell
@@ -99,30 +99,30 @@ class Options:
     tls_cert: str | None = None
     tls_key: str | None = None
     token_file: str | None = None
-    connection: ConnectionOptions | None = None
+    connection: CliConnection | None = None
     """The connection of the `kvstore shell` that runs the command; None outside a shell."""
     token: str | None = field(default=None, repr=False)
     """The token to use if there is no `token_file`."""
-    identity: bytes | None = field(default=None, repr=False)
+    client_id: bytes | None = field(default=None, repr=False)
     """The client id of a write that the fast path (cli/fast) has sent without getting a result.
     The full client retries under this id, so that the write is applied only once."""
 
-    def over(self, below: Options) -> Options:
-        """Returns these options, with unset fields taken from `below`."""
+    def with_defaults(self, defaults: Options) -> Options:
+        """Returns these options, with unset fields taken from `defaults`."""
         return Options(
-            self.endpoints or below.endpoints,
-            below.timeout_s if self.timeout_s is None else self.timeout_s,
-            self.output or below.output,
-            self.tls_ca or below.tls_ca,
+            self.endpoints or defaults.endpoints,
+            defaults.timeout_s if self.timeout_s is None else self.timeout_s,
+            self.output or defaults.output,
+            self.tls_ca or defaults.tls_ca,
             # A certificate and its key always come from the same source.
-            *((self if self.tls_cert else below).own_certificate),
-            self.token_file or below.token_file,
-            self.connection or below.connection,
-            self.token or below.token,
+            *((self if self.tls_cert else defaults).cert_and_key),
+            self.token_file or defaults.token_file,
+            self.connection or defaults.connection,
+            self.token or defaults.token,
         )
 
     @property
-    def own_certificate(self) -> tuple[str | None, str | None]:
+    def cert_and_key(self) -> tuple[str | None, str | None]:
         """The paths of the client certificate and of its key."""
         return self.tls_cert, self.tls_key
 
@@ -138,13 +138,13 @@ class Options:
                     " nodes cannot be verified"
                 )
             return None
-        cert, key = (each and with_home(Path(each)) for each in self.own_certificate)
-        return Tls(with_home(Path(self.tls_ca)), cert or None, key or None)
+        cert, key = (each and expand_home(Path(each)) for each in self.cert_and_key)
+        return Tls(expand_home(Path(self.tls_ca)), cert or None, key or None)
 
     @property
-    def shown_token(self) -> str | Path | None:
+    def login_token(self) -> str | Path | None:
         """The login token, or the path of the file that has it."""
-        return with_home(Path(self.token_file)) if self.token_file else self.token
+        return expand_home(Path(self.token_file)) if self.token_file else self.token
 
     def client(self) -> AsyncClient:
         """Returns a client that is not yet connected. Raises ConfigurationError."""
@@ -156,8 +156,8 @@ class Options:
                 self.endpoints or DEFAULT_ENDPOINTS,
                 timeout_s=timeout_s,
                 tls=self.tls,
-                token=self.shown_token,
-                random=None if self.identity is None else SameIdentity(self.identity),
+                token=self.login_token,
+                random=None if self.client_id is None else FixedClientIdRandom(self.client_id),
             )
         except InvalidArgument as problem:
             raise ConfigurationError(str(problem)) from problem
@@ -171,18 +171,18 @@ class Options:
         try:
             if self.connection is not None:
                 return self.connection.run(self, work)
-            with ConnectionOptions(self) as connection:
+            with CliConnection(self) as connection:
                 return connection.run(self, work)
         except Unavailable as problem:
-            if more := _advice(self.endpoints or DEFAULT_ENDPOINTS):
-                raise type(problem)(f"{problem}{more}") from problem
+            if hint := _no_cluster_hint(self.endpoints or DEFAULT_ENDPOINTS):
+                raise type(problem)(f"{problem}{hint}") from problem
             raise
 
     def show(
         self,
         result: Mapping[str, object],
         plain: bytes | str | None = None,
-        more: Mapping[str, object] | None = None,
+        json_only: Mapping[str, object] | None = None,
     ) -> None:
         """Prints one result in the format of --output.
 
@@ -191,8 +191,8 @@ class Options:
         appear only in JSON.
         """
         if self.output is Output.JSON:
-            said = {n: to_json(v) if isinstance(v, bytes) else v for n, v in result.items()}
-            write_json({**said, **(more or {})})
+            encoded = {n: to_json(v) if isinstance(v, bytes) else v for n, v in result.items()}
+            write_json({**encoded, **(json_only or {})})
         elif self.output is Output.TABLE:
             write_table(tuple(result), [tuple(result.values())])
         elif isinstance(plain, str):
@@ -205,22 +205,22 @@ class Options:
         write_value(value, ends_line=self.connection is not None)
 
 
-class SameIdentity(SystemRandom):
+class FixedClientIdRandom(SystemRandom):
     """A random source that makes a new client reuse the client id of an earlier attempt.
 
     If the CLI's fast path has already sent a write, the client's retry is then applied only once.
     """
 
-    def __init__(self, identity: bytes) -> None:
+    def __init__(self, client_id: bytes) -> None:
         super().__init__()
-        self._identity = identity
+        self._client_id = client_id
 
     def randbytes(self, n: int) -> bytes:
         """Returns the fixed id if `n` is its length, and random bytes otherwise."""
-        return self._identity if n == len(self._identity) else super().randbytes(n)
+        return self._client_id if n == len(self._client_id) else super().randbytes(n)
 
 
-class ConnectionOptions:
+class CliConnection:
     """One client on one event loop, for one command or a whole shell session.
 
     The loop runs only during a command; no request is in flight between commands. Use it as a
@@ -228,13 +228,13 @@ class ConnectionOptions:
     """
 
     def __init__(self, options: Options) -> None:
-        with uncollected():
+        with gc_disabled():
             import asyncio  # noqa: PLC0415 - not for --help
 
             from kvstore.system.machine import new_event_loop  # noqa: PLC0415
 
             self._client = options.client()
-        self._settings = _connecting(options)
+        self._settings = _connection_settings(options)
         self._runner = asyncio.Runner(loop_factory=new_event_loop)
 
     def __enter__(self) -> Self:
@@ -250,7 +250,7 @@ class ConnectionOptions:
         """
 
         async def with_client() -> T:
-            if _connecting(options) == self._settings:
+            if _connection_settings(options) == self._settings:
                 return await work(self._client)
             async with options.client() as client:
                 return await work(client)
@@ -258,25 +258,25 @@ class ConnectionOptions:
         return self._runner.run(with_client())
 
 
-def _connecting(options: Options) -> tuple[object, ...]:
+def _connection_settings(options: Options) -> tuple[object, ...]:
     """Returns the options that configure a client, for comparison."""
-    certificates = options.tls_ca, *options.own_certificate
+    certificates = options.tls_ca, *options.cert_and_key
     return options.endpoints, options.timeout_s, options.token_file, options.token, *certificates
 
 
 @contextmanager
-def uncollected() -> Iterator[None]:
+def gc_disabled() -> Iterator[None]:
     """Disables the garbage collector during imports, whose objects nearly all stay alive."""
-    collects = gc.isenabled()
+    was_enabled = gc.isenabled()
     gc.disable()
     try:
         yield
     finally:
-        if collects:
+        if was_enabled:
             gc.enable()
 
 
-def need_standard_input(options: Options) -> None:
+def require_standard_input(options: Options) -> None:
     """Raises ConfigurationError inside `kvstore shell`, which reads standard input itself."""
     if options.connection is not None:
         raise ConfigurationError(
@@ -285,7 +285,7 @@ def need_standard_input(options: Options) -> None:
         )
 
 
-def _advice(endpoints: str) -> str:
+def _no_cluster_hint(endpoints: str) -> str:
     """Returns advice on starting a cluster if all `endpoints` are local and refuse connections."""
     import socket  # noqa: PLC0415 - only now
 
@@ -293,10 +293,10 @@ def _advice(endpoints: str) -> str:
 
     for endpoint in split_list(endpoints):
         host, _colon, port = endpoint.rpartition(":")
-        if host not in _HERE:
+        if host not in _LOOPBACK_HOSTS:
             return ""
         try:
-            socket.create_connection((host.strip("[]"), int(port)), _CONNECT_S).close()
+            socket.create_connection((host.strip("[]"), int(port)), _CONNECT_TIMEOUT_S).close()
         except ConnectionRefusedError:
             continue
         except OSError:
@@ -308,22 +308,22 @@ def _advice(endpoints: str) -> str:
 def add_shared_options(parser: Parser) -> None:
     """Adds --endpoints and the other shared options, unless the command defines them itself."""
     shared = parser.add_argument_group("options of all commands")
-    for name, settings in _SHARED.items():
+    for name, settings in _SHARED_OPTIONS.items():
         if not parser.has_option(name):
-            shared.add_argument(name, dest=_place(name), **settings)
+            shared.add_argument(name, dest=_dest_name(name), **settings)
     shared.add_argument("-h", "--help", action="help", help="Print this text.")
 
 
 def given_options(arguments: Namespace) -> Options:
     """Returns the shared options that were given on the command line."""
-    return Options(*(getattr(arguments, _place(name), None) for name in _SHARED))
+    return Options(*(getattr(arguments, _dest_name(name), None) for name in _SHARED_OPTIONS))
 
 
-def _place(option: str) -> str:
+def _dest_name(option: str) -> str:
     return f"shared_{option[2:].replace('-', '_')}"
 
 
-SHARED_DESTS: Final = tuple(map(_place, _SHARED))
+SHARED_DESTS: Final = tuple(map(_dest_name, _SHARED_OPTIONS))
 """The attributes in which argparse stores the options that all commands share."""
 
 
@@ -332,27 +332,27 @@ def options_from_environment(parser: Parser) -> Options:
 
     Warns of misspelt variables. `parser` converts the values, and must have the shared options.
     """
-    variables = {name: f"KVSTORE_{name[2:].upper().replace('-', '_')}" for name in _SHARED}
-    known = {*variables.values(), _TOKEN, VARIABLE}
+    variables = {name: f"KVSTORE_{name[2:].upper().replace('-', '_')}" for name in _SHARED_OPTIONS}
+    known = {*variables.values(), _TOKEN_VARIABLE, CONFIG_FILE_VARIABLE}
     if any(each.startswith("KVSTORE_") and each not in known for each in os.environ):
-        from kvstore.spelling.misspelt import meant_for_commands  # noqa: PLC0415 - seldom
+        from kvstore.spelling.misspelt import misspelt_cli_variables  # noqa: PLC0415 - seldom
 
-        for sentence in meant_for_commands(os.environ):
-            say(sentence)
+        for sentence in misspelt_cli_variables(os.environ):
+            print_message(sentence)
     values: list[Any] = []
     for name, variable in variables.items():
         text = os.environ.get(variable)
-        values.append(parser.converted(name, text, variable) if text else None)
-    path, found = read_client_file([name[2:] for name in _SHARED])
-    kept = [
-        parser.converted(name, found[name[2:]], f"{name[2:]} in {path}")
+        values.append(parser.convert_option(name, text, variable) if text else None)
+    path, found = read_client_file([name[2:] for name in _SHARED_OPTIONS])
+    file_values = [
+        parser.convert_option(name, found[name[2:]], f"{name[2:]} in {path}")
         if name[2:] in found
         else None
-        for name in _SHARED
+        for name in _SHARED_OPTIONS
     ]
-    given = replace(Options(*values), token=os.environ.get(_TOKEN) or None)
-    below = Options(*kept)
-    return given.over(replace(below, token_file=None) if given.token else below)
+    given = replace(Options(*values), token=os.environ.get(_TOKEN_VARIABLE) or None)
+    from_file = Options(*file_values)
+    return given.with_defaults(replace(from_file, token_file=None) if given.token else from_file)
 
 
 def write_rows(
@@ -368,12 +368,12 @@ def write_rows(
     A line has the word `kind`, then the first `names` cells, then the other cells as column=cell:
     "node n1 leads=5". None is printed as a dash.
     """
-    shown = (["-" if cell is None else str(cell) for cell in row] for row in rows)
+    formatted = (["-" if cell is None else str(cell) for cell in row] for row in rows)
     if output is Output.TABLE:
-        write_table(columns, shown)
+        write_table(columns, formatted)
         return
     keys = [column.replace(" ", "_").lower() for column in columns]
-    for cells in shown:
+    for cells in formatted:
         words = [cell.replace(" ", ",") for cell in cells]
         pairs = map("=".join, zip(keys[names:], words[names:], strict=True))
         write_line(" ".join([*filter(None, [kind]), *words[:names], *pairs]))

@@ -25,7 +25,7 @@ N = TypeVar("N", int, float)
 _WIDTH_MIN, _WIDTH_MAX = 40, 100
 _EXAMPLES: Final = "\nexamples:\n"
 _NUMBER: Final = re.compile(r"-[\d.]")
-_ELSEWHERE: Final = {
+_OPTIONS_OF_OTHER_TOOLS: Final = {
     **dict.fromkeys(("ex", "expire", "lease", "px"), "ttl"),
     **dict.fromkeys(("host", "server"), "endpoints"),
     **dict.fromkeys(("format", "write-out"), "output"),
@@ -36,7 +36,7 @@ _ELSEWHERE: Final = {
     "prev-kv": "previous",
 }
 """Maps options of redis-cli, etcdctl and other tools to their kvstore equivalents."""
-_FEW: Final = (None, "?")
+_SINGLE_NARGS: Final = (None, "?")
 """The values of `nargs` for arguments of at most one word."""
 
 
@@ -56,12 +56,12 @@ class Parser(argparse.ArgumentParser):
             prog=f"kvstore {name}".strip(),
             description=about,
             epilog=f"examples:\n{examples}" if examples else None,
-            formatter_class=_Help,
+            formatter_class=_HelpFormatter,
             allow_abbrev=False,
             add_help=False,
         )
         self._positionals.title = "arguments"
-        self.surplus = ""
+        self.extra_argument_hint = ""
         """The advice for an unexpected extra argument, such as "--prefix {}"."""
 
     def switch(self, name: str, text: str) -> None:
@@ -69,14 +69,14 @@ class Parser(argparse.ArgumentParser):
         self.add_argument(name, action="store_true", help=text)
 
     def option(
-        self, name: str, text: str, convert: Callable[[str], Any] = str, **more: Any
+        self, name: str, text: str, convert: Callable[[str], Any] = str, **kwargs: Any
     ) -> argparse.Action:
         """Adds an option with the help `text`, whose value `convert` parses.
 
         `name` includes the placeholder, as in "--ttl TIME".
         """
         flag, metavar = name.split(" ")
-        return self.add_argument(flag, metavar=metavar, type=convert, help=text, **more)
+        return self.add_argument(flag, metavar=metavar, type=convert, help=text, **kwargs)
 
     def has_option(self, name: str) -> bool:
         """Returns whether the option `name`, such as --timeout, has been added."""
@@ -87,7 +87,7 @@ class Parser(argparse.ArgumentParser):
         options = self._option_string_actions.items()
         return {name: each.help or "" for name, each in options if name.startswith("--")}
 
-    def values_after(self, name: str, text: str) -> dict[str, str]:
+    def complete_value(self, name: str, text: str) -> dict[str, str]:
         """Returns the completions of `text` as a value of the option `name`.
 
         They come from `choices`, or from the option's attribute `complete`, a function of `text`.
@@ -97,12 +97,12 @@ class Parser(argparse.ArgumentParser):
         found = complete(text) if complete else (action and action.choices) or ()
         return dict.fromkeys(map(str, found), "")
 
-    def converted(self, name: str, text: str, source: str) -> Any:
+    def convert_option(self, name: str, text: str, source: str) -> Any:
         """Converts `text` to a value of the option `name`. Raises ConfigurationError.
 
         `source` says where the text came from, such as an environment variable, for the error.
         """
-        return self._converted(self._option_string_actions[name], source, text)
+        return self._convert(self._option_string_actions[name], source, text)
 
     def read(self, words: Sequence[str]) -> argparse.Namespace:
         """Parses `words`. Raises ConfigurationError, and SystemExit after --help."""
@@ -110,19 +110,19 @@ class Parser(argparse.ArgumentParser):
         for action in self._actions:
             if argparse.SUPPRESS not in (action.dest, action.default):
                 setattr(found, action.dest, action.default)
-        options, arguments = self._apart(words)
+        options, arguments = self._split_options(words)
         # --help works even if another option is wrong.
         for action, name, text in sorted(options, key=lambda each: each.action.dest != "help"):
             value = action.const if action.nargs == "?" else []
             if text is not None:
-                value = self._converted(action, name, text)
+                value = self._convert(action, name, text)
             action(self, found, value, name)
         self._store_arguments(found, arguments)
         return found
 
     def format_help(self) -> str:
         """Returns the help text, with a usage line that does not list the options."""
-        names = [_shown(each) for each in self._actions if not each.option_strings]
+        names = [_placeholder(each) for each in self._actions if not each.option_strings]
         self.usage = " ".join([self.prog, "[options]", *names]).replace("%", "%%")
         return super().format_help()
 
@@ -130,7 +130,7 @@ class Parser(argparse.ArgumentParser):
         """Raises ConfigurationError, where argparse would exit."""
         raise ConfigurationError(f"{message} (see {self.prog} --help)")
 
-    def _apart(self, words: Sequence[str]) -> tuple[list[_Option], list[str]]:
+    def _split_options(self, words: Sequence[str]) -> tuple[list[_Option], list[str]]:
         """Splits `words` into options with their values, and positional arguments."""
         takes_rest = any(each.nargs == argparse.REMAINDER for each in self._actions)
         options: list[_Option] = []
@@ -168,27 +168,29 @@ class Parser(argparse.ArgumentParser):
             found.append(_Option(action, f"-{letter}", word[at:] if takes_value else None))
             if takes_value or at == len(word):
                 return found
-        return self._refuse(name)
+        return self._raise_unknown_option(name)
 
     def _next_value(self, option: _Option, rest: deque[str]) -> str | None:
         if option.action.nargs == "?" and (not rest or rest[0].startswith("-")):
             return None
         if not rest:
-            self.error(f"{option.name} needs a value: {option.name} {_shown(option.action)}")
+            self.error(f"{option.name} needs a value: {option.name} {_placeholder(option.action)}")
         return rest.popleft()
 
-    def _refuse(self, name: str) -> NoReturn:
-        from kvstore.spelling.misspelt import nearest  # noqa: PLC0415 - only for this error
+    def _raise_unknown_option(self, name: str) -> NoReturn:
+        from kvstore.spelling.misspelt import closest_match  # noqa: PLC0415 - only for this error
 
         word = name.lstrip("-")
         names = [each[2:] for each in self.option_names()]
-        begun = [each for each in names if each.startswith(word)]
-        elsewhere = _ELSEWHERE.get(word, "")
-        if elsewhere.split(" ")[0] in names:
-            meant: str | None = elsewhere
+        prefix_matches = [each for each in names if each.startswith(word)]
+        equivalent = _OPTIONS_OF_OTHER_TOOLS.get(word, "")
+        if equivalent.split(" ")[0] in names:
+            suggestion: str | None = equivalent
         else:
-            meant = begun[0] if len(begun) == 1 else nearest(word, names)
-        hint = "" if meant is None else f"; did you mean --{meant}?"
+            suggestion = (
+                prefix_matches[0] if len(prefix_matches) == 1 else closest_match(word, names)
+            )
+        hint = "" if suggestion is None else f"; did you mean --{suggestion}?"
         if not name.startswith("--"):
             hint += "; put -- before an argument that begins with a dash"
         self.error(f"no such option: {name}{hint}")
@@ -198,17 +200,21 @@ class Parser(argparse.ArgumentParser):
             if action.option_strings:
                 continue
             if not words and action.nargs in (None, "+"):
-                self.error(f"missing argument {_shown(action)!r}")
-            taken = 1 if action.nargs in _FEW else len(words)
-            values = [self._converted(action, _shown(action), each) for each in words[:taken]]
+                self.error(f"missing argument {_placeholder(action)!r}")
+            taken = 1 if action.nargs in _SINGLE_NARGS else len(words)
+            values = [self._convert(action, _placeholder(action), each) for each in words[:taken]]
             del words[:taken]
             if values:
-                action(self, found, values[0] if action.nargs in _FEW else values)
+                action(self, found, values[0] if action.nargs in _SINGLE_NARGS else values)
         if words:
-            instead = f"; write {self.surplus.format(words[0])}" if self.surplus else ""
+            instead = (
+                f"; write {self.extra_argument_hint.format(words[0])}"
+                if self.extra_argument_hint
+                else ""
+            )
             self.error(f"unexpected argument {words[0]!r}{instead}")
 
-    def _converted(self, action: argparse.Action, name: str, text: str) -> Any:
+    def _convert(self, action: argparse.Action, name: str, text: str) -> Any:
         if action.choices is not None and text not in action.choices:
             self.error(f"{name} is {text!r}; it must be one of {', '.join(action.choices)}")
         convert: Any = action.type or str
@@ -224,7 +230,7 @@ class _Option(NamedTuple):
     value: str | None
 
 
-class _Help(argparse.HelpFormatter):
+class _HelpFormatter(argparse.HelpFormatter):
     """Formats help in at most 100 columns, with defaults. Indented blocks are not rewrapped."""
 
     def __init__(self, prog: str) -> None:
@@ -254,7 +260,7 @@ class _Help(argparse.HelpFormatter):
         return f"{action.help} [default: {shown}]"
 
 
-def _shown(action: argparse.Action) -> str:
+def _placeholder(action: argparse.Action) -> str:
     """Returns the placeholder for a value in messages and help."""
     metavar = action.metavar if isinstance(action.metavar, str) else action.dest.upper()
     return f"[{metavar}]" if action.nargs in ("?", "*") and not action.option_strings else metavar
@@ -265,31 +271,31 @@ def _shown(action: argparse.Action) -> str:
 DURATION_S_MAX: Final = 100 * 366 * 86400.0
 
 
-def from_argument(text: str) -> bytes:
+def argument_bytes(text: str) -> bytes:
     """Returns the original bytes of a command-line argument, even if they are not UTF-8."""
     return os.fsencode(text)
 
 
-def duration(most_s: float = DURATION_S_MAX, *, or_zero: bool = False) -> Callable[[str], float]:
+def duration(maximum_s: float = DURATION_S_MAX, *, or_zero: bool = False) -> Callable[[str], float]:
     """Returns a converter of durations such as 90, 1.5s, 250ms, 15m, 2h or 7d to seconds."""
-    unit = next(unit for unit in ("d", "h", "s") if most_s >= UNITS_S[unit])
-    least, span = (0.0, "from 0") if or_zero else (5e-324, "above 0")
-    span += f" and up to {most_s / UNITS_S[unit]:g}{unit}, such as 90, 250ms, 15m, 2h or 7d"
-    return within(least, most_s, parse_duration, f"a time {span}")
+    unit = next(unit for unit in ("d", "h", "s") if maximum_s >= UNITS_S[unit])
+    minimum, span = (0.0, "from 0") if or_zero else (5e-324, "above 0")
+    span += f" and up to {maximum_s / UNITS_S[unit]:g}{unit}, such as 90, 250ms, 15m, 2h or 7d"
+    return bounded(minimum, maximum_s, parse_duration, f"a time {span}")
 
 
-def whole(least: int | None = 0, most: int | None = None) -> Callable[[str], int]:
+def integer(minimum: int | None = 0, maximum: int | None = None) -> Callable[[str], int]:
     """Returns a converter for integers within the given bounds."""
-    return within(least, most, int, f"a whole number{_span(least, most)}")
+    return bounded(minimum, maximum, int, f"a whole number{_describe_range(minimum, maximum)}")
 
 
-def number(least: float | None = 0, most: float | None = None) -> Callable[[str], float]:
+def number(minimum: float | None = 0, maximum: float | None = None) -> Callable[[str], float]:
     """Returns a converter for numbers within the given bounds."""
-    return within(least, most, float, f"a number{_span(least, most)}")
+    return bounded(minimum, maximum, float, f"a number{_describe_range(minimum, maximum)}")
 
 
-def within(
-    least: float | None, most: float | None, convert: Callable[[str], N], wanted: str
+def bounded(
+    minimum: float | None, maximum: float | None, convert: Callable[[str], N], expected: str
 ) -> Callable[[str], N]:
     """Returns an argument converter that applies `convert`, and checks the inclusive bounds.
 
@@ -297,18 +303,20 @@ def within(
     values.
     """
 
-    def checked(text: str) -> N:
+    def convert_and_check(text: str) -> N:
         with suppress(ValueError):
             value = convert(text)
             # NaN fails these comparisons.
-            if value >= (-math.inf if least is None else least) and (most is None or value <= most):
+            if value >= (-math.inf if minimum is None else minimum) and (
+                maximum is None or value <= maximum
+            ):
                 return value
-        raise ValueError(wanted)
+        raise ValueError(expected)
 
-    return checked
+    return convert_and_check
 
 
-def _span(least: float | None, most: float | None) -> str:
-    if least is None:
+def _describe_range(minimum: float | None, maximum: float | None) -> str:
+    if minimum is None:
         return ""
-    return f" from {least} on" if most is None else f" from {least} to {most}"
+    return f" from {minimum} on" if maximum is None else f" from {minimum} to {maximum}"

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 _INPUT, _OUTPUT, _ERROR = range(3)
-_ERRORS: Final = "kvstore.escape"
-_PLAIN: Final = {"…": "...", "≤": "<="}
+_ERROR_HANDLER_NAME: Final = "kvstore.escape"
+_ASCII_FALLBACKS: Final = {"…": "...", "≤": "<="}
 _SHOWN_BYTES_MAX: Final = 100
 _CONTROL: Final = rf"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f{LAYOUT_CONTROLS}]"
 """All control characters except tabs and newlines."""
@@ -37,17 +37,17 @@ class OutputLost(Exception):
     This is not an OSError, because some libraries exit on any broken pipe.
     """
 
-    def __init__(self, cause: OSError, *, done: bool = False) -> None:
+    def __init__(self, cause: OSError, *, is_applied: bool = False) -> None:
         super().__init__(cause.strerror or str(cause))
         self.cause = cause
-        self.done = done
+        self.is_applied = is_applied
         """Whether the command has already changed the cluster, so that only its output is lost."""
 
 
 def write(data: bytes) -> None:
     """Writes `data` to standard output, and escapes codes that would control a terminal."""
     if sys.stdout.isatty():
-        data = re.sub(_CONTROL, _escape, data.decode(errors="backslashreplace")).encode()
+        data = re.sub(_CONTROL, _escape_control, data.decode(errors="backslashreplace")).encode()
     sys.stdout.buffer.write(data)
 
 
@@ -90,11 +90,15 @@ def write_table(columns: Sequence[str], rows: Iterable[Sequence[object]], title:
 def _as_cell(value: object) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
-    return to_cell(value) if isinstance(value, bytes) else re.sub(_CONTROL, _escape, str(value))
+    return (
+        to_cell(value)
+        if isinstance(value, bytes)
+        else re.sub(_CONTROL, _escape_control, str(value))
+    )
 
 
 @contextmanager
-def reporting_change() -> Iterator[None]:
+def reporting_applied_write() -> Iterator[None]:
     """Encloses the code that prints the result of a successful write, and flushes the output.
 
     If printing fails, even on a closed pipe, the OutputLost error says that the write was applied.
@@ -103,10 +107,10 @@ def reporting_change() -> Iterator[None]:
         yield
         sys.stdout.flush()
     except OutputLost as lost:
-        raise OutputLost(lost.cause, done=True) from lost
+        raise OutputLost(lost.cause, is_applied=True) from lost
 
 
-def say(text: str) -> None:
+def print_message(text: str) -> None:
     """Prints a message on standard error, escaped to one line, since it may quote keys and file
     names. Redacts any login token that was typed in the wrong place.
     """
@@ -121,7 +125,7 @@ def shortened(data: bytes) -> str:
     return f"{to_cell(data[:_SHOWN_BYTES_MAX])}… ({len(data)} bytes)"
 
 
-def _escape(found: re.Match[str]) -> str:
+def _escape_control(found: re.Match[str]) -> str:
     code = ord(found[0])
     # JSON has no \\x. It has escaped all codes below 32 already.
     return f"\\x{code:02x}" if code < 32 else f"\\u{code:04x}"
@@ -149,11 +153,11 @@ def prepare_streams() -> None:
         except OSError:
             # A new descriptor gets the lowest free number, which is the missing one.
             os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)
-    codecs.register_error(_ERRORS, _escaped)
+    codecs.register_error(_ERROR_HANDLER_NAME, _replace_unencodable)
     if not sys.stdin:
         sys.stdin = open(_INPUT, closefd=False)  # noqa: SIM115 - stays open
-    sys.stdout = _text(_Output(_OUTPUT, "wb", closefd=False), sys.stdout)
-    sys.stderr = _text(_Errors(_ERROR, "wb", closefd=False), sys.stderr)
+    sys.stdout = _text_stream(_RawStdout(_OUTPUT, "wb", closefd=False), sys.stdout)
+    sys.stderr = _text_stream(_RawStderr(_ERROR, "wb", closefd=False), sys.stderr)
 
 
 def discard_output() -> None:
@@ -172,7 +176,7 @@ def flush_or_discard() -> None:
         discard_output()
 
 
-class _Output(io.FileIO):
+class _RawStdout(io.FileIO):
     """Standard output. Turns write errors into OutputLost."""
 
     def write(self, data: ReadableBuffer, /) -> int:
@@ -187,7 +191,7 @@ class _Output(io.FileIO):
         return written
 
 
-class _Errors(io.FileIO):
+class _RawStderr(io.FileIO):
     """Standard error. Drops messages that it cannot write, so that they never fail a command."""
 
     def write(self, data: ReadableBuffer, /) -> int:
@@ -199,22 +203,25 @@ class _Errors(io.FileIO):
         return memoryview(data).nbytes
 
 
-def _text(raw: io.FileIO, before: TextIO | None) -> TextIO:
+def _text_stream(raw: io.FileIO, replaced: TextIO | None) -> TextIO:
     """Returns a text stream over `raw`, in the encoding of the stream that it replaces."""
-    if before is not None and os.name == "nt" and raw.isatty():
-        return before  # only Python's own stream writes Unicode to a Windows console
+    if replaced is not None and os.name == "nt" and raw.isatty():
+        return replaced  # only Python's own stream writes Unicode to a Windows console
     return io.TextIOWrapper(
         io.BufferedWriter(raw),
-        encoding=getattr(before, "encoding", None),
-        errors=_ERRORS,
+        encoding=getattr(replaced, "encoding", None),
+        errors=_ERROR_HANDLER_NAME,
         line_buffering=raw.fileno() == _ERROR or raw.isatty(),
     )
 
 
-def _escaped(problem: UnicodeError) -> tuple[str | bytes, int]:
+def _replace_unencodable(problem: UnicodeError) -> tuple[str | bytes, int]:
     """Replaces characters that the stream cannot encode with ASCII. A codec error handler."""
     if not isinstance(problem, UnicodeEncodeError):
         raise problem
     characters = problem.object[problem.start : problem.end]
-    plain = (_PLAIN.get(c) or c.encode("ascii", "backslashreplace").decode() for c in characters)
+    plain = (
+        _ASCII_FALLBACKS.get(c) or c.encode("ascii", "backslashreplace").decode()
+        for c in characters
+    )
     return "".join(plain), problem.end

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from typing import Final
 
-from kvstore.cli.printing import say
+from kvstore.cli.printing import print_message
 
-Advance = Callable[[int, int], None]
+ProgressCallback = Callable[[int, int], None]
 """Called with the current position, in the units of the total, and the number of items done."""
 
 _BAR_AFTER_S: Final = 1.0
@@ -22,7 +22,7 @@ _LINE_EVERY_S_MAX: Final = 60.0
 
 
 @contextmanager
-def progress(total: int | None, *, lines: str, unit: str = "records") -> Iterator[Advance]:
+def progress(total: int | None, *, label: str, unit: str = "records") -> Iterator[ProgressCallback]:
     """Shows a progress bar on a terminal, and occasional lines elsewhere. Quick work shows nothing.
 
     Yields a callback that takes the position out of `total` (None if unknown), and the number of
@@ -32,23 +32,23 @@ def progress(total: int | None, *, lines: str, unit: str = "records") -> Iterato
 
         def line(position: int, count: int) -> None:
             share = f", {position / total:.0%}" if total and position else ""
-            say(f"{lines}: {count} {unit}{share}")
+            print_message(f"{label}: {count} {unit}{share}")
 
-        yield _now_and_then(line, _LINE_AFTER_S, _LINE_EVERY_S_MAX)
+        yield _throttled(line, _LINE_AFTER_S, _LINE_EVERY_S_MAX)
         return
-    with ExitStack() as shown:
-        bar: Advance | None = None
+    with ExitStack() as stack:
+        bar: ProgressCallback | None = None
 
         def draw(position: int, count: int) -> None:
             nonlocal bar
-            bar = bar or shown.enter_context(_bar(total, lines, unit))
+            bar = bar or stack.enter_context(_bar(total, label, unit))
             bar(position, count)
 
-        yield _now_and_then(draw, _BAR_AFTER_S, _BAR_EVERY_S)
+        yield _throttled(draw, _BAR_AFTER_S, _BAR_EVERY_S)
 
 
 @contextmanager
-def waiting() -> Iterator[Callable[[str], None]]:
+def status_line() -> Iterator[Callable[[str], None]]:
     """Yields a function that shows a status line on a terminal. The line is erased afterwards."""
     shown = ""
 
@@ -66,33 +66,35 @@ def waiting() -> Iterator[Callable[[str], None]]:
 
 
 @contextmanager
-def telling() -> Iterator[Callable[[str], None]]:
+def status_updates() -> Iterator[Callable[[str], None]]:
     """Yields a function that shows a status line on a terminal, or occasional lines elsewhere."""
     latest = ""
-    tell = _now_and_then(lambda _position, _count: say(latest), _LINE_AFTER_S, _LINE_EVERY_S_MAX)
+    print_throttled = _throttled(
+        lambda _position, _count: print_message(latest), _LINE_AFTER_S, _LINE_EVERY_S_MAX
+    )
 
-    def note(text: str) -> None:
+    def update(text: str) -> None:
         nonlocal latest
         latest = text
-        tell(0, 0)
+        print_throttled(0, 0)
 
-    with waiting() as show:
-        yield show if sys.stderr.isatty() else note
+    with status_line() as show:
+        yield show if sys.stderr.isatty() else update
 
 
-def printing_progress(lines: str) -> AbstractContextManager[Advance]:
+def progress_if_redirected(label: str) -> AbstractContextManager[ProgressCallback]:
     """Shows progress like `progress`, but only if standard output is redirected to a file.
 
     Otherwise the command's results are visible, and would be mixed with the progress.
     """
     with suppress(OSError):
         if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
-            return progress(None, lines=lines)
+            return progress(None, label=label)
     return nullcontext(lambda _position, _count: None)
 
 
 @contextmanager
-def _bar(total: int | None, what: str, unit: str) -> Iterator[Advance]:
+def _bar(total: int | None, label: str, unit: str) -> Iterator[ProgressCallback]:
     from rich.console import Console  # noqa: PLC0415 - only bars need it
     from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn  # noqa: PLC0415
 
@@ -104,25 +106,27 @@ def _bar(total: int | None, what: str, unit: str) -> Iterator[Advance]:
     )
     # Redraw only on updates: a refresh thread would take time from what a benchmark measures.
     console = Console(stderr=True)
-    with Progress(*columns, console=console, transient=True, auto_refresh=False) as shown:
-        task = shown.add_task(what, total=total, count=0)
-        yield lambda position, count: shown.update(
+    with Progress(*columns, console=console, transient=True, auto_refresh=False) as display:
+        task = display.add_task(label, total=total, count=0)
+        yield lambda position, count: display.update(
             task, completed=position, count=count, refresh=True
         )
 
 
-def _now_and_then(advance: Advance, after_s: float, interval_s_max: float) -> Advance:
+def _throttled(
+    advance: ProgressCallback, after_s: float, interval_s_max: float
+) -> ProgressCallback:
     """Throttles `advance`: it first runs after `after_s`, then at intervals that double up to
     `interval_s_max`.
     """
     begun_s = time.monotonic()
     next_s = begun_s + after_s
 
-    def maybe(position: int, count: int) -> None:
+    def call_if_due(position: int, count: int) -> None:
         nonlocal next_s
         now_s = time.monotonic()
         if now_s > next_s:
             next_s = now_s + min(now_s - begun_s, interval_s_max)
             advance(position, count)
 
-    return maybe
+    return call_if_due

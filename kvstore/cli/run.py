@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from kvstore.cli.commands import NODE, find, parser_of
+from kvstore.cli.commands import SERVE_COMMAND, find_command, parser_of
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, given_options, options_from_environment
 from kvstore.cli.printing import OutputLost, write_line
 
 
-def run(argv: Sequence[str], below: Options | None = None, *, identity: bytes | None = None) -> int:
+def run(
+    argv: Sequence[str], defaults: Options | None = None, *, client_id: bytes | None = None
+) -> int:
     """Runs the command in `argv` and returns its exit code; raises what the command raises.
 
     `defaults` supplies the shared options that `argv` lacks; if None, the environment does.
@@ -19,32 +21,32 @@ def run(argv: Sequence[str], below: Options | None = None, *, identity: bytes | 
     same id applies the write only once.
     """
     top = parser_of("")
-    before = top.read(argv or ["--help"])
-    if before.alone:
-        return _run_alone(before.alone)
-    if before.words[:1] == ["help"]:
-        return run([*before.words[1:], "--help"], below)
-    name, rest = find(before.words)
-    typed = parser_of(name).read(rest)
-    below = below or (Options() if name == NODE else options_from_environment(top))
-    options = given_options(typed).over(given_options(before)).over(below)
-    if identity is not None:
-        options = replace(options, identity=identity)
+    top_args = top.read(argv or ["--help"])
+    if top_args.alone:
+        return _run_standalone_option(top_args.alone)
+    if top_args.words[:1] == ["help"]:
+        return run([*top_args.words[1:], "--help"], defaults)
+    name, rest = find_command(top_args.words)
+    args = parser_of(name).read(rest)
+    defaults = defaults or (Options() if name == SERVE_COMMAND else options_from_environment(top))
+    options = given_options(args).with_defaults(given_options(top_args)).with_defaults(defaults)
+    if client_id is not None:
+        options = replace(options, client_id=client_id)
     try:
-        code: int | None = typed.run(options, typed)
+        code: int | None = args.run(options, args)
     except BrokenPipeError as problem:  # the output file is a named pipe
         raise OutputLost(problem) from problem
     return code or ExitCode.DONE
 
 
-def _run_alone(option: str) -> int:
+def _run_standalone_option(option: str) -> int:
     """Runs an option that takes no command, such as --version."""
     if option == "--version":
         from importlib.metadata import version  # noqa: PLC0415 - seldom
 
-        from kvstore.system.machine import COMPILED, installed_form  # noqa: PLC0415
+        from kvstore.system.machine import COMPILED, installed_build  # noqa: PLC0415
 
-        form = f" ({COMPILED})" if installed_form() == COMPILED else ""
+        form = f" ({COMPILED})" if installed_build() == COMPILED else ""
         write_line(f"kvstore {version('kvstore')}{form}")
         return ExitCode.DONE
     from kvstore.cli.completion import install_script, show_script  # noqa: PLC0415 - seldom

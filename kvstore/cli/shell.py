@@ -14,18 +14,18 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, Final
 
-from kvstore.cli.commands import inside
+from kvstore.cli.commands import subcommands
 from kvstore.cli.completion import candidates
-from kvstore.cli.exits import ExitCode, guarded
-from kvstore.cli.options import ConnectionOptions, Options
+from kvstore.cli.exits import ExitCode, run_reporting_errors
+from kvstore.cli.options import CliConnection, Options
 from kvstore.cli.parser import Parser
-from kvstore.cli.printing import say, write_line
+from kvstore.cli.printing import print_message, write_line
 from kvstore.cli.run import run
 from kvstore.errors import ConfigurationError
 
 PROMPT: Final = "kvstore> "
 HISTORY_LINES_MAX: Final = 1000
-OUTSIDE_ONLY: Final = frozenset({"serve", "shell"})
+NOT_IN_SHELL: Final = frozenset({"serve", "shell"})
 """Commands that need a process of their own."""
 BUILT_IN: Final = {
     "help": "List the commands; help COMMAND explains one.",
@@ -58,10 +58,10 @@ def add_shell(parser: Parser) -> None:
     parser.set_defaults(run=_shell)
 
 
-def _shell(options: Options, typed: Namespace) -> int:
-    with ConnectionOptions(options) as connection:
-        shared = options.over(Options(connection=connection))
-        return _run_lines(_Shell(shared, typed.timing), typed.strict, not typed.no_history)
+def _shell(options: Options, args: Namespace) -> int:
+    with CliConnection(options) as connection:
+        shared = options.with_defaults(Options(connection=connection))
+        return _run_lines(_Shell(shared, args.timing), args.strict, not args.no_history)
 
 
 def _run_lines(shell: _Shell, is_strict: bool, keep_history: bool) -> int:
@@ -75,21 +75,21 @@ def _run_lines(shell: _Shell, is_strict: bool, keep_history: bool) -> int:
             stack.enter_context(line_editing(keep_history))
             if isinstance(sys.stdin, io.TextIOWrapper):
                 sys.stdin.reconfigure(errors="surrogateescape")
-        read = _typed_line if is_interactive else partial(next, _piped_lines(), None)
-        ends_with = {ExitCode.BROKEN_PIPE, ExitCode.OUTPUT_LOST}
+        read = _read_prompt_line if is_interactive else partial(next, _piped_lines(), None)
+        fatal_codes = {ExitCode.BROKEN_PIPE, ExitCode.OUTPUT_LOST}
         if not is_interactive:
-            ends_with.add(ExitCode.INTERRUPTED)
+            fatal_codes.add(ExitCode.INTERRUPTED)
         while not shell.is_ended:
             try:
                 line = read()
                 if line is None:
                     break
-                code = guarded(partial(shell.execute, line))
+                code = run_reporting_errors(partial(shell.execute, line))
             except KeyboardInterrupt:  # just before or after the command
                 code = ExitCode.INTERRUPTED
             if code == ExitCode.INTERRUPTED and is_interactive:
-                say("interrupted; the command may or may not have taken effect")
-            if code in ends_with or (is_strict and code != ExitCode.DONE):
+                print_message("interrupted; the command may or may not have taken effect")
+            if code in fatal_codes or (is_strict and code != ExitCode.DONE):
                 return code
     return ExitCode.DONE
 
@@ -104,22 +104,22 @@ class _Shell:
 
     def execute(self, line: str) -> int:
         """Runs the command in `line` and returns its exit code; raises what the command raises."""
-        words = _words(line)
+        words = _split_words(line)
         match words[1:] if words[:1] == ["kvstore"] else words:
             case [] | ["quit" | "exit"] as ending:
                 self.is_ended = bool(ending)
             case ["quit" | "exit", *_]:
                 raise ConfigurationError("exit and quit take no arguments")
             case ["help"] | ["help", "help" | "timing" | "exit" | "quit"]:
-                for name, what in {**inside(), **BUILT_IN}.items():
-                    if what and name not in OUTSIDE_ONLY:
+                for name, what in {**subcommands(), **BUILT_IN}.items():
+                    if what and name not in NOT_IN_SHELL:
                         write_line(f"{name:<14}{what}")
             case ["timing"] | ["timing", "on" | "off"] as switch:
                 self._timing = switch[1] == "on" if switch[1:] else not self._timing
-                say(f"timing is {'on' if self._timing else 'off'}")
+                print_message(f"timing is {'on' if self._timing else 'off'}")
             case ["timing", *rest]:
                 raise ConfigurationError(f"timing is on or off, not {' '.join(rest)!r}")
-            case [name, *_] if name in OUTSIDE_ONLY:
+            case [name, *_] if name in NOT_IN_SHELL:
                 raise ConfigurationError(f"{name} does not run inside of the shell")
             case command:
                 return self._run(command)
@@ -132,10 +132,10 @@ class _Shell:
         finally:
             if self._timing:
                 sys.stdout.flush()
-                say(f"took {(time.monotonic() - begun_s) * 1000:.1f} ms")
+                print_message(f"took {(time.monotonic() - begun_s) * 1000:.1f} ms")
 
 
-def _words(line: str) -> list[str]:
+def _split_words(line: str) -> list[str]:
     """Splits a line as a POSIX shell does, without expansions."""
     if line.lstrip().startswith("#"):
         return []
@@ -159,7 +159,7 @@ def _piped_lines() -> Iterator[str]:
         yield os.fsdecode(line.removeprefix(codecs.BOM_UTF8))
 
 
-def _typed_line() -> str | None:
+def _read_prompt_line() -> str | None:
     """Reads a line at the prompt. Returns None for Ctrl-D, and an empty line for Ctrl-C."""
     # If results go to a file, the prompt must not.
     prompt = PROMPT if sys.stdout.isatty() else ""
@@ -206,7 +206,7 @@ def completions(before: list[str], text: str) -> list[str]:
         before = before[1:]
     found = {*candidates(before, text)}
     if not before:
-        found -= OUTSIDE_ONLY
+        found -= NOT_IN_SHELL
     if is_first:
         found |= {name for name in BUILT_IN if name.startswith(text)}
     return sorted(found)

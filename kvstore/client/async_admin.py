@@ -31,8 +31,8 @@ class AsyncAdmin(ClientView[V]):
         """Returns the partition of `key`, with its current leader and replicas."""
         from kvstore.client.admin.status import Location  # noqa: PLC0415 - loaded when it is called
 
-        full = self._full(key)
-        dispatcher, _ = await self._core.refreshed(timeout_s)
+        full = self._full_key(key)
+        dispatcher, _ = await self._core.begin_with_fresh_map(timeout_s)
         dispatcher.routing.limits.check_key(full)
         partition, nodes = dispatcher.partition_of(full), dispatcher.routing.nodes
         route = dispatcher.routing.routes[partition]
@@ -42,12 +42,12 @@ class AsyncAdmin(ClientView[V]):
 
     async def status(self, *, timeout_s: float | None = None) -> ClusterStatus:
         """Returns the status of all nodes and partitions. Unreachable nodes are marked as such."""
-        from kvstore.client.admin.status import ask_status  # noqa: PLC0415 - loaded when it is called
+        from kvstore.client.admin.status import fetch_status  # noqa: PLC0415 - loaded when it is called
 
-        dispatcher, deadline_s = await self._core.refreshed(timeout_s)
+        dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
         remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
         cluster_map = dispatcher.routing.map
-        return await ask_status(dispatcher.connections, cluster_map, remaining_s)
+        return await fetch_status(dispatcher.connections, cluster_map, remaining_s)
 
     async def hot_keys(
         self, by: HotBy = "reads", *, limit: int = 10, timeout_s: float | None = None
@@ -57,24 +57,24 @@ class AsyncAdmin(ClientView[V]):
         `by` is "reads", "writes" or "bytes", and `limit` is at most 64. The rates are estimates
         over the last minute or two. Reads served by a near cache do not count.
         """
-        from kvstore.client.admin.hot_keys import ask_hot_keys  # noqa: PLC0415 - loaded when it is called
+        from kvstore.client.admin.hot_keys import fetch_hot_keys  # noqa: PLC0415 - loaded when it is called
 
-        dispatcher, deadline_s = await self._core.refreshed(timeout_s)
+        dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
         remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
         cluster_map = dispatcher.routing.map
-        return await ask_hot_keys(dispatcher.connections, cluster_map, by, limit, remaining_s)
+        return await fetch_hot_keys(dispatcher.connections, cluster_map, by, limit, remaining_s)
 
     async def node_metrics(self, *, timeout_s: float | None = None) -> tuple[NodeMetrics, ...]:
         """Returns the metrics of each node (docs/metrics.md). Unreachable nodes are marked."""
-        from kvstore.client.admin.node_metrics import ask_metrics  # noqa: PLC0415 - loaded when called
+        from kvstore.client.admin.node_metrics import fetch_metrics  # noqa: PLC0415 - loaded when called
 
-        dispatcher, deadline_s = await self._core.refreshed(timeout_s)
+        dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
         remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
-        return await ask_metrics(dispatcher.connections, dispatcher.routing.map, remaining_s)
+        return await fetch_metrics(dispatcher.connections, dispatcher.routing.map, remaining_s)
 
     async def cluster_map(self, *, timeout_s: float | None = None) -> ClusterMap:
         """Returns the current cluster map: all nodes, and the partitions that they hold."""
-        dispatcher, _ = await self._core.refreshed(timeout_s)
+        dispatcher, _ = await self._core.begin_with_fresh_map(timeout_s)
         return dispatcher.routing.map
 
     async def backup(
@@ -108,12 +108,12 @@ class AsyncAdmin(ClientView[V]):
         """
         from kvstore.client.admin.scrub import ScrubRun  # noqa: PLC0415 - loaded when it is called
 
-        dispatcher, _ = await self._core.refreshed(timeout_s)
+        dispatcher, _ = await self._core.begin_with_fresh_map(timeout_s)
         cluster_map = dispatcher.routing.map
         run = ScrubRun(
             dispatcher.connections,
             cluster_map,
-            _groups(partitions, len(cluster_map.partitions)),
+            _groups_to_scrub(partitions, len(cluster_map.partitions)),
             newest_map=partial(self.cluster_map, timeout_s=timeout_s),
             timeout_s=self._core.checked_timeout_s(timeout_s),
             progress=progress,
@@ -157,22 +157,22 @@ class AsyncAdmin(ClientView[V]):
         taking over a dead node's partitions; in that case, call it again. With `dry_run`, nothing
         changes. The call raises InvalidArgument if the change is not possible.
         """
-        from kvstore.client.admin.reshaping import ReshapeRun  # noqa: PLC0415 - loaded when it is called
+        from kvstore.client.admin.reshaping import ReshapeCall  # noqa: PLC0415 - loaded when it is called
 
-        dispatcher, deadline_s = await self._core.refreshed(timeout_s)
+        dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
         newest_map = partial(self.cluster_map, timeout_s=timeout_s)
-        run = ReshapeRun(dispatcher.connections, newest_map, deadline_s)
+        run = ReshapeCall(dispatcher.connections, newest_map, deadline_s)
         return await run.run(change, node_id, dry_run=dry_run)
 
     async def _place_leaders(self, node_id: str, timeout_s: float | None) -> LeaderPlacement:
-        from kvstore.client.admin.leaders import LeaderRun  # noqa: PLC0415 - loaded when it is called
+        from kvstore.client.admin.leaders import PreferLeadersCall  # noqa: PLC0415 - loaded when it is called
 
-        dispatcher, deadline_s = await self._core.refreshed(timeout_s)
+        dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
         newest_map = partial(self.cluster_map, timeout_s=timeout_s)
-        return await LeaderRun(dispatcher.connections, newest_map, deadline_s).run(node_id)
+        return await PreferLeadersCall(dispatcher.connections, newest_map, deadline_s).run(node_id)
 
 
-def _groups(partitions: Sequence[int] | None, count: int) -> list[GroupId]:
+def _groups_to_scrub(partitions: Sequence[int] | None, count: int) -> list[GroupId]:
     """Returns the Raft groups of `partitions`; for None, of all `count` and the meta group."""
     if partitions is None:
         return [META_GROUP, *(group_of(PartitionId(number)) for number in range(count))]

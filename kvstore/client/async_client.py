@@ -13,10 +13,10 @@ from kvstore.client.dispatch.levels import require_versioned_rules
 from kvstore.client.dispatch.many import delete_each, put_each
 from kvstore.client.lock.lock import LOCK_TTL_S, Lock
 from kvstore.client.scan.range_ops import DeleteProgress, delete_keys
-from kvstore.client.scan.ranges import asked_range
-from kvstore.client.txn.compare import transact
+from kvstore.client.scan.ranges import parse_range
+from kvstore.client.txn.compare import transact_across_partitions
 from kvstore.client.txn.transaction import AsyncTransaction
-from kvstore.client.txn.tries import run_until_done
+from kvstore.client.txn.tries import run_until_committed
 from kvstore.client.values import ByKey, Codec, V, value_of
 from kvstore.codec.change import Fence
 from kvstore.codec.command import OperationKind
@@ -38,9 +38,9 @@ from kvstore.operations.arguments import Ttl, checked_fence
 from kvstore.operations.operation import (
     Write,
     check_operation_bytes,
-    checked,
-    encoded,
+    encode_mutation,
     result_of,
+    to_mutation,
 )
 from kvstore.operations.transaction import checked_transaction, transaction_result
 
@@ -108,9 +108,9 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         """
         if not isinstance(codec, Codec):
             raise InvalidArgument(f"codec must be a Codec, not {type(codec).__name__}")
-        return self._sharing(codec, codec.value_of)
+        return self._derive(codec, codec.value_of)
 
-    def _sharing(self, codec: Codec[T] | None, value_of: Callable[..., T]) -> AsyncClient[T]:
+    def _derive(self, codec: Codec[T] | None, value_of: Callable[..., T]) -> AsyncClient[T]:
         """Returns a client with another codec that shares this one's connections.
 
         `value_of` extracts and decodes the value of a stored record.
@@ -210,29 +210,29 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
             and return_previous is False
             and fence is None
         ):
-            full: bytes = key if type(key) is self._exact else self._full(key)  # type: ignore[assignment]
+            full_key: bytes = key if type(key) is self._raw_key_type else self._full_key(key)  # type: ignore[assignment]
             data = (
                 value
                 if type(value) is bytes and self._codec is None
-                else self._data("value", value)
+                else self._encode_value("value", value)
             )
             calls = self._key_calls
-            dispatcher, deadline_s = calls.begun(timeout_s) or await calls.begin(timeout_s)
+            dispatcher, deadline_s = calls.begin_nowait(timeout_s) or await calls.begin(timeout_s)
             limits = dispatcher.routing.limits
-            limits.check_key(full)
+            limits.check_key(full_key)
             limits.check_value(data)
             if receipts is not None:
                 checked_receipts(receipts)
-            revision: int = await dispatcher.write(_PUT, full, data, deadline_s, receipts)
+            revision: int = await dispatcher.write(_PUT, full_key, data, deadline_s, receipts)
             return revision
         operation = Put(
             key,
-            self._data("value", value),
+            self._encode_value("value", value),
             ttl,
             keep_ttl=keep_ttl,
             if_absent=if_absent,
             if_revision=if_revision,
-            if_value=self._condition(if_value),
+            if_value=self._encode_if_value(if_value),
             return_previous=return_previous,
         )
         return await self.apply(operation, fence=fence, receipts=receipts, timeout_s=timeout_s)
@@ -296,7 +296,7 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         operation = Delete(
             key,
             if_revision=if_revision,
-            if_value=self._condition(if_value),
+            if_value=self._encode_if_value(if_value),
             return_previous=return_previous,
         )
         return await self.apply(operation, fence=fence, receipts=receipts, timeout_s=timeout_s)
@@ -359,7 +359,9 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         The value is unchanged. The call raises ConditionFailed if the key has a different revision
         (`if_revision`) or value (`if_value`). `fence` and `receipts` work as in `put`.
         """
-        operation = Touch(key, ttl, if_revision=if_revision, if_value=self._condition(if_value))
+        operation = Touch(
+            key, ttl, if_revision=if_revision, if_value=self._encode_if_value(if_value)
+        )
         return await self.apply(operation, fence=fence, receipts=receipts, timeout_s=timeout_s)
 
     async def apply(
@@ -380,17 +382,17 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
                 "operation must be a Put, Delete, Increment, Append or Touch, "
                 f"not {type(operation).__name__}"
             )
-        key = self._full(operation.key)
-        change = checked(operation, fence)
+        key = self._full_key(operation.key)
+        change = to_mutation(operation, fence)
         receipts = checked_receipts(receipts)
         calls = self._key_calls
-        dispatcher, deadline_s = calls.begun(timeout_s) or await calls.begin(timeout_s)
-        kind, argument = encoded(key, change, dispatcher.routing.limits)
+        dispatcher, deadline_s = calls.begin_nowait(timeout_s) or await calls.begin(timeout_s)
+        kind, argument = encode_mutation(key, change, dispatcher.routing.limits)
         if change.keeps_ttl:
             await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
-        answered = dispatcher.write(kind, key, argument, deadline_s, receipts)
-        answer: int | tuple[int, bytes] = await answered
-        revision, extra = (answer, None) if isinstance(answer, int) else answer
+        pending = dispatcher.write(kind, key, argument, deadline_s, receipts)
+        result: int | tuple[int, bytes] = await pending
+        revision, extra = (result, None) if isinstance(result, int) else result
         return result_of(operation, revision, extra)
 
     # --- several keys
@@ -413,7 +415,7 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         writes, and at which log index.
         """
         if self._codec is not None and isinstance(items, Mapping):
-            items = {key: self._data("value", value) for key, value in items.items()}  # type: ignore[assignment]
+            items = {key: self._encode_value("value", value) for key, value in items.items()}  # type: ignore[assignment]
         puts = put_each(self._core, self._prefix, items, ttl, keep_ttl, receipts, timeout_s)
         return ByKey(await puts)
 
@@ -468,13 +470,13 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
             await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
         partitions = {dispatcher.partition_of(key) for key in transaction.keys()}  # noqa: SIM118 - not a dict
         if len(partitions) > 1:
-            return await transact(
+            return await transact_across_partitions(
                 self._core, self._prefix, transaction, branches, deadline_s, receipts
             )
         key, argument = next(transaction.keys()), encode_transaction(transaction)
         check_operation_bytes(key, argument, limits)
-        _, answer = await dispatcher.write(_TRANSACTION, key, argument, deadline_s, receipts)
-        return transaction_result(key, answer, *branches)
+        _, result = await dispatcher.write(_TRANSACTION, key, argument, deadline_s, receipts)
+        return transaction_result(key, result, *branches)
 
     async def run(
         self,
@@ -504,7 +506,7 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         """
         if not callable(function):
             raise InvalidArgument(f"function is {function!r}; it must be an async function")
-        return await run_until_done(self, function, checked_fence(fence), timeout_s)
+        return await run_until_committed(self, function, checked_fence(fence), timeout_s)
 
     def begin(
         self, *, fence: Fence | None = None, timeout_s: float | None = None
@@ -529,7 +531,7 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         """
         core = self._core
         return Lock(
-            self._sharing(None, value_of),
+            self._derive(None, value_of),
             name,
             ttl,
             core.checked_timeout_s(timeout_s),
@@ -561,7 +563,7 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
             raise InvalidArgument(
                 "delete_range needs prefix, start or end; to delete all keys, pass start=b''"
             )
-        wanted = asked_range(self._prefix, prefix, start, end)
+        key_range = parse_range(self._prefix, prefix, start, end)
         return await delete_keys(
-            self._core, wanted, progress, checked_receipts(receipts), timeout_s
+            self._core, key_range, progress, checked_receipts(receipts), timeout_s
         )

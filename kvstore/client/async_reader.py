@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 from kvstore.client.configuration import parse_environment, parse_url
 from kvstore.client.consistency import Answer, Consistency, Level, Receipt, checked_receipts
-from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, Core
+from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, ClientCore
 from kvstore.client.dispatch.many import get_each
-from kvstore.client.dispatch.read_sections import Bound, TtlReads, kind_of_reads
+from kvstore.client.dispatch.read_sections import FreshnessBound, TtlReads, read_section_for
 from kvstore.client.dispatch.sections import Section
 from kvstore.client.dispatch.tokens import merge_token, token_of
 from kvstore.client.scan.range_ops import CountProgress, count_keys
-from kvstore.client.scan.ranges import asked_range, asked_scan, decoded_cursor
+from kvstore.client.scan.ranges import decoded_cursor, parse_range, parse_scan_arguments
 from kvstore.client.scan.scan import AsyncScan, begin_scan, close_views, only_key
 from kvstore.client.transport.channel import DirectChannel, OpenChannel
-from kvstore.client.transport.connection import Suspects, suspects_nobody
+from kvstore.client.transport.connection import IsSuspected, never_suspected
 from kvstore.client.values import ByKey, V, record_of
 from kvstore.client.view import ClientView
 from kvstore.codec.record import Record
@@ -50,7 +50,7 @@ class AsyncReader(ClientView[V]):
         *,
         timeout_s: float = TIMEOUT_S_DEFAULT,
         random: Random | None = None,
-        suspects: Suspects = suspects_nobody,
+        suspects: IsSuspected = never_suspected,
         open_channel: OpenChannel = DirectChannel,
         boot_time: Callable[[], float] = boot_time,
         near_cache_bytes: int = 0,
@@ -59,7 +59,7 @@ class AsyncReader(ClientView[V]):
         token: str | Path | None = None,
         traces: ClientTraces | None = None,
     ) -> None:
-        core = Core(
+        core = ClientCore(
             endpoints,
             timeout_s,
             random,
@@ -81,8 +81,8 @@ class AsyncReader(ClientView[V]):
         `timeout`, `tls_ca`, `tls_cert`, `tls_key` and `token_file`, which work like the
         command-line options. `arguments` go to the constructor, and override the URL.
         """
-        given, prefix = parse_url(url)
-        client = cls(**given | arguments)
+        url_arguments, prefix = parse_url(url)
+        client = cls(**url_arguments | arguments)
         client._add_prefix(prefix)
         return client
 
@@ -97,13 +97,15 @@ class AsyncReader(ClientView[V]):
         return cls(**parse_environment(os.environ) | arguments)
 
     @classmethod
-    def _of(cls, core: Core, near_cache_bytes: int, traces: ClientTraces | None) -> Self:
+    def _from_core(
+        cls, core: ClientCore, near_cache_bytes: int, traces: ClientTraces | None
+    ) -> Self:
         """Creates a client around the connection state `core`, which closes with the client."""
         client = object.__new__(cls)
         client._set_up(core, near_cache_bytes, traces)
         return client
 
-    def _set_up(self, core: Core, near_cache_bytes: int, traces: ClientTraces | None) -> None:
+    def _set_up(self, core: ClientCore, near_cache_bytes: int, traces: ClientTraces | None) -> None:
         """Initializes the client around the shared `core`, with an optional cache and tracing."""
         super().__init__(core)
         self._near_cache: NearCache | None = None
@@ -114,7 +116,7 @@ class AsyncReader(ClientView[V]):
         self._owner: AsyncReader[Any] | None = None
         """The client whose connections this one shares, or None if it owns them."""
         if traces is not None:
-            traces._follow(self)
+            traces._instrument(self)
 
     def prefixed(self, prefix: bytes | str) -> Self:
         """Returns a client that prepends `prefix` to every key.
@@ -170,21 +172,21 @@ class AsyncReader(ClientView[V]):
         """
         if consistency is _LINEARIZABLE:
             # Inlines `_read` to save a coroutine, because this is the most frequent call.
-            full: bytes = key if type(key) is self._exact else self._full(key)  # type: ignore[assignment]
+            full: bytes = key if type(key) is self._raw_key_type else self._full_key(key)  # type: ignore[assignment]
             calls = self._key_calls
-            dispatcher, deadline_s = calls.begun(timeout_s) or await calls.begin(timeout_s)
+            dispatcher, deadline_s = calls.begin_nowait(timeout_s) or await calls.begin(timeout_s)
             dispatcher.routing.limits.check_key(full)
             record = await dispatcher.read(full, deadline_s)
         else:
             near = self._near_cache
             if near is not None:
-                if near.hits >= near.pause_at:
-                    await near.pause()
-                entry = near.find(self._full(key), consistency)
+                if near.hits >= near.yield_at_hits:
+                    await near.yield_to_loop()
+                entry = near.find(self._full_key(key), consistency)
                 if entry is not None:
-                    return self._as_value(key, entry[0])
-            level = kind_of_reads(consistency)
-            record, _ = await self._read_at(self._full(key), *level, timeout_s)
+                    return self._decode_value(key, entry[0])
+            level = read_section_for(consistency)
+            record, _ = await self._read_at_level(self._full_key(key), *level, timeout_s)
         return None if record is None else self._value_of(key, record)
 
     async def exists(
@@ -212,33 +214,33 @@ class AsyncReader(ClientView[V]):
         self, key: bytes | str, consistency: Level, timeout_s: float | None
     ) -> bytes | None:
         """Returns the encoded record of `key` or None, from the near cache if possible."""
-        full = self._full(key)
+        full = self._full_key(key)
         if consistency is not _LINEARIZABLE:
             near = self._near_cache
             if near is not None and (entry := near.find(full, consistency)) is not None:
-                if near.hits >= near.pause_at:
-                    await near.pause()
+                if near.hits >= near.yield_at_hits:
+                    await near.yield_to_loop()
                 return near.record(entry)
-            return (await self._read_at(full, *kind_of_reads(consistency), timeout_s))[0]
+            return (await self._read_at_level(full, *read_section_for(consistency), timeout_s))[0]
         dispatcher, deadline_s = await self._key_calls.begin(timeout_s)
         dispatcher.routing.limits.check_key(full)
         return await dispatcher.read(full, deadline_s)
 
-    async def _read_at(
-        self, key: bytes, kind: type[Section], bound: Bound, timeout_s: float | None
+    async def _read_at_level(
+        self, key: bytes, kind: type[Section], bound: FreshnessBound, timeout_s: float | None
     ) -> tuple[bytes | None, Receipt]:
         """Reads the prefixed `key` from a node. Returns its encoded record or None, and a receipt.
 
         `kind` selects the consistency level, and `bound` is the freshness that the read requires.
         """
         calls = self._key_calls
-        dispatcher, deadline_s = calls.begun(timeout_s) or await calls.begin(timeout_s)
+        dispatcher, deadline_s = calls.begin_nowait(timeout_s) or await calls.begin(timeout_s)
         dispatcher.routing.limits.check_key(key)
-        asked = dispatcher.ask(kind, dispatcher.partition_of(key), key, deadline_s, bound)
+        pending = dispatcher.query(kind, dispatcher.partition_of(key), key, deadline_s, bound)
         found: tuple[bytes | None, Receipt]
         # TTL reads return no values, so they bypass the near cache.
         near = None if kind is TtlReads else self._near_cache
-        found = await (asked if near is None else near.read(key, asked))
+        found = await (pending if near is None else near.read(key, pending))
         return found
 
     async def read(
@@ -257,10 +259,14 @@ class AsyncReader(ClientView[V]):
         `min_index`, the index that the replica must have applied. `Seen` does the same for several
         partitions.
         """
-        full, level = self._full(key), kind_of_reads(consistency, min_index)
+        full, level = self._full_key(key), read_section_for(consistency, min_index)
         near = self._near_cache
-        found = None if near is None or min_index is not None else near.answer(full, consistency)
-        record, receipt = found or await self._read_at(full, *level, timeout_s)
+        found = (
+            None
+            if near is None or min_index is not None
+            else near.find_with_receipt(full, consistency)
+        )
+        record, receipt = found or await self._read_at_level(full, *level, timeout_s)
         return Answer(None if record is None else record_of(key, record), receipt)
 
     async def ttl(self, key: bytes | str, *, timeout_s: float | None = None) -> float | None:
@@ -269,11 +275,11 @@ class AsyncReader(ClientView[V]):
         Returns 0.0 if the key does not exist. Raises Unavailable if the partition's leader runs an
         older release that cannot report TTLs.
         """
-        full = self._full(key)
+        full = self._full_key(key)
         try:
-            found, _ = await self._read_at(full, TtlReads, 0, timeout_s)
+            found, _ = await self._read_at_level(full, TtlReads, 0, timeout_s)
         except InvalidArgument as problem:
-            if f"section kind {TtlReads.wire} is not known" in str(problem):
+            if f"section kind {TtlReads.wire_kind} is not known" in str(problem):
                 raise Unavailable(
                     f"key {key!r} is led by a node of an earlier release, which does not report"
                     f" remaining TTLs: upgrade the nodes"
@@ -320,7 +326,7 @@ class AsyncReader(ClientView[V]):
 
         With a codec, `Put("order/7", orders.encode(order))` stores what `orders.put` would.
         """
-        return self._data("value", value)
+        return self._encode_value("value", value)
 
     def decode(self, stored: Record | bytes | None) -> V | None:
         """Decodes a record's value or stored bytes, as `get` would. Returns None for None.
@@ -331,7 +337,7 @@ class AsyncReader(ClientView[V]):
         data = stored.value if isinstance(stored, Record) else stored
         if not isinstance(data, bytes | None):
             raise InvalidArgument(f"stored must be a Record or bytes, not {type(data).__name__}")
-        return self._as_value(None, data)
+        return self._decode_value(None, data)
 
     def near_cache_status(self) -> NearCacheStatus | None:
         """Returns the near cache's hit counts and size, or None if the cache is disabled."""
@@ -359,7 +365,7 @@ class AsyncReader(ClientView[V]):
         dispatcher = self._core.dispatcher
         if dispatcher is None or not dispatcher.partitions:
             return 0
-        return dispatcher.routing.floors[dispatcher.partition_of(self._full(key))]
+        return dispatcher.routing.floors[dispatcher.partition_of(self._full_key(key))]
 
     # --- ranges of keys
 
@@ -393,11 +399,15 @@ class AsyncReader(ClientView[V]):
         (`contextlib.aclosing`) to release prefetched pages. The call appends a receipt (which node
         answered, from which state) to `receipts` for each page; you may clear the list at any time.
         """
-        asked = asked_scan(self._prefix, prefix, start, end, limit, reverse, cursor)
-        how = (consistent, consistency, receipts, timeout_s)
+        request = parse_scan_arguments(self._prefix, prefix, start, end, limit, reverse, cursor)
+        options = (consistent, consistency, receipts, timeout_s)
         value_of = self._value_of
         return begin_scan(
-            self._core, self._prefix, lambda key, record: (key, value_of(key, record)), asked, *how
+            self._core,
+            self._prefix,
+            lambda key, record: (key, value_of(key, record)),
+            request,
+            *options,
         )
 
     def scan_keys(
@@ -415,9 +425,11 @@ class AsyncReader(ClientView[V]):
         timeout_s: float | None = None,
     ) -> AsyncScan[bytes]:
         """Iterates over keys without fetching their values; otherwise like `scan`."""
-        asked = asked_scan(self._prefix, prefix, start, end, limit, reverse, cursor, keys_only=True)
-        how = (consistent, consistency, receipts, timeout_s)
-        return begin_scan(self._core, self._prefix, only_key, asked, *how)
+        request = parse_scan_arguments(
+            self._prefix, prefix, start, end, limit, reverse, cursor, keys_only=True
+        )
+        options = (consistent, consistency, receipts, timeout_s)
+        return begin_scan(self._core, self._prefix, only_key, request, *options)
 
     def scan_records(
         self,
@@ -434,10 +446,14 @@ class AsyncReader(ClientView[V]):
         timeout_s: float | None = None,
     ) -> AsyncScan[tuple[bytes, Record]]:
         """Iterates over keys and records (value, version and revisions); otherwise like `scan`."""
-        asked = asked_scan(self._prefix, prefix, start, end, limit, reverse, cursor)
-        how = (consistent, consistency, receipts, timeout_s)
+        request = parse_scan_arguments(self._prefix, prefix, start, end, limit, reverse, cursor)
+        options = (consistent, consistency, receipts, timeout_s)
         return begin_scan(
-            self._core, self._prefix, lambda key, record: (key, record_of(key, record)), asked, *how
+            self._core,
+            self._prefix,
+            lambda key, record: (key, record_of(key, record)),
+            request,
+            *options,
         )
 
     async def unpin(self, cursor: str, *, timeout_s: float | None = None) -> None:
@@ -468,8 +484,10 @@ class AsyncReader(ClientView[V]):
         receipt (which node answered, from which state) to `receipts`. `timeout_s` applies to each
         page.
         """
-        wanted = asked_range(self._prefix, prefix, start, end)
-        return await count_keys(self._core, wanted, progress, checked_receipts(receipts), timeout_s)
+        key_range = parse_range(self._prefix, prefix, start, end)
+        return await count_keys(
+            self._core, key_range, progress, checked_receipts(receipts), timeout_s
+        )
 
     def snapshot(self, *, timeout_s: float | None = None) -> AsyncSnapshot[V]:
         """Returns a read-only view of all keys at one moment, for use in `async with`.
@@ -512,11 +530,11 @@ class AsyncReader(ClientView[V]):
         first such watch may lack it. With `keys_only`, changes have no values. `timeout_s` applies
         only to starting the watch: after that, the watch waits out any outage of the cluster.
         """
-        from kvstore.client.watch.watch import asked_watch, make_watch  # noqa: PLC0415 - when called
+        from kvstore.client.watch.watch import make_watch, parse_watch_arguments  # noqa: PLC0415 - when called
 
-        since = asked_watch(self._prefix, key, prefix, start, end, cursor)
-        how = (previous, keys_only, timeout_s)
-        return make_watch(self._core, self._prefix, self._codec, since, *how)
+        since = parse_watch_arguments(self._prefix, key, prefix, start, end, cursor)
+        options = (previous, keys_only, timeout_s)
+        return make_watch(self._core, self._prefix, self._codec, since, *options)
 
     def snapshot_and_watch(
         self,
@@ -538,11 +556,11 @@ class AsyncReader(ClientView[V]):
         The arguments and the watch's `cursor` work as in `watch`. The cursor is valid even during
         the snapshot.
         """
-        from kvstore.client.watch.watch import asked_watch, make_watch  # noqa: PLC0415 - when called
+        from kvstore.client.watch.watch import make_watch, parse_watch_arguments  # noqa: PLC0415 - when called
 
-        since = asked_watch(self._prefix, key, prefix, start, end, None, snapshot=True)
-        how = (previous, keys_only, timeout_s)
-        return make_watch(self._core, self._prefix, self._codec, since, *how)
+        since = parse_watch_arguments(self._prefix, key, prefix, start, end, None, snapshot=True)
+        options = (previous, keys_only, timeout_s)
+        return make_watch(self._core, self._prefix, self._codec, since, *options)
 
     async def wait_for(
         self,

@@ -25,42 +25,42 @@ def parse_url(url: object) -> tuple[dict[str, Any], bytes]:
             " without a user or password; pass a login token as `token`, or name a `token_file`"
         )
     endpoints, prefix, query = match.groups("")
-    given = {"endpoints": endpoints}
+    settings = {"endpoints": endpoints}
     for pair in filter(None, query.split("&")):
         name, _, value = pair.partition("=")
         if name not in _PARAMETERS:
             raise InvalidArgument(
                 f"the URL has the parameter {name!r}; it may have {', '.join(_PARAMETERS)}"
             )
-        if not value or name in given:
+        if not value or name in settings:
             raise InvalidArgument(f"the URL's parameter {name} needs exactly one value")
-        given[name] = unquote(value)
-    return _arguments(given, lambda name: f"the URL's {name}"), unquote_to_bytes(prefix)
+        settings[name] = unquote(value)
+    return _client_arguments(settings, lambda name: f"the URL's {name}"), unquote_to_bytes(prefix)
 
 
 def parse_environment(environment: Mapping[str, str]) -> dict[str, Any]:
     """Returns the client's arguments in the KVSTORE_ variables. Raises InvalidArgument."""
     names = ("endpoints", "token", *_PARAMETERS)
-    given = {name: value for name in names if (value := environment.get(_variable(name)))}
-    return _arguments(given, _variable)
+    settings = {name: value for name in names if (value := environment.get(_variable(name)))}
+    return _client_arguments(settings, _variable)
 
 
 def _variable(name: str) -> str:
     return f"KVSTORE_{name.upper()}"
 
 
-def _arguments(given: Mapping[str, str], label: Callable[[str], str]) -> dict[str, Any]:
+def _client_arguments(settings: Mapping[str, str], label: Callable[[str], str]) -> dict[str, Any]:
     """Converts textual `settings` to constructor arguments. `label` names a setting in errors."""
     arguments: dict[str, Any] = {
-        name: given[name] for name in ("endpoints", "token") if name in given
+        name: settings[name] for name in ("endpoints", "token") if name in settings
     }
-    if "timeout" in given:
+    if "timeout" in settings:
         try:
-            arguments["timeout_s"] = parse_duration(given["timeout"])
+            arguments["timeout_s"] = parse_duration(settings["timeout"])
         except ValueError as problem:
             raise InvalidArgument(f"{label('timeout')} {problem}") from None
     ca, cert, key, token_file = (
-        Path(given[name]).expanduser() if name in given else None for name in _PARAMETERS[1:]
+        Path(settings[name]).expanduser() if name in settings else None for name in _PARAMETERS[1:]
     )
     if ca is not None:
         arguments["tls"] = Tls(ca, cert, key)

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 from kvstore.codec.read_level import U64_MAX
 from kvstore.codec.record import Record
 from kvstore.errors import InvalidArgument
-from kvstore.operations.arguments import as_number, checked_whole
+from kvstore.operations.arguments import as_number, checked_int
 
 T = TypeVar("T")
 
@@ -74,7 +74,7 @@ class Seen:
             raise InvalidArgument(f"indexes must be a mapping, not {type(indexes).__name__}")
         for partition, index in indexes.items():
             for name, number in (("partition", partition), ("index", index)):
-                checked_whole(f"indexes: {name}", number, 0, U64_MAX)
+                checked_int(f"indexes: {name}", number, 0, U64_MAX)
 
 
 Level = Consistency | Stale | Seen | str
@@ -125,7 +125,7 @@ class ReceiptFuture(Future[T]):
         self.receipts = receipts
 
 
-def hand_out(futures: Iterable[Future[Any]], receipt: Receipt) -> None:
+def append_receipt(futures: Iterable[Future[Any]], receipt: Receipt) -> None:
     """Gives `receipt` to the callers that wait for `futures` and asked which node served them.
 
     Callers that share a list of receipts get it only once.

@@ -35,10 +35,10 @@ async def explain(
         await client.merge_token(token)
         min_index = client.index_of(key)
     found = explain_key(key, await client.status(), min_index, max_staleness_s)
-    return {**found, "held_by": holder and _held(holder)}
+    return {**found, "held_by": holder and _describe_holder(holder)}
 
 
-def _held(holder: Holder) -> dict[str, object]:
+def _describe_holder(holder: Holder) -> dict[str, object]:
     """Returns the JSON object for the transaction that has locked the key."""
     since_s = holder.since_ms / 1000
     return {"transaction": holder.name.hex(), "since_s": since_s, "home": holder.primary}
@@ -57,12 +57,12 @@ def explain_key(
     first, end = range_of_partition(PartitionId(partition), partitions)
     group = status.partitions[partition]
     nodes = {node.node_id: node for node in status.nodes}
-    replicas = [_replica(nodes[name], group) for name in group.replicas]
+    replicas = [_describe_replica(nodes[name], group) for name in group.replicas]
     up = {each["node"]: each["applied_index"] for each in replicas if each["role"] != "down"}
     reads = {
-        "linearizable": _linearizable(group, len(up)),
-        "session": _session(group, up, min_index),
-        "stale": _stale(group, tuple(up), max_staleness_s),
+        "linearizable": _explain_linearizable(group, len(up)),
+        "session": _explain_session(group, up, min_index),
+        "stale": _explain_stale(group, tuple(up), max_staleness_s),
     }
     return {
         "key": to_json(key),
@@ -79,7 +79,7 @@ def explain_key(
     }
 
 
-def _replica(node: NodeStatus, group: GroupStatus) -> dict[str, Any]:
+def _describe_replica(node: NodeStatus, group: GroupStatus) -> dict[str, Any]:
     """Returns the JSON object for the replica of `group` on `node`."""
     name = node.node_id
     leads = name == group.leader
@@ -93,7 +93,7 @@ def _replica(node: NodeStatus, group: GroupStatus) -> dict[str, Any]:
     }
 
 
-class Read(NamedTuple):
+class ReadExplanation(NamedTuple):
     """How a read at one consistency level would be served now."""
 
     asks: tuple[str, ...]
@@ -103,55 +103,61 @@ class Read(NamedTuple):
     why: str
 
 
-def _linearizable(group: GroupStatus, up: int) -> Read:
+def _explain_linearizable(group: GroupStatus, up: int) -> ReadExplanation:
     """Explains how a linearizable read would be served while `up` replicas respond."""
     leader, members = group.leader, len(group.replicas)
     needed = members // 2 + 1
     if leader is None:
         why = "no node that answered leads the partition; a read waits for one until its timeout"
-        return Read((), False, why)
+        return ReadExplanation((), False, why)
     if up < needed:
         why = (
             f"{leader} leads, but {needed} of {members} replicas have to confirm that and {up} "
             "answered; a read waits for more until its timeout"
         )
-        return Read((leader,), False, why)
+        return ReadExplanation((leader,), False, why)
     why = (
         f"{leader} leads: it makes sure of that with {needed} of {members} replicas (ReadIndex), "
         "and answers when it has applied all that was committed before"
     )
-    return Read((leader,), True, why)
+    return ReadExplanation((leader,), True, why)
 
 
-def _session(group: GroupStatus, up: dict[str, int | None], min_index: int | None) -> Read:
+def _explain_session(
+    group: GroupStatus, up: dict[str, int | None], min_index: int | None
+) -> ReadExplanation:
     """Explains how a session read would be served. `up` has each live replica's applied index."""
     if not up:
-        return Read((), False, "no replica answered")
+        return ReadExplanation((), False, "no replica answered")
     if not min_index:
         seen = "there is no token" if min_index is None else "the token has nothing of it"
         why = f"{seen}: a session that has seen nothing of the partition takes any replica's state"
-        return Read(tuple(up), True, why)
-    able = tuple(name for name, applied in up.items() if (applied or 0) >= min_index)
-    if not able:
+        return ReadExplanation(tuple(up), True, why)
+    caught_up = tuple(name for name, applied in up.items() if (applied or 0) >= min_index)
+    if not caught_up:
         why = (
             f"the token asks for index {min_index}, which no replica that answered has applied; a "
             "read waits for one until its timeout"
         )
-        return Read((), False, why)
-    behind = ", ".join(name for name in group.replicas if name not in able)
+        return ReadExplanation((), False, why)
+    behind = ", ".join(name for name in group.replicas if name not in caught_up)
     others = f"; {behind} cannot now" if behind else ""
-    return Read(able, True, f"the token asks for index {min_index} or later{others}")
+    return ReadExplanation(
+        caught_up, True, f"the token asks for index {min_index} or later{others}"
+    )
 
 
-def _stale(group: GroupStatus, up: tuple[str, ...], max_staleness_s: float | None) -> Read:
+def _explain_stale(
+    group: GroupStatus, up: tuple[str, ...], max_staleness_s: float | None
+) -> ReadExplanation:
     """Explains how a stale read would be served by the replicas that are `up`."""
     bound = "--max-staleness" if max_staleness_s is None else f"{max_staleness_s:g} s"
     if not up:
-        return Read((), False, "no replica answered")
+        return ReadExplanation((), False, "no replica answered")
     if group.leader is None or len(up) <= len(group.replicas) // 2:
         why = (
             f"only a replica that heard of a leader in the last {bound} answers: none can be asked"
         )
-        return Read(up, None, why)
+        return ReadExplanation(up, None, why)
     why = f"any replica; one that last heard of the leader more than {bound} ago asks it first"
-    return Read(up, True, why)
+    return ReadExplanation(up, True, why)

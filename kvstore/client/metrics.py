@@ -12,7 +12,7 @@ from kvstore.client.transport.channel import Channel, OpenChannel
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed
-from kvstore.system.exposition import Figure, Labels, MetricKind, lines_of
+from kvstore.system.exposition import Labels, MetricKind, MetricValue, metric_lines
 from kvstore.system.histogram import Histogram
 
 _SECTION: Final = "SECTION_KIND_"
@@ -43,23 +43,25 @@ class ClientMetrics:
 
     def text(self) -> str:
         """Returns all metrics in the Prometheus text format. May be called from any thread."""
-        durations: dict[Labels, Figure] = {(kind,): each for kind, each in self.durations.items()}
+        durations: dict[Labels, MetricValue] = {
+            (kind,): each for kind, each in self.durations.items()
+        }
         lines = chain(
-            lines_of(
+            metric_lines(
                 "kvstore_client_call_duration_seconds",
                 MetricKind.HISTOGRAM,
                 "Duration of calls to nodes. One call carries the operations of many tasks.",
                 ("call",),
                 durations,
             ),
-            lines_of(
+            metric_lines(
                 "kvstore_client_failed_calls_total",
                 MetricKind.COUNTER,
                 "Calls to nodes that failed.",
                 ("call", "code"),
                 dict(self.failures),
             ),
-            lines_of(
+            metric_lines(
                 "kvstore_client_refusals_total",
                 MetricKind.COUNTER,
                 "Groups of operations that a node refused. Most are retried.",
@@ -73,7 +75,7 @@ class ClientMetrics:
         """Wraps `open_channel`, so that the channels it opens record their calls here."""
         return lambda address: _MeasuredChannel(open_channel(address), self)
 
-    def _answered(self, call: str, took_s: float, response: object) -> None:
+    def _record_response(self, call: str, took_s: float, response: object) -> None:
         """Records the duration of a successful call, and counts the rejections in its response."""
         if call not in self.durations:
             self.durations[call] = Histogram()
@@ -104,12 +106,12 @@ class _MeasuredChannel:
         began_s = time.perf_counter()
         return self._measured(name, began_s, self._channel.call(method, request, timeout_s))
 
-    async def _measured(self, call: str, began_s: float, answer: Awaitable[R]) -> R:
+    async def _measured(self, call: str, began_s: float, pending: Awaitable[R]) -> R:
         metrics = self._metrics
         try:
-            response = await answer
+            response = await pending
         except CallFailed as error:
             metrics.failures[call, error.code.name.lower()] += 1
             raise
-        metrics._answered(call, time.perf_counter() - began_s, response)
+        metrics._record_response(call, time.perf_counter() - began_s, response)
         return response

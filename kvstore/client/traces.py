@@ -8,13 +8,18 @@ from functools import partial, wraps
 from typing import Any, Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.traced import CallerSpan, Followed, TracedDispatcher, TracedLane
+from kvstore.client.dispatch.traced import (
+    CallerSpan,
+    TracedDispatcher,
+    TracedLane,
+    TracedOperations,
+)
 from kvstore.client.transport.channel import OpenChannel
-from kvstore.client.transport.connection import Suspects
+from kvstore.client.transport.connection import IsSuspected
 from kvstore.errors import KVStoreError
 from kvstore.operations.operation import Write
 
-_CALLS: Final = (
+_TRACED_METHODS: Final = (
     *("get", "get_record", "read", "ttl", "get_many", "get_many_records", "count", "wait_for"),
     *(
         "put",
@@ -30,7 +35,7 @@ _CALLS: Final = (
     ),
     *("transaction", "run"),
 )
-_OF_MANY: Final = ("get_many", "get_many_records", "put_many", "delete_many")
+_BATCH_METHODS: Final = ("get_many", "get_many_records", "put_many", "delete_many")
 
 
 class ClientTraces:
@@ -56,52 +61,58 @@ class ClientTraces:
             ) from problem
         self._api: Any = trace
         self._tracer = trace.get_tracer("kvstore", tracer_provider=tracer_provider)
-        self._followed = Followed(self._current)
+        self._operations = TracedOperations(self._current_span)
 
     @property
     def dropped(self) -> int:
         """The number of operations that nodes did not trace, because too many were in flight."""
-        return self._followed.dropped
+        return self._operations.dropped
 
-    def _follow(self, client: object) -> None:
+    def _instrument(self, client: object) -> None:
         """Traces `client` by switching it to a subclass, so that other clients have no overhead."""
         kind = type(client)
-        calls = {name: self._spanning(kind, name) for name in _CALLS if hasattr(kind, name)}
-        client.__class__ = _derived(kind, calls)
+        calls = {
+            name: self._wrap_in_span(kind, name) for name in _TRACED_METHODS if hasattr(kind, name)
+        }
+        client.__class__ = _subclass_with(kind, calls)
 
-    def _follow_thread(self, client: Any) -> None:
+    def _instrument_sync(self, client: Any) -> None:
         """Traces `Client.run`, the only call that a Client does not delegate to its AsyncClient."""
         kind = type(client)
 
         @wraps(kind.run)
         def run(client: Any, *args: Any, **options: Any) -> Any:
-            span = self._begin("run")
-            with nullcontext() if span is None else self._within(span):
+            span = self._start_span("run")
+            with nullcontext() if span is None else self._use_span(span):
                 return kind.run(client, *args, **options)
 
-        client.__class__ = _derived(kind, {"run": run})
+        client.__class__ = _subclass_with(kind, {"run": run})
 
     def _connecting(
-        self, endpoints: Sequence[str], suspects: Suspects, open_channel: OpenChannel
+        self, endpoints: Sequence[str], suspects: IsSuspected, open_channel: OpenChannel
     ) -> Callable[..., Dispatcher]:
         """Returns a factory of dispatchers that send the trace context to nodes."""
-        make_lane = partial(TracedLane, self._followed)
+        make_lane = partial(TracedLane, self._operations)
         return partial(
             TracedDispatcher,
-            self._followed,
+            self._operations,
             endpoints,
             suspects,
             open_channel,
             make_lane=make_lane,
         )
 
-    def _current(self) -> CallerSpan | None:
+    def _current_span(self) -> CallerSpan | None:
         """Returns the caller's current span, or None if it is not sampled."""
         span = self._api.get_current_span()
         context = span.get_span_context()
-        return _Caller(span, context) if context.trace_flags.sampled and context.is_valid else None
+        return (
+            _OpenTelemetrySpan(span, context)
+            if context.trace_flags.sampled and context.is_valid
+            else None
+        )
 
-    def _spanning(self, kind: type[Any], name: str) -> Callable[..., Awaitable[Any]]:
+    def _wrap_in_span(self, kind: type[Any], name: str) -> Callable[..., Awaitable[Any]]:
         """Returns the method `name` of `kind`, wrapped in a span."""
         method = getattr(kind, name)
 
@@ -110,29 +121,29 @@ class ClientTraces:
             # An untraced twin of the client, so that nested calls get no spans of their own.
             plain = object.__new__(kind)
             plain.__dict__ = client.__dict__
-            span = self._begin(name, args[0] if args else None)
+            span = self._start_span(name, args[0] if args else None)
             if span is None:
                 return await method(plain, *args, **options)
-            with self._within(span):
+            with self._use_span(span):
                 return await method(plain, *args, **options)
 
         return call
 
-    def _begin(self, name: str, first: object = None) -> Any:
+    def _start_span(self, name: str, first_argument: object = None) -> Any:
         """Starts the span for a call of the method `name`. Returns None if it is not sampled."""
-        above = self._api.get_current_span().get_span_context()
-        if above.is_valid and not above.trace_flags.sampled:
+        parent = self._api.get_current_span().get_span_context()
+        if parent.is_valid and not parent.trace_flags.sampled:
             return None  # the parent span is not sampled
-        if isinstance(first, Write):
-            name = type(first).__name__.lower()
-        said: dict[str, str | int] = {"db.system.name": "kvstore", "db.operation.name": name}
-        if name in _OF_MANY and isinstance(first, Sized):
-            said["db.operation.batch.size"] = len(first)
-        span = self._tracer.start_span(name, kind=self._api.SpanKind.CLIENT, attributes=said)
+        if isinstance(first_argument, Write):
+            name = type(first_argument).__name__.lower()
+        attributes: dict[str, str | int] = {"db.system.name": "kvstore", "db.operation.name": name}
+        if name in _BATCH_METHODS and isinstance(first_argument, Sized):
+            attributes["db.operation.batch.size"] = len(first_argument)
+        span = self._tracer.start_span(name, kind=self._api.SpanKind.CLIENT, attributes=attributes)
         return span if span.is_recording() else None
 
     @contextmanager
-    def _within(self, span: Any) -> Iterator[None]:
+    def _use_span(self, span: Any) -> Iterator[None]:
         """Makes `span` current for the block, records any error, and ends the span."""
         try:
             with self._api.use_span(span, record_exception=False, set_status_on_exception=False):
@@ -148,25 +159,25 @@ class ClientTraces:
             span.end()
 
 
-def _derived(kind: type[Any], calls: dict[str, Any]) -> type[Any]:
+def _subclass_with(kind: type[Any], calls: dict[str, Any]) -> type[Any]:
     """Returns a same-named subclass of `kind` whose methods are overridden by `calls`."""
     described = {"__doc__": kind.__doc__, "__module__": kind.__module__}
     return type(kind.__name__, (kind,), described | calls)
 
 
-class _Caller:
+class _OpenTelemetrySpan:
     """Implements `CallerSpan` on top of an OpenTelemetry span."""
 
     def __init__(self, span: Any, context: Any) -> None:
         self._span = span
         self.context: bytes = context.trace_id.to_bytes(16) + context.span_id.to_bytes(8)
 
-    def sent(self, address: str) -> None:
-        """Implements `CallerSpan.sent`: records the node's address."""
+    def record_send(self, address: str) -> None:
+        """Implements `CallerSpan.record_send`: records the node's address."""
         host, _, port = address.rpartition(":")
         self._span.set_attributes({"server.address": host.strip("[]"), "server.port": int(port)})
 
-    def sent_again(self, address: str, reason: str) -> None:
-        """Implements `CallerSpan.sent_again`: records a retry event and the new address."""
+    def record_retry(self, address: str, reason: str) -> None:
+        """Implements `CallerSpan.record_retry`: records a retry event and the new address."""
         self._span.add_event("retry", {"kvstore.reason": reason, "server.address": address})
-        self.sent(address)
+        self.record_send(address)

@@ -111,7 +111,7 @@ class ByKey(dict[bytes, T]):
     def get(self, key: bytes | str, default: D, /) -> T | D: ...
     def get(self, key: object, default: object = None, /) -> object:
         """Returns the value for `key`, given as bytes or str, or `default`."""
-        return super().get(_name(key), default)
+        return super().get(_key_bytes(key), default)
 
     def __missing__(self, key: object) -> T:
         if isinstance(key, str) and (name := key.encode()) in self:
@@ -119,10 +119,10 @@ class ByKey(dict[bytes, T]):
         raise KeyError(key)
 
     def __contains__(self, key: object) -> bool:
-        return super().__contains__(_name(key))
+        return super().__contains__(_key_bytes(key))
 
 
-def _name(key: object) -> Any:
+def _key_bytes(key: object) -> Any:
     return key.encode() if isinstance(key, str) else key
 
 

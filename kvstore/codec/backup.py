@@ -74,7 +74,7 @@ def decode_rows(data: bytes) -> tuple[list[bytes], list[bytes]]:
     return keys, records
 
 
-class SectionTally:
+class SectionVerifier:
     """Verifies the backup chunks of one partition as they arrive, and computes the record count
     and checksum for its trailer."""
 

@@ -84,17 +84,17 @@ def decode_optional_list(
     return strings, position
 
 
-def string_at(data: bytes, offset: int, place: int) -> tuple[bytes, int]:
+def string_at(data: bytes, offset: int, index: int) -> tuple[bytes, int]:
     """Returns string number `index` of the encoded list at `offset`, and the list's end offset.
     The list must have no absent strings."""
     lengths, start = _lengths(data, offset)
-    begin = start + sum(lengths[:place])
-    return data[begin : begin + lengths[place]], start + sum(lengths)
+    begin = start + sum(lengths[:index])
+    return data[begin : begin + lengths[index]], start + sum(lengths)
 
 
-def length_at(data: bytes, offset: int, place: int) -> int:
+def length_at(data: bytes, offset: int, index: int) -> int:
     """Returns the length of string number `index` of the encoded list at `offset`, or ABSENT."""
-    return int(_U32.unpack_from(data, offset + 4 + 4 * place)[0])
+    return int(_U32.unpack_from(data, offset + 4 + 4 * index)[0])
 
 
 def _lengths(data: bytes, offset: int, count_max: int = ABSENT) -> tuple[tuple[int, ...], int]:
@@ -114,12 +114,12 @@ def _check_end(data: bytes, end: int) -> None:
         raise CodecError(f"a list ends at byte {end} of {len(data)}")
 
 
-def encode_places(places: Sequence[int]) -> bytes:
+def encode_positions(positions: Sequence[int]) -> bytes:
     """Encodes `positions` as consecutive unsigned 32-bit integers, without a count."""
-    return u32s(len(places)).pack(*places)
+    return u32s(len(positions)).pack(*positions)
 
 
-def decode_places(data: bytes) -> tuple[int, ...]:
+def decode_positions(data: bytes) -> tuple[int, ...]:
     """Decodes consecutive unsigned 32-bit integers. Raises CodecError."""
     if len(data) % _U32.size:
         raise CodecError(f"{len(data)} bytes are not a list of 32-bit numbers")

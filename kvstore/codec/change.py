@@ -46,7 +46,7 @@ _U16: Final = Struct("<H")
 _U32: Final = Struct("<I")
 _U64: Final = Struct("<Q")
 _INCREMENT: Final = Struct("<qq")
-_ANSWER: Final = Struct("<BqB")
+_RESULT: Final = Struct("<BqB")
 
 
 @unique
@@ -149,7 +149,7 @@ class Mutation:
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
-class ChangeAnswer:
+class ChangeResult:
     """The result of a `Mutation`. The meaning of `number` depends on `status`."""
 
     status: ChangeStatus
@@ -168,8 +168,8 @@ class ChangeAnswer:
         self.record = record
 
 
-_DONE: Final = ChangeAnswer(ChangeStatus.DONE)
-_ABSENT: Final = ChangeAnswer(ChangeStatus.ABSENT)
+_DONE: Final = ChangeResult(ChangeStatus.DONE)
+_ABSENT: Final = ChangeResult(ChangeStatus.ABSENT)
 
 
 def encode_change(change: Mutation) -> bytes:
@@ -278,7 +278,7 @@ def increment_operand(by: int, initial: int) -> bytes:
     return _INCREMENT.pack(by, initial)
 
 
-def increment_of(operand: bytes) -> tuple[int, int]:
+def unpack_increment(operand: bytes) -> tuple[int, int]:
     """Decodes an increment's operand into the amount and the initial value of an absent key."""
     by, initial = _INCREMENT.unpack(operand)
     return by, initial
@@ -289,12 +289,12 @@ def append_operand(value_bytes_max: int, suffix: bytes) -> bytes:
     return _U32.pack(value_bytes_max) + suffix
 
 
-def append_of(operand: bytes) -> tuple[int, bytes]:
+def unpack_append(operand: bytes) -> tuple[int, bytes]:
     """Decodes an append's operand into the size limit of the result and the suffix."""
     return _U32.unpack_from(operand)[0], operand[_U32.size :]
 
 
-def changed_value(change: Mutation, value: bytes | None) -> tuple[ChangeAnswer, bytes | None]:
+def apply_change(change: Mutation, value: bytes | None) -> tuple[ChangeResult, bytes | None]:
     """Returns the result of `change` and the new value, assuming that its conditions hold.
 
     A value of None means that the key is absent. A refused change returns `value` unchanged.
@@ -302,13 +302,13 @@ def changed_value(change: Mutation, value: bytes | None) -> tuple[ChangeAnswer, 
     if change.action is Action.PUT:
         return _DONE, change.operand
     if change.action is Action.INCREMENT:
-        return _sum(*increment_of(change.operand), value)
+        return _apply_increment(*unpack_increment(change.operand), value)
     if change.action is Action.APPEND:
-        bytes_max, suffix = append_of(change.operand)
+        bytes_max, suffix = unpack_append(change.operand)
         longer = suffix if value is None else value + suffix
         if len(longer) > bytes_max:
-            return ChangeAnswer(ChangeStatus.TOO_LARGE, len(longer)), value
-        return ChangeAnswer(ChangeStatus.DONE, len(longer)), longer
+            return ChangeResult(ChangeStatus.TOO_LARGE, len(longer)), value
+        return ChangeResult(ChangeStatus.DONE, len(longer)), longer
     is_delete = change.action is Action.DELETE
     return _ABSENT if value is None else _DONE, None if is_delete else value
 
@@ -319,16 +319,18 @@ def keeps_expiry(change: Mutation) -> bool:
     return change.keeps_ttl or (is_relative and change.ttl_ms is None)
 
 
-def _sum(by: int, initial: int, value: bytes | None) -> tuple[ChangeAnswer, bytes | None]:
-    number = initial if value is None else _integer_in(value)
+def _apply_increment(
+    by: int, initial: int, value: bytes | None
+) -> tuple[ChangeResult, bytes | None]:
+    number = initial if value is None else _parse_integer(value)
     if number is None:
-        return ChangeAnswer(ChangeStatus.NOT_A_NUMBER), value
+        return ChangeResult(ChangeStatus.NOT_A_NUMBER), value
     if not INTEGER_MIN <= number + by <= INTEGER_MAX:
-        return ChangeAnswer(ChangeStatus.OVERFLOW, number), value
-    return ChangeAnswer(ChangeStatus.DONE, number + by), b"%d" % (number + by)
+        return ChangeResult(ChangeStatus.OVERFLOW, number), value
+    return ChangeResult(ChangeStatus.DONE, number + by), b"%d" % (number + by)
 
 
-def _integer_in(value: bytes) -> int | None:
+def _parse_integer(value: bytes) -> int | None:
     """Parses `value` as a decimal 64-bit integer. Returns None if it is not one."""
     digits = value[1:] if value[:1] == b"-" else value
     if len(value) > _INTEGER_BYTES_MAX or not digits.isdigit():
@@ -337,20 +339,20 @@ def _integer_in(value: bytes) -> int | None:
     return number if INTEGER_MIN <= number <= INTEGER_MAX else None
 
 
-def encode_answer(answer: ChangeAnswer) -> bytes:
+def encode_change_result(result: ChangeResult) -> bytes:
     """Encodes the result of a `Mutation`, to be returned with the results of its command."""
-    record = answer.record
-    head = _ANSWER.pack(answer.status, answer.number, record is not None)
+    record = result.record
+    head = _RESULT.pack(result.status, result.number, record is not None)
     return head if record is None else head + record
 
 
-def decode_answer(data: bytes) -> ChangeAnswer:
+def decode_change_result(data: bytes) -> ChangeResult:
     """Decodes the result of a `Mutation`. Raises CodecError."""
     try:
-        number, value, has_record = _ANSWER.unpack_from(data)
+        number, value, has_record = _RESULT.unpack_from(data)
         status = ChangeStatus(number)
     except (error, ValueError) as problem:
         raise CodecError(f"a result of {len(data)} bytes is malformed: {problem}") from problem
-    if has_record not in (0, 1) or (not has_record and len(data) != _ANSWER.size):
+    if has_record not in (0, 1) or (not has_record and len(data) != _RESULT.size):
         raise CodecError("an answer is followed by more bytes")
-    return ChangeAnswer(status, value, data[_ANSWER.size :] if has_record else None)
+    return ChangeResult(status, value, data[_RESULT.size :] if has_record else None)

@@ -103,7 +103,7 @@ class Origin(Enum):
     LEADER = auto()
 
 
-class Keys(Enum):
+class KeyUsage(Enum):
     """Which keys a kind of operation reads or writes: none, its own, or those of its
     transaction."""
 
@@ -114,7 +114,7 @@ class Keys(Enum):
     """The keys of the transaction in the operation's argument (`steps.transaction_in`)."""
 
 
-class Right(Enum):
+class RequiredPermission(Enum):
     """The permission that a user needs for a kind of operation.
 
     It is checked on arrival (service/auth/key_checks.py), never when the command is applied.
@@ -134,7 +134,7 @@ class Right(Enum):
     key."""
 
 
-class Clock(Enum):
+class ClockUsage(Enum):
     """When a kind of operation needs the leader to stamp its command with the current time."""
 
     NEVER = auto()
@@ -144,38 +144,60 @@ class Clock(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Traits:
+class OperationTraits:
     """The properties of one kind of operation: a row of OPERATIONS."""
 
     origin: Origin
     level: int
     """The lowest feature level at which the operation may enter a log."""
-    keys: Keys
-    right: Right
-    clock: Clock = Clock.NEVER
+    keys: KeyUsage
+    right: RequiredPermission
+    clock: ClockUsage = ClockUsage.NEVER
 
 
-OPERATIONS: Final[dict[int, Traits]] = {
-    OperationKind.PUT: Traits(Origin.CLIENT, 0, Keys.OWN, Right.WRITE),
-    OperationKind.DELETE: Traits(Origin.CLIENT, 0, Keys.OWN, Right.WRITE),
-    OperationKind.CHANGE: Traits(Origin.CLIENT, 0, Keys.OWN, Right.CHANGE, Clock.BY_ARGUMENT),
-    OperationKind.TRANSACTION: Traits(
-        Origin.CLIENT, 0, Keys.TRANSACTION, Right.PARTS, Clock.BY_ARGUMENT
+OPERATIONS: Final[dict[int, OperationTraits]] = {
+    OperationKind.PUT: OperationTraits(Origin.CLIENT, 0, KeyUsage.OWN, RequiredPermission.WRITE),
+    OperationKind.DELETE: OperationTraits(Origin.CLIENT, 0, KeyUsage.OWN, RequiredPermission.WRITE),
+    OperationKind.CHANGE: OperationTraits(
+        Origin.CLIENT, 0, KeyUsage.OWN, RequiredPermission.CHANGE, ClockUsage.BY_ARGUMENT
     ),
-    OperationKind.GET: Traits(Origin.BRANCH, 0, Keys.OWN, Right.READ),
-    OperationKind.EXPIRE: Traits(Origin.LEADER, 0, Keys.OWN, Right.NOBODY, Clock.ALWAYS),
-    OperationKind.HISTORY: Traits(Origin.LEADER, ELASTIC, Keys.NONE, Right.NOBODY, Clock.ALWAYS),
-    OperationKind.PREPARE: Traits(
-        Origin.STEP, ELASTIC, Keys.TRANSACTION, Right.PARTS, Clock.ALWAYS
+    OperationKind.TRANSACTION: OperationTraits(
+        Origin.CLIENT, 0, KeyUsage.TRANSACTION, RequiredPermission.PARTS, ClockUsage.BY_ARGUMENT
     ),
-    OperationKind.COMMIT: Traits(Origin.STEP, ELASTIC, Keys.TRANSACTION, Right.PARTS, Clock.ALWAYS),
-    OperationKind.RESOLVE: Traits(Origin.STEP, ELASTIC, Keys.NONE, Right.CLEANUP),
-    OperationKind.ABORT: Traits(Origin.STEP, ELASTIC, Keys.NONE, Right.END),
-    OperationKind.FORGET: Traits(Origin.STEP, ELASTIC, Keys.NONE, Right.CLEANUP),
-    OperationKind.YIELD: Traits(Origin.LEADER, VERSIONED_RULES, Keys.NONE, Right.NOBODY),
-    OperationKind.DROP_RESULTS: Traits(Origin.LEADER, VERSIONED_RULES, Keys.NONE, Right.NOBODY),
-    OperationKind.POSTPONE: Traits(Origin.LEADER, VERSIONED_RULES, Keys.NONE, Right.NOBODY),
-    OperationKind.RAISE_FLOORS: Traits(Origin.LEADER, VERSIONED_RULES, Keys.NONE, Right.NOBODY),
+    OperationKind.GET: OperationTraits(Origin.BRANCH, 0, KeyUsage.OWN, RequiredPermission.READ),
+    OperationKind.EXPIRE: OperationTraits(
+        Origin.LEADER, 0, KeyUsage.OWN, RequiredPermission.NOBODY, ClockUsage.ALWAYS
+    ),
+    OperationKind.HISTORY: OperationTraits(
+        Origin.LEADER, ELASTIC, KeyUsage.NONE, RequiredPermission.NOBODY, ClockUsage.ALWAYS
+    ),
+    OperationKind.PREPARE: OperationTraits(
+        Origin.STEP, ELASTIC, KeyUsage.TRANSACTION, RequiredPermission.PARTS, ClockUsage.ALWAYS
+    ),
+    OperationKind.COMMIT: OperationTraits(
+        Origin.STEP, ELASTIC, KeyUsage.TRANSACTION, RequiredPermission.PARTS, ClockUsage.ALWAYS
+    ),
+    OperationKind.RESOLVE: OperationTraits(
+        Origin.STEP, ELASTIC, KeyUsage.NONE, RequiredPermission.CLEANUP
+    ),
+    OperationKind.ABORT: OperationTraits(
+        Origin.STEP, ELASTIC, KeyUsage.NONE, RequiredPermission.END
+    ),
+    OperationKind.FORGET: OperationTraits(
+        Origin.STEP, ELASTIC, KeyUsage.NONE, RequiredPermission.CLEANUP
+    ),
+    OperationKind.YIELD: OperationTraits(
+        Origin.LEADER, VERSIONED_RULES, KeyUsage.NONE, RequiredPermission.NOBODY
+    ),
+    OperationKind.DROP_RESULTS: OperationTraits(
+        Origin.LEADER, VERSIONED_RULES, KeyUsage.NONE, RequiredPermission.NOBODY
+    ),
+    OperationKind.POSTPONE: OperationTraits(
+        Origin.LEADER, VERSIONED_RULES, KeyUsage.NONE, RequiredPermission.NOBODY
+    ),
+    OperationKind.RAISE_FLOORS: OperationTraits(
+        Origin.LEADER, VERSIONED_RULES, KeyUsage.NONE, RequiredPermission.NOBODY
+    ),
 }
 """What validation, permissions, clients and leaders need to know about each operation.
 
@@ -190,18 +212,18 @@ def _kinds_from(origin: Origin) -> bytes:
 CLIENT_KINDS: Final = _kinds_from(Origin.CLIENT)
 STEP_KINDS: Final = _kinds_from(Origin.STEP)
 TRANSACTION_KINDS: Final = bytes(
-    [kind for kind, row in OPERATIONS.items() if row.keys is Keys.TRANSACTION]
+    [kind for kind, row in OPERATIONS.items() if row.keys is KeyUsage.TRANSACTION]
 )
 """The operations whose argument contains a transaction."""
 SIMPLE_KINDS: Final = bytes((OperationKind.PUT, OperationKind.DELETE))
 """The client operations that do not depend on the current value."""
-HEAD_KINDS: Final = SIMPLE_KINDS + bytes((OperationKind.EXPIRE,))
+HEADER_ONLY_KINDS: Final = SIMPLE_KINDS + bytes((OperationKind.EXPIRE,))
 """The operations that need only the header of the record that they replace."""
 BLIND_KINDS: Final = bytes((OperationKind.PUT,))
 """Operations whose result does not depend on whether the key exists."""
-ORDER: Final = bytes((OperationKind.HISTORY,))
+HISTORY_KINDS: Final = bytes((OperationKind.HISTORY,))
 """The `kinds` of a HISTORY command."""
-_KINDS: Final = (CLIENT_KINDS + STEP_KINDS + _kinds_from(Origin.LEADER)).replace(ORDER, b"")
+_KINDS: Final = (CLIENT_KINDS + STEP_KINDS + _kinds_from(Origin.LEADER)).replace(HISTORY_KINDS, b"")
 """The operations that may share a command."""
 
 
@@ -311,7 +333,7 @@ def kinds_of(command: bytes) -> bytes:
     return command[_HEADER.size : _HEADER.size + count]
 
 
-def looks_at_keys(command: bytes) -> bool:
+def reads_keys(command: bytes) -> bool:
     """Returns whether applying the valid encoded `command` must read its keys: whether it has
     any operation other than a plain put."""
     return bool(kinds_of(command).translate(None, BLIND_KINDS))
@@ -363,7 +385,7 @@ def decode_command(data: bytes, operations_max: int = ABSENT) -> Command:
     arguments, position = decode_list(data, position, operations_max)
     if not len(kinds) == len(keys) == len(arguments) == count or position != len(data):
         raise CodecError("a command's lists differ in length or are followed by more bytes")
-    if kinds.translate(None, _KINDS) and kinds != ORDER:
+    if kinds.translate(None, _KINDS) and kinds != HISTORY_KINDS:
         raise CodecError("a command has an operation that is not known here")
     timed, knows_intents = bool(flags & _TIMED), bool(flags & _KNOWS_INTENTS)
     return Command(kinds, keys, arguments, request_id, timed, clock_ms, knows_intents, rules)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from operator import itemgetter
 from typing import Final
 
-from kvstore.codec.scan import after_prefix
+from kvstore.codec.scan import prefix_end
 
 KeyRange = tuple[bytes, bytes | None]
 """The keys with start ≤ key < end. An end of None means no upper bound."""
@@ -18,7 +18,7 @@ _LEAST_KEY: Final = b"\0"
 key to learn a partition's progress."""
 
 
-def merged(ranges: Iterable[KeyRange]) -> list[KeyRange]:
+def merge_ranges(ranges: Iterable[KeyRange]) -> list[KeyRange]:
     """Returns the keys of `ranges` as sorted ranges that neither touch nor overlap."""
     found: list[KeyRange] = []
     for start, end in sorted(ranges, key=_START):
@@ -33,14 +33,14 @@ def merged(ranges: Iterable[KeyRange]) -> list[KeyRange]:
     return found
 
 
-def are_within(ranges: Iterable[KeyRange], wide: Sequence[KeyRange]) -> bool:
+def are_within(ranges: Iterable[KeyRange], covering: Sequence[KeyRange]) -> bool:
     """Returns whether each of the non-empty `ranges` lies within `covering`, which must be
     sorted and merged (`merge_ranges`)."""
     for start, end in ranges:
-        place = bisect_right(wide, start, key=_START) - 1
-        if place < 0:
+        index = bisect_right(covering, start, key=_START) - 1
+        if index < 0:
             return False
-        last = wide[place][1]
+        last = covering[index][1]
         if last is not None and (end is None or last < end):
             return False
     return True
@@ -56,18 +56,18 @@ def common_prefix_length(one: bytes, other: bytes) -> int:
 class KeyRangeSet:
     """A set of keys, defined by ranges. One binary search checks a key or a whole range."""
 
-    __slots__ = ("_ranges", "_starts", "are_all")
+    __slots__ = ("_ranges", "_starts", "has_all_keys")
 
     def __init__(self, ranges: Iterable[KeyRange]) -> None:
-        self._ranges = merged(ranges)
+        self._ranges = merge_ranges(ranges)
         self._starts = [start for start, _end in self._ranges]
-        self.are_all: Final = self._ranges == [(b"", None)]
+        self.has_all_keys: Final = self._ranges == [(b"", None)]
         """Whether the set covers every key."""
 
     @staticmethod
     def of_prefixes(prefixes: Iterable[bytes]) -> KeyRangeSet:
         """Returns the keys that have one of `prefixes`. The empty prefix covers all keys."""
-        return KeyRangeSet([(prefix, after_prefix(prefix)) for prefix in prefixes])
+        return KeyRangeSet([(prefix, prefix_end(prefix)) for prefix in prefixes])
 
     @property
     def is_empty(self) -> bool:
@@ -76,11 +76,11 @@ class KeyRangeSet:
 
     def has(self, key: bytes) -> bool:
         """Returns whether `key` is in the set."""
-        return self.are_all or self._has_between(key, key)
+        return self.has_all_keys or self._has_between(key, key)
 
     def missing(self, keys: Sequence[bytes]) -> list[int]:
         """Returns the indexes of the `keys` that are not in the set."""
-        if self.are_all or not keys:
+        if self.has_all_keys or not keys:
             return []
         # Most calls stay within one range, so the smallest and the largest key usually suffice.
         least = greatest = keys[0]
@@ -88,18 +88,18 @@ class KeyRangeSet:
             least, greatest = min(keys), max(keys)
         if self._has_between(least, greatest):
             return []
-        return [place for place, key in enumerate(keys) if not self.has(key)]
+        return [index for index, key in enumerate(keys) if not self.has(key)]
 
-    def have_all(self, start: bytes, end: bytes | None) -> bool:
+    def has_range(self, start: bytes, end: bytes | None) -> bool:
         """Returns whether the set covers start ≤ key < end. An `end` of None is unbounded."""
-        if self.are_all or (end is not None and end <= max(start, _LEAST_KEY)):
+        if self.has_all_keys or (end is not None and end <= max(start, _LEAST_KEY)):
             return True
         return are_within([(start, end)], self._ranges)
 
     def _has_between(self, least: bytes, greatest: bytes) -> bool:
         """Returns whether the set covers least ≤ key ≤ greatest."""
-        place = bisect_right(self._starts, least) - 1
-        if place < 0:
+        index = bisect_right(self._starts, least) - 1
+        if index < 0:
             return False
-        end = self._ranges[place][1]
+        end = self._ranges[index][1]
         return end is None or greatest < end

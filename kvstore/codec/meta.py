@@ -79,7 +79,7 @@ def encode_map(cluster_map: ClusterMap) -> bytes:
 
 def decode_map(data: bytes) -> ClusterMap:
     """Decodes a cluster map. Raises CodecError if `data` is malformed."""
-    return _map(JsonFields("map", load_json(data)))
+    return _read_map(JsonFields("map", load_json(data)))
 
 
 def encode_meta_command(command: MetaCommand) -> bytes:
@@ -91,7 +91,7 @@ def encode_meta_command(command: MetaCommand) -> bytes:
     fields["kind"] = kind
     for name in _COMMANDS[kind][1]:
         value = getattr(command, _ATTRIBUTES.get(name, name))
-        fields[name] = _pairs(name, value) if isinstance(value, Mapping) else value
+        fields[name] = _encode_pairs(name, value) if isinstance(value, Mapping) else value
     return dump_json(fields)
 
 
@@ -102,7 +102,7 @@ def decode_meta_command(data: bytes) -> MetaCommand:
     kind = fields.text("kind")
     command: MetaCommand
     if kind == _BOOTSTRAP:
-        command = BootstrapCluster(_map(fields.nested("map")))
+        command = BootstrapCluster(_read_map(fields.nested("map")))
     elif kind in _COMMANDS:
         make, readers = _COMMANDS[kind]
         command = make(
@@ -155,28 +155,32 @@ def _partition_fields(info: PartitionInfo, has_level: bool) -> dict[str, object]
     return fields | {"members": info.members, "leaving": info.leaving, "coming": info.coming}
 
 
-def _map(fields: JsonFields) -> ClusterMap:
+def _read_map(fields: JsonFields) -> ClusterMap:
     has_level = _check_format(fields, (_PLAIN_MAP, _LEVELLED_MAP)) == _LEVELLED_MAP
-    cluster_map = _made(
+    cluster_map = _construct(
         fields.path,
         ClusterMap,
         cluster_id=fields.text("cluster_id"),
         epoch=fields.number("epoch"),
-        nodes=tuple(_node(node, has_level) for node in fields.nested_list("nodes")),
-        partitions=tuple(_partition(info, has_level) for info in fields.nested_list("partitions")),
-        settings=_settings(fields.nested("settings")),
-        next_replica=ReplicaId(_given(fields, "next_replica")),
-        level=_given(fields, "level") if has_level else 0,
+        nodes=tuple(_read_node(node, has_level) for node in fields.nested_list("nodes")),
+        partitions=tuple(
+            _read_partition(info, has_level) for info in fields.nested_list("partitions")
+        ),
+        settings=_read_settings(fields.nested("settings")),
+        next_replica=ReplicaId(_positive_number(fields, "next_replica")),
+        level=_positive_number(fields, "level") if has_level else 0,
         meta_voters=_replicas(fields, "meta_voters") if has_level else (),
         is_paused=has_level and fields.flag("is_paused"),
-        recovery_index=_given(fields, "recovery_index") if fields.has("recovery_index") else 0,
+        recovery_index=_positive_number(fields, "recovery_index")
+        if fields.has("recovery_index")
+        else 0,
     )
     fields.end()
     return cluster_map
 
 
-def _node(fields: JsonFields, has_level: bool) -> NodeInfo:
-    node = _made(
+def _read_node(fields: JsonFields, has_level: bool) -> NodeInfo:
+    node = _construct(
         fields.path,
         NodeInfo,
         replica=ReplicaId(fields.number("replica")),
@@ -191,9 +195,9 @@ def _node(fields: JsonFields, has_level: bool) -> NodeInfo:
     return node
 
 
-def _partition(fields: JsonFields, has_level: bool) -> PartitionInfo:
+def _read_partition(fields: JsonFields, has_level: bool) -> PartitionInfo:
     was_cancelled = has_level and fields.has("cancelled_at")
-    info = _made(
+    info = _construct(
         fields.path,
         PartitionInfo,
         partition=PartitionId(fields.number("partition")),
@@ -201,15 +205,15 @@ def _partition(fields: JsonFields, has_level: bool) -> PartitionInfo:
         founders=_founders(fields),
         leaving=_members(fields, "leaving") if has_level else (),
         coming=MemberId(fields.number("coming")) if has_level else MemberId(0),
-        cancelled_at=_given(fields, "cancelled_at") if was_cancelled else 0,
+        cancelled_at=_positive_number(fields, "cancelled_at") if was_cancelled else 0,
     )
     fields.end()
     return info
 
 
-def _settings(fields: JsonFields) -> ClusterSettings:
+def _read_settings(fields: JsonFields) -> ClusterSettings:
     numbers = {name: fields.number(name) for name in _SETTINGS}
-    settings = _made(fields.path, ClusterSettings, **numbers)
+    settings = _construct(fields.path, ClusterSettings, **numbers)
     fields.end()
     return settings
 
@@ -233,7 +237,7 @@ def _founders(fields: JsonFields) -> tuple[ReplicaId, ...]:
     return founders
 
 
-def _given(fields: JsonFields, name: str) -> int:
+def _positive_number(fields: JsonFields, name: str) -> int:
     """Reads a positive integer. Rejects 0, which the constructors treat as "not given"."""
     number = fields.number(name)
     if number < 1:
@@ -241,7 +245,7 @@ def _given(fields: JsonFields, name: str) -> int:
     return number
 
 
-def _made(path: str, make: Callable[..., _T], **fields: object) -> _T:
+def _construct(path: str, make: Callable[..., _T], **fields: object) -> _T:
     """Calls `make(**fields)`, and turns InvalidMap into a CodecError at `path`."""
     try:
         return make(**fields)
@@ -260,12 +264,12 @@ def _check_format(fields: JsonFields, known: Collection[int]) -> int:
     return found
 
 
-def _pairs(name: str, values: Mapping[Any, object]) -> list[dict[str, object]]:
+def _encode_pairs(name: str, values: Mapping[Any, object]) -> list[dict[str, object]]:
     key, value, _ = _PAIRS[name]
     return [{key: number, value: values[number]} for number in sorted(values)]
 
 
-def _by_number(fields: JsonFields, name: str) -> dict[Any, Any]:
+def _decode_pairs(fields: JsonFields, name: str) -> dict[Any, Any]:
     """Reads the list of pairs `name` into a dict. Raises CodecError on a duplicate key."""
     key, value, read = _PAIRS[name]
     found: dict[int, object] = {}
@@ -291,14 +295,14 @@ _PAIRS: Final[Mapping[str, tuple[str, str, _Reader]]] = {
 }
 """For each command field that is a mapping: the JSON names of key and value, and the reader."""
 _COMMANDS: Final[Mapping[str, tuple[Callable[..., MetaCommand], Mapping[str, _Reader]]]] = {
-    "set_preferred_leaders": (SetPreferredLeaders, {"leaders": _by_number}),
-    "record_lives": (RecordIncarnations, {"lives": _by_number}),
+    "set_preferred_leaders": (SetPreferredLeaders, {"leaders": _decode_pairs}),
+    "record_lives": (RecordIncarnations, {"lives": _decode_pairs}),
     "replace_replica": (
         ReplaceReplica,
         {"node_id": _TEXT, "replica": _NUMBER, "life": _NUMBER},
     ),
     "raise_level": (RaiseLevel, {"level": _NUMBER}),
-    "record_addresses": (RecordAddresses, {"addresses": _by_number}),
+    "record_addresses": (RecordAddresses, {"addresses": _decode_pairs}),
     "add_node": (
         AddNode,
         {"node_id": _TEXT, "address": _TEXT, "life": _NUMBER, "zone": _TEXT, "weight": _NUMBER},

@@ -49,7 +49,7 @@ def decode_record(data: bytes) -> Record:
     return Record(data[HEADER_BYTES:], version, create_revision, mod_revision, expiry_ms)
 
 
-def record_origin(data: bytes) -> tuple[int, int]:
+def version_and_create_revision(data: bytes) -> tuple[int, int]:
     """Returns only the version and the create revision of an encoded record."""
     if len(data) < HEADER_BYTES or data[0] != RECORD_FORMAT:
         raise CodecError(f"{len(data)} bytes are not a record of format {RECORD_FORMAT}")
@@ -64,7 +64,7 @@ def record_expiry_ms(data: bytes) -> int:
     return int(HEADER.unpack_from(data)[4])
 
 
-def is_over(data: bytes, clock_ms: int) -> bool:
+def is_expired(data: bytes, clock_ms: int) -> bool:
     """Returns whether the encoded record has expired at `clock_ms`."""
     return 0 < record_expiry_ms(data) <= clock_ms
 

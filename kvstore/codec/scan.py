@@ -168,7 +168,7 @@ def decode_page(data: bytes) -> Page:
     return Page(keys, records, bool(more), revision, count)
 
 
-def after_prefix(prefix: bytes) -> bytes | None:
+def prefix_end(prefix: bytes) -> bytes | None:
     """Returns the smallest key above all keys that start with `prefix`, or None if none exists."""
     stripped = prefix.rstrip(b"\xff")
     return stripped[:-1] + bytes((stripped[-1] + 1,)) if stripped else None

@@ -34,7 +34,7 @@ from typing import Any, Final
 
 from kvstore.codec.byteslist import CodecError, decode_list, encode_list, u64s
 from kvstore.codec.change import needs_clock
-from kvstore.codec.command import OPERATIONS, TRANSACTION_KINDS, Clock, Command, OperationKind
+from kvstore.codec.command import OPERATIONS, TRANSACTION_KINDS, ClockUsage, Command, OperationKind
 from kvstore.codec.transaction import Transaction, decode_transaction, encode_transaction
 
 STEP_FORMAT: Final = 1
@@ -49,10 +49,10 @@ _COMMIT: Final = Struct("<B16sQII")
 _RESOLVE: Final = Struct("<B16sQI")
 _ABORT: Final = Struct("<B16s")
 _FORGET: Final = Struct("<B16sQ")
-_ANSWER: Final = Struct("<BQI16s")
+_RESULT: Final = Struct("<BQI16s")
 _TXN_STATUS: Final = Struct("<BQII")
 _HOLDER: Final = Struct("<16sQI")
-_NOBODY: Final = bytes(ID_BYTES)
+_NO_ID: Final = bytes(ID_BYTES)
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
@@ -161,7 +161,7 @@ class StepStatus(IntEnum):
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
-class StepAnswer:
+class StepResult:
     """The response to a two-phase commit step.
 
     The meaning of `number` and `rest` depends on `status`.
@@ -171,7 +171,7 @@ class StepAnswer:
     number: int = 0
     writes: int = 0
     """The number of writes: in this partition for a prepare, in all partitions for a commit."""
-    id: bytes = _NOBODY
+    id: bytes = _NO_ID
     rest: bytes = b""
 
     def __init__(
@@ -179,7 +179,7 @@ class StepAnswer:
         status: StepStatus,
         number: int = 0,
         writes: int = 0,
-        id: bytes = _NOBODY,
+        id: bytes = _NO_ID,
         rest: bytes = b"",
     ) -> None:
         self.status = status
@@ -189,10 +189,10 @@ class StepAnswer:
         self.rest = rest
 
 
-def shown_name(name: bytes) -> bytes:
+def public_txn_name(txn_id: bytes) -> bytes:
     """Returns a transaction's public name: a hash of its id, because anyone with the id could end
     the transaction."""
-    return blake2b(name, digest_size=ID_BYTES).digest()
+    return blake2b(txn_id, digest_size=ID_BYTES).digest()
 
 
 @unique
@@ -265,10 +265,10 @@ def encode_prepare(step: Prepare) -> bytes:
 
 def decode_prepare(data: bytes) -> Prepare:
     """Decodes the argument of a PREPARE operation. Raises CodecError."""
-    name, timeout_ms, length = _unpacked(_PREPARE, data)
+    txn_id, timeout_ms, length = _unpack_step(_PREPARE, data)
     end = _PREPARE.size + length
-    transaction = _only_then(data[end:])
-    return Prepare(name, timeout_ms, data[_PREPARE.size : end], transaction)
+    transaction = _decode_without_else(data[end:])
+    return Prepare(txn_id, timeout_ms, data[_PREPARE.size : end], transaction)
 
 
 def encode_commit(step: Commit) -> bytes:
@@ -281,9 +281,9 @@ def encode_commit(step: Commit) -> bytes:
 
 def decode_commit(data: bytes) -> Commit:
     """Decodes the argument of a COMMIT operation. Raises CodecError."""
-    name, ticket, writes, count = _unpacked(_COMMIT, data)
-    intents, keys, end = _places(data, _COMMIT.size, count)
-    return Commit(name, ticket, writes, intents, keys, _only_then(data[end:]))
+    txn_id, ticket, writes, count = _unpack_step(_COMMIT, data)
+    intents, keys, end = _decode_participants(data, _COMMIT.size, count)
+    return Commit(txn_id, ticket, writes, intents, keys, _decode_without_else(data[end:]))
 
 
 def encode_resolve(step: Resolve) -> bytes:
@@ -293,30 +293,30 @@ def encode_resolve(step: Resolve) -> bytes:
 
 def decode_resolve(data: bytes) -> Resolve:
     """Decodes the argument of a RESOLVE operation. Raises CodecError."""
-    return Resolve(*_unpacked(_RESOLVE, data, whole=True))
+    return Resolve(*_unpack_step(_RESOLVE, data, whole=True))
 
 
-def encode_abort(name: bytes) -> bytes:
+def encode_abort(txn_id: bytes) -> bytes:
     """Encodes the argument of an ABORT operation for transaction `txn_id`."""
-    return _ABORT.pack(STEP_FORMAT, name)
+    return _ABORT.pack(STEP_FORMAT, txn_id)
 
 
 def decode_abort(data: bytes) -> bytes:
     """Returns the transaction id in the argument of an ABORT operation. Raises CodecError."""
-    (name,) = _unpacked(_ABORT, data, whole=True)
-    return bytes(name)
+    (txn_id,) = _unpack_step(_ABORT, data, whole=True)
+    return bytes(txn_id)
 
 
-def encode_forget(name: bytes, index: int) -> bytes:
+def encode_forget(txn_id: bytes, index: int) -> bytes:
     """Encodes the argument of a FORGET operation, which deletes the stored outcome of
     transaction `txn_id` that was decided at log `index`."""
-    return _FORGET.pack(STEP_FORMAT, name, index)
+    return _FORGET.pack(STEP_FORMAT, txn_id, index)
 
 
 def decode_forget(data: bytes) -> tuple[bytes, int]:
     """Returns the transaction id and index in a FORGET operation's argument. Raises CodecError."""
-    name, index = _unpacked(_FORGET, data, whole=True)
-    return name, index
+    txn_id, index = _unpack_step(_FORGET, data, whole=True)
+    return txn_id, index
 
 
 def keys_of(command: Command) -> list[bytes]:
@@ -343,23 +343,23 @@ def transaction_in(kind: int, argument: bytes) -> Transaction | None:
 def is_timed_operation(kind: int, argument: bytes) -> bool:
     """Returns whether an operation needs the leader's clock."""
     clock = OPERATIONS[kind].clock
-    if clock is not Clock.BY_ARGUMENT:
-        return clock is Clock.ALWAYS
+    if clock is not ClockUsage.BY_ARGUMENT:
+        return clock is ClockUsage.ALWAYS
     transaction = transaction_in(kind, argument)
     return needs_clock(argument) if transaction is None else transaction.is_timed
 
 
-def encode_step_answer(answer: StepAnswer) -> bytes:
+def encode_step_result(result: StepResult) -> bytes:
     """Encodes the result of a two-phase commit step, to be returned with the results of its
     command."""
-    return _ANSWER.pack(answer.status, answer.number, answer.writes, answer.id) + answer.rest
+    return _RESULT.pack(result.status, result.number, result.writes, result.id) + result.rest
 
 
-def decode_step_answer(data: bytes) -> StepAnswer:
+def decode_step_result(data: bytes) -> StepResult:
     """Decodes the response to a two-phase commit step. Raises CodecError."""
     try:
-        status, number, writes, name = _ANSWER.unpack_from(data)
-        return StepAnswer(StepStatus(status), number, writes, name, data[_ANSWER.size :])
+        status, number, writes, txn_id = _RESULT.unpack_from(data)
+        return StepResult(StepStatus(status), number, writes, txn_id, data[_RESULT.size :])
     except (error, ValueError) as problem:
         raise CodecError(f"a result of {len(data)} bytes is malformed: {problem}") from problem
 
@@ -375,7 +375,7 @@ def decode_txn_status(data: bytes) -> TxnStatus:
     """Decodes a transaction status. Raises CodecError."""
     try:
         kind, index, writes, count = _TXN_STATUS.unpack_from(data)
-        intents, keys, end = _places(data, _TXN_STATUS.size, count)
+        intents, keys, end = _decode_participants(data, _TXN_STATUS.size, count)
         if end != len(data):
             raise CodecError("a status is followed by more bytes")
         return TxnStatus(TxnStatusKind(kind), index, writes, intents, keys)
@@ -383,10 +383,10 @@ def decode_txn_status(data: bytes) -> TxnStatus:
         raise CodecError(f"a status of {len(data)} bytes is malformed: {problem}") from problem
 
 
-def _unpacked(form: Struct, data: bytes, *, whole: bool = False) -> tuple[Any, ...]:
+def _unpack_step(layout: Struct, data: bytes, *, whole: bool = False) -> tuple[Any, ...]:
     """Checks the format byte and returns the fields after it. `whole` forbids trailing bytes."""
     try:
-        number, *fields = form.unpack(data) if whole else form.unpack_from(data)
+        number, *fields = layout.unpack(data) if whole else layout.unpack_from(data)
     except error as problem:
         raise CodecError(f"a step of {len(data)} bytes is malformed: {problem}") from problem
     if number != STEP_FORMAT:
@@ -394,7 +394,9 @@ def _unpacked(form: Struct, data: bytes, *, whole: bool = False) -> tuple[Any, .
     return tuple(fields)
 
 
-def _places(data: bytes, at: int, count: int) -> tuple[Sequence[int], list[bytes], int]:
+def _decode_participants(
+    data: bytes, at: int, count: int
+) -> tuple[Sequence[int], list[bytes], int]:
     """Decodes the `count` prepared partitions of a transaction, starting at offset `at`.
 
     Returns the log index of each prepare, a key that locates each partition, and the end offset.
@@ -407,7 +409,7 @@ def _places(data: bytes, at: int, count: int) -> tuple[Sequence[int], list[bytes
     return u64s(count).unpack_from(data, at), keys, end
 
 
-def _only_then(data: bytes) -> Transaction:
+def _decode_without_else(data: bytes) -> Transaction:
     transaction = decode_transaction(data)
     if transaction.otherwise.kinds:
         raise CodecError("a step has no operations for when its comparisons do not hold")

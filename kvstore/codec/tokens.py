@@ -92,13 +92,13 @@ def encode_cursor(cursor: Cursor) -> str:
     header = _HEADER.pack(number, _REVERSE if cursor.reverse else 0)
     body = header + encode_optional_list(fields)
     if cursor.view:
-        body += _VIEW.pack(cursor.view, len(cursor.revisions)) + _pairs(cursor.revisions)
-    return _seal(body)
+        body += _VIEW.pack(cursor.view, len(cursor.revisions)) + _encode_pairs(cursor.revisions)
+    return _encode_text(body)
 
 
 def decode_cursor(text: str) -> Cursor:
     """Decodes a scan cursor. Raises a CodecError that says what is wrong with `text`."""
-    body = _unseal(text, "cursor", CURSOR_CHARACTERS_MAX)
+    body = _decode_text(text, "cursor", CURSOR_CHARACTERS_MAX)
     number, flags = _HEADER.unpack_from(body)
     if number == WATCH_CURSOR_FORMAT:
         raise CodecError("it is a watch cursor, which only `watch` accepts")
@@ -109,7 +109,7 @@ def decode_cursor(text: str) -> Cursor:
     try:
         if number == PINNED_CURSOR_FORMAT:
             view, count = _VIEW.unpack_from(body, position)
-            revisions = _pairs_of(body[position + _VIEW.size :], count)
+            revisions = _decode_pairs(body[position + _VIEW.size :], count)
         elif position != len(body):
             raise ValueError("more bytes follow")
         cluster_id, start, end, last = fields
@@ -127,12 +127,14 @@ def encode_watch_cursor(cursor: WatchCursor) -> str:
     fields = (cursor.cluster_id.encode(), cursor.start, cursor.end, cursor.covered)
     header = _HEADER.pack(WATCH_CURSOR_FORMAT, 0)
     count = _U32.pack(len(cursor.revisions))
-    return _seal(header + encode_optional_list(fields) + count + _pairs(cursor.revisions))
+    return _encode_text(
+        header + encode_optional_list(fields) + count + _encode_pairs(cursor.revisions)
+    )
 
 
 def decode_watch_cursor(text: str) -> WatchCursor:
     """Decodes a watch cursor. Raises a CodecError that says what is wrong with `text`."""
-    body = _unseal(text, "cursor", CURSOR_CHARACTERS_MAX)
+    body = _decode_text(text, "cursor", CURSOR_CHARACTERS_MAX)
     number, flags = _HEADER.unpack_from(body)
     if number in (CURSOR_FORMAT, PINNED_CURSOR_FORMAT):
         raise CodecError("it is a scan cursor, which only `scan` accepts")
@@ -141,7 +143,7 @@ def decode_watch_cursor(text: str) -> WatchCursor:
     fields, position = decode_optional_list(body, _HEADER.size)
     try:
         (count,) = _U32.unpack_from(body, position)
-        revisions = _pairs_of(body[position + _U32.size :], count)
+        revisions = _decode_pairs(body[position + _U32.size :], count)
         cluster_id, start, end, covered = fields
         if not cluster_id or start is None or not revisions:
             raise ValueError("a field is missing")
@@ -155,43 +157,43 @@ def encode_session_token(cluster_id: str, indexes: Mapping[int, int]) -> str:
     `cluster_id` may be empty if `indexes` is empty."""
     name = cluster_id.encode()
     header = _HEADER.pack(TOKEN_FORMAT, len(name))
-    return _seal(header + name + _U32.pack(len(indexes)) + _pairs(indexes))
+    return _encode_text(header + name + _U32.pack(len(indexes)) + _encode_pairs(indexes))
 
 
 def decode_session_token(token: str) -> tuple[str, dict[int, int]]:
     """Returns a token's cluster id and its log index for each partition. Raises CodecError."""
-    body = _unseal(token, "token", TOKEN_CHARS_MAX)
+    body = _decode_text(token, "token", TOKEN_CHARS_MAX)
     token_format, length = _HEADER.unpack_from(body)
     if token_format != TOKEN_FORMAT:
         raise CodecError(f"it is of format {token_format}, which this version does not know")
     count_at = _HEADER.size + length
     try:
         (count,) = _U32.unpack_from(body, count_at)
-        return body[_HEADER.size : count_at].decode(), _pairs_of(
+        return body[_HEADER.size : count_at].decode(), _decode_pairs(
             body[count_at + _U32.size :], count
         )
     except (error, ValueError) as problem:
         raise CodecError("it does not follow its format") from problem
 
 
-def _pairs(numbers: Mapping[int, int]) -> bytes:
+def _encode_pairs(numbers: Mapping[int, int]) -> bytes:
     """Encodes (partition, number) pairs, sorted by partition."""
     return b"".join([_PAIR.pack(*each) for each in sorted(numbers.items())])
 
 
-def _pairs_of(data: bytes, count: int) -> dict[int, int]:
+def _decode_pairs(data: bytes, count: int) -> dict[int, int]:
     numbers = dict(_PAIR.iter_unpack(data))
     if len(numbers) != count:
         raise ValueError(f"{len(numbers)} partitions, not {count}")
     return numbers
 
 
-def _seal(body: bytes) -> str:
+def _encode_text(body: bytes) -> str:
     data = body + _U32.pack(google_crc32c.value(body))
     return base64.urlsafe_b64encode(data).rstrip(b"=").decode("ascii")
 
 
-def _unseal(text: str, kind: str, characters_max: int) -> bytes:
+def _decode_text(text: str, kind: str, characters_max: int) -> bytes:
     """Decodes the base64 `text`, verifies its checksum, and returns its body, which has at least
     a header. Raises a CodecError that calls the text a `kind`, such as "cursor"."""
     if len(text) > characters_max:

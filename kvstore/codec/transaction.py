@@ -53,7 +53,7 @@ _COMPARISON: Final = Struct("<BBH")
 _U16: Final = Struct("<H")
 _U32: Final = Struct("<I")
 _U64: Final = Struct("<Q")
-_ANSWER: Final = Struct("<BH")
+_RESULT: Final = Struct("<BH")
 _KINDS: Final = bytes(
     (OperationKind.PUT, OperationKind.DELETE, OperationKind.CHANGE, OperationKind.GET)
 )
@@ -113,9 +113,9 @@ class Comparison:
 
     def holds_for(self, record: Record | None) -> bool:
         """Returns whether the comparison holds for `record`, which is None if the key is absent."""
-        theirs = self.operand
+        expected = self.operand
         if self.subject is Subject.VALUE:
-            mine = b"" if record is None else record.value
+            actual = b"" if record is None else record.value
         else:
             number = 0
             if record is not None:
@@ -125,12 +125,12 @@ class Comparison:
                     Subject.MOD_REVISION: record.mod_revision,
                 }[self.subject]
             # Big-endian numbers of equal length compare like their bytes.
-            mine, theirs = number.to_bytes(8, "big"), theirs[::-1]
+            actual, expected = number.to_bytes(8, "big"), expected[::-1]
         if self.relation is Relation.EQUAL:
-            return mine == theirs
+            return actual == expected
         if self.relation is Relation.NOT_EQUAL:
-            return mine != theirs
-        return mine < theirs if self.relation is Relation.LESS else mine > theirs
+            return actual != expected
+        return actual < expected if self.relation is Relation.LESS else actual > expected
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
@@ -192,7 +192,7 @@ class Transaction:
 
 
 @dataclass(frozen=True, slots=True)
-class TransactionAnswer:
+class BranchResult:
     """The result of a single-partition transaction: which branch ran, and its encoded results."""
 
     branch: Branch
@@ -327,18 +327,18 @@ def _check_count(count: int) -> None:
         raise CodecError(f"{count} operations in a transaction; the limit is {OPERATIONS_MAX}")
 
 
-def encode_transaction_answer(answer: TransactionAnswer) -> bytes:
+def encode_branch_result(result: BranchResult) -> bytes:
     """Encodes a transaction's result, to be returned with the results of its command."""
-    return _ANSWER.pack(answer.branch, answer.position) + answer.body
+    return _RESULT.pack(result.branch, result.position) + result.body
 
 
 _FAILED: Final = bytes((Branch.FAILED,))
-_TO_REPEAT: Final = {bytes((each,)): each for each in (ChangeStatus.BUSY, ChangeStatus.HELD)}
-MAY_REPEAT: Final = frozenset((_FAILED, *_TO_REPEAT))
+_RETRY_STATUSES: Final = {bytes((each,)): each for each in (ChangeStatus.BUSY, ChangeStatus.HELD)}
+RETRY_FIRST_BYTES: Final = frozenset((_FAILED, *_RETRY_STATUSES))
 """The possible first bytes of a detailed result for which `retry_reason` is not None."""
 
 
-def why_repeat(kind: int, extra: bytes) -> ChangeStatus | None:
+def retry_reason(kind: int, extra: bytes) -> ChangeStatus | None:
     """Returns why an operation did nothing and should be retried, or None if no retry is needed.
 
     `extra` is the operation's encoded result. The reason is BUSY (its command had already rewritten
@@ -348,14 +348,14 @@ def why_repeat(kind: int, extra: bytes) -> ChangeStatus | None:
     if kind == OperationKind.TRANSACTION:
         if extra[:1] != _FAILED:
             return None
-        extra = extra[_ANSWER.size :]
-    return _TO_REPEAT.get(extra[:1])
+        extra = extra[_RESULT.size :]
+    return _RETRY_STATUSES.get(extra[:1])
 
 
-def decode_transaction_answer(data: bytes) -> TransactionAnswer:
+def decode_branch_result(data: bytes) -> BranchResult:
     """Decodes the result of a transaction. Raises CodecError."""
     try:
-        branch, position = _ANSWER.unpack_from(data)
-        return TransactionAnswer(Branch(branch), position, data[_ANSWER.size :])
+        branch, position = _RESULT.unpack_from(data)
+        return BranchResult(Branch(branch), position, data[_RESULT.size :])
     except (error, ValueError) as problem:
         raise CodecError(f"a result of {len(data)} bytes is malformed: {problem}") from problem

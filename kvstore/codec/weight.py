@@ -11,19 +11,19 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from kvstore.codec.change import ChangeAnswer, ChangeStatus, encode_answer
+from kvstore.codec.change import ChangeResult, ChangeStatus, encode_change_result
 from kvstore.codec.command import TRANSACTION_KINDS, Command, OperationKind
 from kvstore.codec.limits import SECTION_OPERATIONS_MAX
 from kvstore.codec.steps import (
-    StepAnswer,
+    StepResult,
     StepStatus,
-    encode_step_answer,
+    encode_step_result,
     transaction_in,
 )
 from kvstore.codec.transaction import (
     Branch,
-    TransactionAnswer,
-    encode_transaction_answer,
+    BranchResult,
+    encode_branch_result,
 )
 
 COMPLEX_WEIGHT_MAX: Final = 4096
@@ -83,22 +83,22 @@ def postpone_complex(command: Command, first: int) -> list[int]:
     """
     kinds = bytearray(command.kinds)
     staying = list(range(first))
-    for place in range(first, len(kinds)):
-        if kinds[place] in _COMPLEX:
-            command.keys[place], command.arguments[place] = b"", bytes((kinds[place],))
-            kinds[place] = OperationKind.POSTPONE
+    for position in range(first, len(kinds)):
+        if kinds[position] in _COMPLEX:
+            command.keys[position], command.arguments[position] = b"", bytes((kinds[position],))
+            kinds[position] = OperationKind.POSTPONE
         else:
-            staying.append(place)
+            staying.append(position)
     command.kinds = bytes(kinds)
     return staying
 
 
-def postponed_answer(argument: bytes) -> bytes:
+def postponed_result(argument: bytes) -> bytes:
     """Returns the response that makes a client resend a postponed operation: BUSY for a change or
     transaction, and FULL for a two-phase commit step."""
-    busy = encode_answer(ChangeAnswer(ChangeStatus.BUSY))
+    busy = encode_change_result(ChangeResult(ChangeStatus.BUSY))
     if argument[0] == OperationKind.CHANGE:
         return busy
     if argument[0] == OperationKind.TRANSACTION:
-        return encode_transaction_answer(TransactionAnswer(Branch.FAILED, 0, busy))
-    return encode_step_answer(StepAnswer(StepStatus.FULL))
+        return encode_branch_result(BranchResult(Branch.FAILED, 0, busy))
+    return encode_step_result(StepResult(StepStatus.FULL))

@@ -15,9 +15,9 @@ from kvstore.commitlog.log_format import (
 from kvstore.commitlog.log_reader import RecordVisitor
 from kvstore.commitlog.log_writer import SegmentWriter
 from kvstore.commitlog.options import CommitLogOptions
-from kvstore.commitlog.recovery import Cut, Recovered, RecoveryReport, recover
+from kvstore.commitlog.recovery import RecoveredLog, RecoveryReport, TornTail, recover
 from kvstore.commitlog.segment_files import SegmentFiles
-from kvstore.commitlog.segment_store import SegmentStore, Size
+from kvstore.commitlog.segment_store import SegmentSize, SegmentStore
 from kvstore.commitlog.sync_mark import SyncMark, read_mark
 from kvstore.errors import (
     CorruptionError,
@@ -28,17 +28,17 @@ from kvstore.errors import (
     ResourceExhausted,
 )
 from kvstore.system.environment import FileSystem
-from kvstore.system.file_errors import Shortage, advice
+from kvstore.system.file_errors import Shortage, advice_for
 
 __all__ = [
     "CommitLog",
     "CommitLogFailed",
     "CommitLogOptions",
-    "Cut",
     "LogPosition",
     "LogRecord",
     "RecordVisitor",
     "RecoveryReport",
+    "TornTail",
 ]
 
 
@@ -110,7 +110,7 @@ class CommitLog:
         log = cls(files, folder, options)
 
         def visit_and_keep(record: LogRecord, position: LogPosition) -> None:
-            log._keep(record)
+            log._track_sticky(record)
             visit(record, position)
 
         synced = read_mark(files, folder)
@@ -119,13 +119,13 @@ class CommitLog:
             raise CorruptionError(f"{folder}: the commit log is gone: no segment is there")
         try:
             if recovered is not None:
-                log._go_on(files, recovered)
-            log._store.tidy()
+                log._resume(files, recovered)
+            log._store.clean_up_files()
             if recovered is None:
                 log._begin_segment(0)
             # Create the mark only after a segment: a mark alone means that segments were lost.
             log._mark = SyncMark(files, folder)
-            log._mark.note(log._next_batch - 1)
+            log._mark.record(log._next_batch - 1)
         except BaseException:
             log._close_files()
             raise
@@ -147,7 +147,7 @@ class CommitLog:
         return int(self._store.has_spare)
 
     @property
-    def has_room(self) -> bool:
+    def has_space(self) -> bool:
         """Whether a file is ready for the next segment, or none will be needed soon. If False,
         space is nearly exhausted, and the rest of the active segment is for essential writes."""
         writer = self._writer
@@ -198,7 +198,7 @@ class CommitLog:
             raise self._fail(problem) from problem
         self.shortage = ""
         for record in records:
-            self._keep(record)
+            self._track_sticky(record)
         return positions
 
     def read(self, position: LogPosition) -> bytes:
@@ -233,7 +233,7 @@ class CommitLog:
         """
         self._store.release(before)
 
-    def let_go(self) -> None:
+    def reclaim_space(self) -> None:
         """Frees the space of released segments now, instead of when the active segment is full, by
         starting a new segment in a spare file or a small new file.
 
@@ -243,13 +243,13 @@ class CommitLog:
         if self._failure is not None or self._writer is None or not self._store.can_release:
             return
         try:
-            self._make_segment(0, Size.LEAST)
+            self._make_segment(0, SegmentSize.MINIMAL)
         except ResourceExhausted:
             return
         except OSError as problem:
             raise self._fail(problem) from problem
 
-    def prepare(self) -> None:
+    def preallocate(self) -> None:
         """Preallocates a file for the next segment once the active segment is half full.
 
         The appending thread should call this when idle; otherwise a later append does the work.
@@ -260,7 +260,7 @@ class CommitLog:
         if self._failure is not None or writer is None or 2 * writer.end < writer.capacity:
             return
         try:
-            self._store.prepare()
+            self._store.preallocate()
         except ResourceExhausted as refused:
             self.shortage = _shortage_in(refused)
         except OSError as problem:
@@ -301,26 +301,26 @@ class CommitLog:
         try:
             positions = writer.append(records, self._next_batch)
         except ResourceExhausted:
-            self._store.resized(writer.header.segment, writer.size)
+            self._store.record_size(writer.header.segment, writer.size)
             raise
         self._next_batch += 1
         writer.sync()
-        self._note_synced()
+        self._update_sync_mark()
         self.syncs += 1
         self.bytes_written += size
         return positions
 
-    def _note_synced(self) -> None:
+    def _update_sync_mark(self) -> None:
         """Records in the sync mark file that all appended batches are on stable storage."""
         if self._mark is not None:
-            self._mark.note(self._next_batch - 1)
+            self._mark.record(self._next_batch - 1)
 
     def _active(self) -> SegmentWriter:
         if self._writer is None:
             raise CommitLogFailed("the commit log has no segment to write to")
         return self._writer
 
-    def _keep(self, record: LogRecord) -> None:
+    def _track_sticky(self, record: LogRecord) -> None:
         """Remembers `record` for repetition in each new segment, if its kind is sticky. An empty
         payload clears the remembered record instead."""
         if record.kind not in self._options.sticky_kinds:
@@ -338,19 +338,19 @@ class CommitLog:
             if self._store.can_release:
                 # A minimal segment may fit where a full one does not, and it frees released
                 # segments.
-                self._make_segment(0, Size.LEAST)
+                self._make_segment(0, SegmentSize.MINIMAL)
                 with contextlib.suppress(ResourceExhausted):
                     self._make_segment(needed)
                     return
-            if not self._store.may_be_short(list(self._sticky.values()), needed):
+            if not self._store.is_short_smaller(list(self._sticky.values()), needed):
                 raise
             # Use a short segment, so that votes and compaction records can be written while any
             # space remains.
-            self._make_segment(needed, Size.SHORT)
+            self._make_segment(needed, SegmentSize.SHORT)
 
-    def _make_segment(self, needed: int, size: Size = Size.PLAIN) -> None:
+    def _make_segment(self, needed: int, size: SegmentSize = SegmentSize.REGULAR) -> None:
         checkpoint = list(self._sticky.values())
-        writer = self._store.make(self._next_batch, checkpoint, needed, size)
+        writer = self._store.create_segment(self._next_batch, checkpoint, needed, size)
         previous, self._writer = self._writer, writer
         if previous is not None:
             try:
@@ -359,13 +359,13 @@ class CommitLog:
                 previous.close()
         if checkpoint:
             self._next_batch += 1
-            self._note_synced()
+            self._update_sync_mark()
         self.syncs += 1
         for segment in self._store.released():
-            self._readers.forget(segment)
+            self._readers.close_segment(segment)
         self._store.drop_released()
 
-    def _go_on(self, files: FileSystem, recovered: Recovered) -> None:
+    def _resume(self, files: FileSystem, recovered: RecoveredLog) -> None:
         """Makes the recovered data durable, and positions the log after it.
 
         If torn or stale bytes follow the last batch, the next batch starts a new segment. That
@@ -380,11 +380,11 @@ class CommitLog:
         file = files.open(self._readers.path(header.segment))
         writer = SegmentWriter(file, header, recovered.last.end, file.size())
         self._writer = writer
-        writer.rewrite(recovered.last.last_begins)
+        writer.rewrite(recovered.last.last_batch_offset)
         self.syncs += 1
         if not recovered.tail.is_blank:
-            writer.cut()
-            self._store.resized(header.segment, writer.size)
+            writer.truncate()
+            self._store.record_size(header.segment, writer.size)
         elif header.payload_bytes_max < self._options.payload_bytes_max:
             # The segment's header has a lower record size limit than now applies, so end it here.
             writer.capacity = writer.end
@@ -393,7 +393,7 @@ class CommitLog:
         """Marks the log as permanently failed, and returns the exception to raise."""
         self._failure = problem
         return CommitLogFailed(
-            f"a write to the commit log in {self._folder} failed: {problem}{advice(problem)}"
+            f"a write to the commit log in {self._folder} failed: {problem}{advice_for(problem)}"
         )
 
     def _close_files(self) -> None:

@@ -37,7 +37,7 @@ _ZEROS: Final = bytes(_CHUNK_BYTES + FRAME_HEADER_BYTES)
 
 
 @dataclass(frozen=True, slots=True)
-class Walk:
+class SegmentScan:
     """The result of reading the complete batches of a segment."""
 
     end: int
@@ -47,18 +47,18 @@ class Walk:
     next_batch: int
     """The number of the batch that was expected at `end`."""
     records: int
-    last_begins: int
+    last_batch_offset: int
     """The offset of the last complete batch, for which no later batch proves that it was synced."""
     is_sealed: bool
     """Whether there is a seal at `end`, which means that the log continues in the next segment."""
 
 
 @dataclass(frozen=True, slots=True)
-class Tail:
+class SegmentTail:
     """What a segment contains after its last complete batch: zeros, a torn write, or evidence of
     corruption."""
 
-    proof: int | None
+    sync_proof_offset: int | None
     """The offset of a frame that proves that the missing batch was synced, if there is one."""
     bytes_torn: int
     """The number of bytes written after the last complete batch. In a recycled segment, only intact
@@ -78,16 +78,16 @@ class SegmentReader:
         self._buffer = b""
         self._base = 0
 
-    def walk(self, visit: RecordVisitor, until: int | None) -> Walk:
+    def scan(self, visit: RecordVisitor, until: int | None) -> SegmentScan:
         """Passes the records of complete batches to `visit`, in order.
 
         Stops at the first unreadable batch or seal, or before batch number `until`, which is the
         first batch of the next segment.
         """
         expected = self._header.first_batch
-        offset = last_begins = end = SEGMENT_HEADER_BYTES
+        offset = last_batch_offset = end = SEGMENT_HEADER_BYTES
         count = 0
-        held: list[tuple[LogRecord, LogPosition]] = []
+        pending: list[tuple[LogRecord, LogPosition]] = []
         remaining: int | None = None
         is_sealed = False
         while until is None or expected < until:
@@ -99,45 +99,45 @@ class SegmentReader:
                 is_sealed = True
                 break
             position = LogPosition(self._header.segment, offset, header.length)
-            held.append((LogRecord(header.group, header.kind, payload), position))
+            pending.append((LogRecord(header.group, header.kind, payload), position))
             offset += frame_bytes(header.length)
             remaining = header.remaining
             if remaining:
                 continue
-            for record, where in held:
+            for record, where in pending:
                 visit(record, where)
-            count += len(held)
-            held.clear()
+            count += len(pending)
+            pending.clear()
             remaining = None
             expected += 1
-            last_begins, end = end, offset
-        return Walk(end, offset, expected, count, last_begins, is_sealed)
+            last_batch_offset, end = end, offset
+        return SegmentScan(end, offset, expected, count, last_batch_offset, is_sealed)
 
-    def tail(self, walk: Walk) -> Tail:
+    def inspect_tail(self, scan: SegmentScan) -> SegmentTail:
         """Examines the bytes after the last complete batch, to tell a torn write from corruption.
 
         Lengths there cannot be trusted, so every multiple of 8 is considered as a frame start.
         """
-        missing = walk.next_batch
-        last_used = last_framed = walk.end
-        for base in range(walk.end, self._size, _CHUNK_BYTES):
+        missing = scan.next_batch
+        last_used = last_framed = scan.end
+        for base in range(scan.end, self._size, _CHUNK_BYTES):
             chunk = self._file.pread(_CHUNK_BYTES + FRAME_HEADER_BYTES, base)
             if chunk == _ZEROS[: len(chunk)]:
                 continue
             last_used = base + len(chunk.rstrip(b"\0"))
-            for offset, header in self._frames_from(chunk, base, walk):
+            for offset, header in self._frames_from(chunk, base, scan):
                 last_framed = max(last_framed, offset + FRAME_HEADER_BYTES + header.length)
                 if header.batch > missing:
-                    return Tail(offset, last_used - walk.end, is_blank=False)
+                    return SegmentTail(offset, last_used - scan.end, is_blank=False)
         if self._header.is_recycled:
             # The last frame may be incomplete, and the file may end in the last batch's padding.
-            last_written = max(min(last_framed, self._size), walk.end)
+            last_written = max(min(last_framed, self._size), scan.end)
         else:
             last_written = last_used
-        return Tail(None, last_written - walk.end, is_blank=last_used == walk.end)
+        return SegmentTail(None, last_written - scan.end, is_blank=last_used == scan.end)
 
     def _frames_from(
-        self, chunk: bytes, base: int, walk: Walk
+        self, chunk: bytes, base: int, scan: SegmentScan
     ) -> Iterator[tuple[int, FrameHeader]]:
         """Yields the offset and header of each frame in `chunk` that belongs to the first
         unreadable batch or a later one. `chunk` was read at offset `base`.
@@ -145,10 +145,10 @@ class SegmentReader:
         The numbers of those batches lie in a narrow range, since a batch takes at least one frame
         header. Searching for such numbers first rules out all but a handful of offsets.
         """
-        missing = walk.next_batch
-        highest = missing + (self._size - walk.end) // FRAME_HEADER_BYTES
-        for place in words_between(chunk, missing, highest):
-            at = place - FRAME_BATCH_OFFSET
+        missing = scan.next_batch
+        highest = missing + (self._size - scan.end) // FRAME_HEADER_BYTES
+        for index in find_u64s_in_range(chunk, missing, highest):
+            at = index - FRAME_BATCH_OFFSET
             header = decode_frame_header(self._seed, chunk, at, base + at) if at >= 0 else None
             if header is not None:
                 yield base + at, header
@@ -183,7 +183,7 @@ class SegmentReader:
         return self._buffer[start : start + length]
 
 
-def words_between(data: bytes, low: int, high: int) -> Iterator[int]:
+def find_u64s_in_range(data: bytes, low: int, high: int) -> Iterator[int]:
     """Yields, in order, the 8-aligned offsets in `data` of little-endian u64s in [low, high].
 
     Filters one byte position of all words at a time, using `translate` and big integers, because a
@@ -198,9 +198,9 @@ def words_between(data: bytes, low: int, high: int) -> Iterator[int]:
             for value in range(first, last + 1):
                 table[value & 255] = 1
             hits &= int.from_bytes(data[byte : 8 * count : 8].translate(table))
-    places = hits.to_bytes(count)
-    place = places.find(1)
-    while place >= 0:
-        if low <= _U64.unpack_from(data, 8 * place)[0] <= high:
-            yield 8 * place
-        place = places.find(1, place + 1)
+    matches = hits.to_bytes(count)
+    index = matches.find(1)
+    while index >= 0:
+        if low <= _U64.unpack_from(data, 8 * index)[0] <= high:
+            yield 8 * index
+        index = matches.find(1, index + 1)

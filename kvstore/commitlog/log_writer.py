@@ -24,7 +24,7 @@ from kvstore.commitlog.log_format import (
     frame_bytes,
 )
 from kvstore.system.environment import File, FileSystem
-from kvstore.system.file_errors import refusal
+from kvstore.system.file_errors import retryable_error
 
 _JOIN_BYTES_MAX: Final = 1 << 20
 """Up to this size, joining a batch's parts is cheaper than a vectored write of small pieces."""
@@ -71,10 +71,12 @@ class SegmentWriter:
             self._file.pwritev(parts, self.end)
         except OSError as problem:
             size, segment = end - self.end, self.header.segment
-            refused = refusal(problem, f"{size} bytes in segment {segment} of the commit log")
+            refused = retryable_error(
+                problem, f"{size} bytes in segment {segment} of the commit log"
+            )
             if refused is None:
                 raise
-            self.cut()
+            self.truncate()
             raise refused from problem
         self.end = end
         return positions
@@ -95,7 +97,7 @@ class SegmentWriter:
             self._file.pwritev((data,), offset)
         self._file.sync()
 
-    def cut(self) -> None:
+    def truncate(self) -> None:
         """Truncates the segment after its last batch, leaving only zeroed space for the
         end-of-segment frame. No further batch fits."""
         self._file.truncate(self.end)
@@ -135,7 +137,7 @@ def make_spare(files: FileSystem, path: str, size: int) -> Spare:
     return Spare(path, size, is_blank=True)
 
 
-def fill_spare(
+def initialize_segment(
     files: FileSystem, spare: Spare, header: SegmentHeader, checkpoint: Sequence[LogRecord]
 ) -> SegmentWriter:
     """Writes and syncs the start of a new segment in the preallocated file `spare`, and returns its

@@ -16,7 +16,7 @@ from kvstore.commitlog.log_format import (
 )
 from kvstore.errors import CorruptionError
 from kvstore.system.environment import File, FileSystem
-from kvstore.system.file_errors import Trouble, trouble_of
+from kvstore.system.file_errors import FileErrorKind, classify_error
 
 
 def size_of(files: FileSystem, path: str) -> int:
@@ -51,7 +51,7 @@ class SegmentFiles:
                 raise OSError("the log is closed")
             file = self._open.get(segment)
             if file is None:
-                file = self._open[segment] = self._opened(segment)
+                file = self._open[segment] = self._open_segment(segment)
                 if len(self._open) > self._open_max:
                     self._close_oldest()
             else:
@@ -70,13 +70,13 @@ class SegmentFiles:
             )
         return payload
 
-    def _opened(self, segment: int) -> File:
+    def _open_segment(self, segment: int) -> File:
         """Opens the file of `segment`, closing others if the process is out of file descriptors."""
         while True:
             try:
                 return self._files.open(self.path(segment))
             except OSError as problem:
-                if trouble_of(problem) is not Trouble.SHORTAGE or not self._open:
+                if classify_error(problem) is not FileErrorKind.SHORTAGE or not self._open:
                     raise
                 self._close_oldest()
 
@@ -84,7 +84,7 @@ class SegmentFiles:
         _segment, unused = self._open.popitem(last=False)
         unused.close()
 
-    def forget(self, segment: int) -> None:
+    def close_segment(self, segment: int) -> None:
         """Closes `segment`, whose file may be about to be recycled."""
         with self._lock:
             file = self._open.pop(segment, None)

@@ -18,16 +18,16 @@ from kvstore.commitlog.log_format import ALIGNMENT, LogRecord, SegmentHeader
 from kvstore.commitlog.log_writer import (
     SegmentWriter,
     Spare,
-    fill_spare,
+    initialize_segment,
     make_spare,
     segment_capacity,
 )
 from kvstore.commitlog.options import CommitLogOptions
-from kvstore.commitlog.recovery import Recovered
+from kvstore.commitlog.recovery import RecoveredLog
 from kvstore.commitlog.segment_files import size_of
 from kvstore.errors import InvariantViolation, ResourceExhausted
 from kvstore.system.environment import FileSystem
-from kvstore.system.file_errors import refusal
+from kvstore.system.file_errors import retryable_error
 
 _SHORT_SEGMENT_BYTES: Final = 64 << 10
 """The space after the first batch in a short segment, which is used when disk space is low."""
@@ -37,14 +37,14 @@ _FIRST_SEGMENT_BYTES: Final = 8 << 20
 
 
 @unique
-class Size(Enum):
+class SegmentSize(Enum):
     """The size class of a new segment."""
 
-    PLAIN = auto()
+    REGULAR = auto()
     """The configured size, or larger if the batch needs it."""
     SHORT = auto()
     """Space for the batch and a little more. Used when a REGULAR segment does not fit."""
-    LEAST = auto()
+    MINIMAL = auto()
     """As small as possible, and exempt from the disk usage limit. Used to drop released
     segments."""
 
@@ -59,7 +59,7 @@ class SegmentStore:
         self._files = files
         self._folder = folder
         self._options = options
-        self._plain_bytes = options.segment_bytes + -options.segment_bytes % ALIGNMENT
+        self._regular_bytes = options.segment_bytes + -options.segment_bytes % ALIGNMENT
         self._sizes: dict[int, int] = {}
         self._spare: Spare | None = None
         self.headers: dict[int, SegmentHeader] = {}
@@ -86,11 +86,11 @@ class SegmentStore:
         created."""
         return min(self.headers, default=self.oldest_needed) < self.oldest_needed
 
-    def may_be_short(self, checkpoint: Sequence[LogRecord], batch_bytes: int) -> bool:
+    def is_short_smaller(self, checkpoint: Sequence[LogRecord], batch_bytes: int) -> bool:
         """Returns whether a segment sized just for this batch (SHORT) is smaller than a regular
         one."""
         capacity = segment_capacity(checkpoint, batch_bytes)
-        return capacity + _SHORT_SEGMENT_BYTES < self._plain_bytes
+        return capacity + _SHORT_SEGMENT_BYTES < self._regular_bytes
 
     def release(self, before: int) -> None:
         """Marks the segments below `before` to be dropped when the next segment is created."""
@@ -106,8 +106,8 @@ class SegmentStore:
 
     # Creating segments
 
-    def make(
-        self, first_batch: int, checkpoint: Sequence[LogRecord], batch_bytes: int, size: Size
+    def create_segment(
+        self, first_batch: int, checkpoint: Sequence[LogRecord], batch_bytes: int, size: SegmentSize
     ) -> SegmentWriter:
         """Creates the next segment, with space for a batch of `batch_bytes` after `checkpoint`.
 
@@ -116,13 +116,13 @@ class SegmentStore:
         """
         number = self.last + 1
         capacity = segment_capacity(checkpoint, batch_bytes)
-        if size is Size.SHORT:
+        if size is SegmentSize.SHORT:
             capacity += _SHORT_SEGMENT_BYTES
-        elif size is Size.PLAIN:
-            most = _FIRST_SEGMENT_BYTES if number == 1 else self._plain_bytes
-            capacity = max(capacity, min(most, self._plain_bytes))
-        if size is not Size.LEAST:
-            self._check_bound(capacity)
+        elif size is SegmentSize.REGULAR:
+            bytes_max = _FIRST_SEGMENT_BYTES if number == 1 else self._regular_bytes
+            capacity = max(capacity, min(bytes_max, self._regular_bytes))
+        if size is not SegmentSize.MINIMAL:
+            self._check_disk_limit(capacity)
         spare = self._take_spare(capacity) or self._reserve(capacity)
         lengths = [len(record.payload) for record in checkpoint]
         header = SegmentHeader(
@@ -135,7 +135,7 @@ class SegmentStore:
             is_recycled=not spare.is_blank,
         )
         with self._removed_on_failure(spare.path, capacity):
-            writer = fill_spare(self._files, spare, header, checkpoint)
+            writer = initialize_segment(self._files, spare, header, checkpoint)
         try:
             with self._removed_on_failure(spare.path, capacity):
                 self._files.rename(spare.path, self.path(segment_name(number)))
@@ -148,11 +148,11 @@ class SegmentStore:
         self.bytes_on_disk += spare.size
         return writer
 
-    def prepare(self) -> None:
+    def preallocate(self) -> None:
         """Preallocates a spare file for the next segment, unless there is one or the disk usage
         limit forbids it. Raises ResourceExhausted if the disk is full, or OSError if it fails."""
         if self._wants_spare():
-            self._add_spare(self._reserve(self._plain_bytes))
+            self._add_spare(self._reserve(self._regular_bytes))
 
     def released(self) -> list[int]:
         """Returns the segments that are no longer part of the log, according to the newest segment
@@ -174,18 +174,18 @@ class SegmentStore:
 
     # Startup
 
-    def adopt(self, recovered: Recovered) -> None:
+    def adopt(self, recovered: RecoveredLog) -> None:
         """Initializes the segment list and disk usage from the segments that recovery found."""
         self.headers = recovered.headers
         self._sizes = recovered.sizes
         self.bytes_on_disk = sum(recovered.sizes.values())
 
-    def resized(self, segment: int, size: int) -> None:
+    def record_size(self, segment: int, size: int) -> None:
         """Records that the file of `segment` now has `size` bytes."""
         self.bytes_on_disk += size - self._sizes[segment]
         self._sizes[segment] = size
 
-    def tidy(self) -> None:
+    def clean_up_files(self) -> None:
         """Reuses or removes the spare files and dropped segments that an earlier run left
         behind. Raises OSError."""
         names = self._files.list(self._folder)
@@ -194,7 +194,7 @@ class SegmentStore:
             size = size_of(self._files, path)
             # The contents of a spare from an earlier run are unknown.
             spare = Spare(path, size, is_blank=False)
-            if size == self._plain_bytes and self._wants_spare():
+            if size == self._regular_bytes and self._wants_spare():
                 self._add_spare(spare)
             else:
                 self._files.remove(path)
@@ -206,32 +206,36 @@ class SegmentStore:
 
     # Space
 
-    def _check_bound(self, capacity: int) -> None:
+    def _check_disk_limit(self, capacity: int) -> None:
         """Raises ResourceExhausted if a segment of `capacity` bytes would exceed the usage limit.
 
         One segment's worth of space is held in reserve, because dropping old segments requires
         creating a new one first.
         """
-        most = self._options.disk_bytes_max
-        if most is None:
+        bytes_max = self._options.disk_bytes_max
+        if bytes_max is None:
             return
         used = sum(self._sizes.values())
         freed = sum([size for n, size in self._sizes.items() if n < self.oldest_needed])
-        if max(used, used - freed + self._plain_bytes) + capacity > most:
+        if max(used, used - freed + self._regular_bytes) + capacity > bytes_max:
             raise ResourceExhausted(
-                f"the commit log in {self._folder} has {used} bytes of at most {most}, and has no"
-                f" space for another segment of {capacity} bytes"
+                f"the commit log in {self._folder} has {used} bytes of at most {bytes_max}, and"
+                f" has no space for another segment of {capacity} bytes"
             )
         spare = self._spare
-        if spare is not None and spare.size < capacity and self.bytes_on_disk + capacity > most:
+        if (
+            spare is not None
+            and spare.size < capacity
+            and self.bytes_on_disk + capacity > bytes_max
+        ):
             self._spare = None
             self.bytes_on_disk -= spare.size
             self._files.remove(spare.path)
 
     def _wants_spare(self) -> bool:
-        most = self._options.disk_bytes_max
+        bytes_max = self._options.disk_bytes_max
         return self._spare is None and (
-            most is None or self.bytes_on_disk + self._plain_bytes <= most
+            bytes_max is None or self.bytes_on_disk + self._regular_bytes <= bytes_max
         )
 
     def _add_spare(self, spare: Spare) -> None:
@@ -254,7 +258,7 @@ class SegmentStore:
     def _recycle(self, path: str, size: int) -> None:
         """Turns a dropped segment's file into a spare if a spare of that size is needed, or removes
         the file."""
-        if size != self._plain_bytes or not self._wants_spare():
+        if size != self._regular_bytes or not self._wants_spare():
             self._files.remove(path)
             return
         spare = Spare(self._spare_path(), size, is_blank=False)
@@ -277,7 +281,7 @@ class SegmentStore:
         except OSError as problem:
             with contextlib.suppress(OSError):
                 self._files.remove(path)
-            refused = refusal(problem, f"a log segment of {size} bytes in {self._folder}")
+            refused = retryable_error(problem, f"a log segment of {size} bytes in {self._folder}")
             if refused is None:
                 raise
             raise refused from problem

@@ -105,16 +105,16 @@ class LogSurveyor:
         for number in present:
             size = sizes[segment_name(number)]
             if number < expected:
-                self._note(number, SegmentState.RELEASED, size)
+                self._record_segment(number, SegmentState.RELEASED, size)
                 continue
             if number > expected:
-                self._miss(expected, number - 1, number)
+                self._record_missing(expected, number - 1, number)
             expected = number + 1
             if number not in self._headers:
-                self._find(number, 0, problems[number], is_damage=True)
-                self._note(number, SegmentState.UNREADABLE, size)
+                self._record_finding(number, 0, problems[number], is_damage=True)
+                self._record_segment(number, SegmentState.UNREADABLE, size)
             else:
-                self._read(number, visit, is_last=number == present[-1], synced=synced)
+                self._survey_segment(number, visit, is_last=number == present[-1], synced=synced)
         return survey
 
     def read(self, position: LogPosition) -> bytes:
@@ -125,34 +125,36 @@ class LogSurveyor:
         """Closes all files."""
         self._readers.close()
 
-    def _read(self, number: int, visit: RecordVisitor, *, is_last: bool, synced: int) -> None:
+    def _survey_segment(
+        self, number: int, visit: RecordVisitor, *, is_last: bool, synced: int
+    ) -> None:
         header, path = self._headers[number], self._readers.path(number)
         successor = self._headers.get(number + 1)
         found = read_segment(self._files, path, header, successor, visit, synced if is_last else 0)
-        walk, tail = found.walk, found.tail
+        scan, tail = found.scan, found.tail
         state = SegmentState.WHOLE
         if found.damage:
             state = SegmentState.DAMAGED
-            self._find(number, walk.stopped, found.damage, is_damage=True)
+            self._record_finding(number, scan.stopped, found.damage, is_damage=True)
         elif is_last and tail is not None and tail.bytes_torn:
             state = SegmentState.TORN
             problem = f"an unfinished last write of {tail.bytes_torn} bytes, never acknowledged"
-            self._find(number, walk.end, problem, is_damage=False)
+            self._record_finding(number, scan.end, problem, is_damage=False)
         self._survey.segments.append(
             SurveyedSegment(
                 number,
                 segment_name(number),
                 state,
                 found.size,
-                walk.end,
+                scan.end,
                 header.first_batch,
-                walk.next_batch - 1 if walk.next_batch > header.first_batch else None,
-                walk.records,
+                scan.next_batch - 1 if scan.next_batch > header.first_batch else None,
+                scan.records,
                 header.is_recycled,
             )
         )
-        if is_last and walk.is_sealed:
-            self._miss(number + 1, number + 1, number)
+        if is_last and scan.is_sealed:
+            self._record_missing(number + 1, number + 1, number)
 
     def _read_header(self, number: int) -> str:
         """Reads and stores a segment's header. Returns what is wrong with it, or ""."""
@@ -162,16 +164,16 @@ class LogSurveyor:
             return str(problem).removeprefix(f"{self._readers.path(number)}: ")
         return ""
 
-    def _miss(self, first: int, last: int, witness: int) -> None:
+    def _record_missing(self, first: int, last: int, witness: int) -> None:
         """Records that segments `first` to `last` are missing, as segment `witness` proves."""
         which = "the file is" if first == last else f"this file and all to {segment_name(last)} are"
         problem = f"{which} missing, though segment {witness} says that the log has more"
-        self._find(first, 0, problem, is_damage=True)
-        self._note(first, SegmentState.MISSING, 0)
+        self._record_finding(first, 0, problem, is_damage=True)
+        self._record_segment(first, SegmentState.MISSING, 0)
 
-    def _note(self, number: int, state: SegmentState, size: int) -> None:
+    def _record_segment(self, number: int, state: SegmentState, size: int) -> None:
         self._survey.segments.append(SurveyedSegment(number, segment_name(number), state, size))
 
-    def _find(self, number: int, byte: int, problem: str, *, is_damage: bool) -> None:
+    def _record_finding(self, number: int, byte: int, problem: str, *, is_damage: bool) -> None:
         finding = LogFinding(self._readers.path(number), byte, problem, is_damage)
         self._survey.findings.append(finding)

@@ -22,7 +22,7 @@ from typing import Final
 
 from kvstore.commitlog.log_format import crc32c
 from kvstore.system.environment import File, FileSystem
-from kvstore.system.file_errors import Trouble, trouble_of
+from kvstore.system.file_errors import FileErrorKind, classify_error
 
 MARK_NAME: Final = "synced"
 MAGIC: Final = b"kvsm"
@@ -46,10 +46,10 @@ class SyncMark:
         try:
             self._file = files.open(path, create=not files.exists(path))
         except OSError as problem:
-            if trouble_of(problem) is Trouble.DAMAGE:
+            if classify_error(problem) is FileErrorKind.DAMAGE:
                 raise
 
-    def note(self, batch: int) -> None:
+    def record(self, batch: int) -> None:
         """Records that all batches up to `batch` are synced.
 
         Raises OSError if the disk fails. A lack of space or other resources is ignored, and only
@@ -60,7 +60,7 @@ class SyncMark:
         try:
             self._file.pwritev((encode_mark(batch),), 0)
         except OSError as problem:
-            if trouble_of(problem) is Trouble.DAMAGE:
+            if classify_error(problem) is FileErrorKind.DAMAGE:
                 raise
 
     def close(self) -> None:

@@ -85,20 +85,20 @@ class CompactionPolicy:
         `active` is the segment being written."""
         return active - self.kept_segments
 
-    def lowest_waited_for(
-        self, active: int, snapshot_bytes: int = 0, *, is_short: bool = False
+    def lowest_kept_for_lagging(
+        self, active: int, snapshot_bytes: int = 0, *, is_space_low: bool = False
     ) -> int:
         """Returns the lowest segment that a leader keeps for followers that are far behind.
 
         `active` is the segment being written, and `snapshot_bytes` the size of the snapshot from
         which one of those followers has to catch up. If `is_space_low`, no extra segments are kept.
         """
-        if is_short:
+        if is_space_low:
             return self.lowest_kept(active)
         for_snapshot = _LOG_PER_SNAPSHOT_BYTE * snapshot_bytes // self.segment_bytes
         return active - max(self.lagging_segments, self.kept_segments) - for_snapshot
 
-    def lowest_unhurried(self, active: int) -> int:
+    def lowest_kept_while_throttled(self, active: int) -> int:
         """Returns the lowest segment that is kept for a snapshot transfer while the transfer is
         throttled in favor of clients. A transfer that needs an older segment is expedited."""
         return active - max(self.lagging_segments // 2, self.kept_segments)
@@ -124,7 +124,7 @@ class CompactionPolicy:
 
 
 def compact_through(
-    durable: Index, last_old: Index, last_lost: Index, peers: Iterable[PeerStatus]
+    durable: Index, before_kept: Index, before_lagging: Index, peers: Iterable[PeerStatus]
 ) -> Index:
     """Returns the index through which one group's log can be compacted.
 
@@ -133,10 +133,10 @@ def compact_through(
     lagging followers. On a leader, the log keeps the entries that each of `peers` lacks, or the
     entries after that peer's snapshot, unless they begin before `before_lagging`.
     """
-    through = min(durable, last_old)
+    through = min(durable, before_kept)
     for peer in peers:
         held = peer.match if peer.snapshot_index is None else peer.snapshot_index
-        if held >= last_lost:
+        if held >= before_lagging:
             through = min(through, held)
     return through
 
@@ -177,7 +177,7 @@ class Compactor:
         self._flush_worker = flush_worker
         self._unclaimed = unclaimed
         self._is_busy = False
-        self._is_hastened = False
+        self._is_expedited = False
         self._durable: dict[GroupId, tuple[Replica, Index]] = {}
         self._released = log.oldest_segment
         self._last_active = 0
@@ -197,7 +197,7 @@ class Compactor:
         self._idle_ticks = self._idle_ticks + 1 if applied == self._entries_seen else 0
         self._entries_seen = applied
         active = self._log.active_segment
-        if self._is_hastened or self._is_due(active):
+        if self._is_expedited or self._is_due(active):
             self._begin(active)
 
     def _is_due(self, active: int) -> bool:
@@ -212,16 +212,16 @@ class Compactor:
             waited_ticks=self._waited_ticks,
         )
 
-    def hasten(self) -> None:
+    def expedite(self) -> None:
         """Requests a compaction as soon as possible, because disk space is running out.
 
         Released segments free space, and data that is flushed now needs no space after a restart.
         """
-        self._is_hastened = True
+        self._is_expedited = True
 
     def _begin(self, active: int) -> None:
         self._is_busy = True
-        self._is_hastened = False
+        self._is_expedited = False
         self._last_active = active
         self._waited_ticks = 0
         self._entries_flushed = self._entries_seen
@@ -234,7 +234,7 @@ class Compactor:
         if isinstance(outcome, ResourceExhausted):
             # The disk is full, so the log is still needed. Try again later.
             self._is_busy = False
-        elif self._check(outcome):
+        elif self._check_outcome(outcome):
             with self._host.guard:
                 self._compact()
 
@@ -244,7 +244,7 @@ class Compactor:
             if self._host.replicas.get(group) is not replica:
                 continue  # closed meanwhile
             log = replica.log
-            through = self._plan(replica, durable)
+            through = self._choose_compaction_index(replica, durable)
             if through > log.bounds.index:
                 log.compact(through)
                 bounds.append((group, log.bounds))
@@ -252,21 +252,23 @@ class Compactor:
         pipeline.add_bounds(bounds, self._release)
         pipeline.flush()
 
-    def _plan(self, replica: Replica, durable: Index) -> Index:
+    def _choose_compaction_index(self, replica: Replica, durable: Index) -> Index:
         """Returns the index through which to compact the log of `replica`, whose state is
         flushed up to `durable`. Expedites the snapshot transfers that hold back too much log."""
         policy, active, sender = self._policy, self._last_active, self._host.sender
         group, log, peers = replica.group, replica.log, replica.core.status().peers
-        last_old = log.last_before(policy.lowest_kept(active))
-        if all(peer.match >= last_old for peer in peers):
+        before_kept = log.last_index_before(policy.lowest_kept(active))
+        if all(peer.match >= before_kept for peer in peers):
             sender.state_bytes.pop(group, None)
-        last_unhurried = log.last_before(policy.lowest_unhurried(active))
+        expedite_below = log.last_index_before(policy.lowest_kept_while_throttled(active))
         for peer in peers:
-            if peer.snapshot_index is not None and peer.snapshot_index < last_unhurried:
-                sender.hurry(group, peer.replica)
+            if peer.snapshot_index is not None and peer.snapshot_index < expedite_below:
+                sender.expedite(group, peer.replica)
         snapshot_bytes = sender.state_bytes.get(group, 0)
-        waited_for = policy.lowest_waited_for(active, snapshot_bytes, is_short=self._is_short)
-        return compact_through(durable, last_old, log.last_before(waited_for), peers)
+        lowest = policy.lowest_kept_for_lagging(
+            active, snapshot_bytes, is_space_low=self._is_space_low
+        )
+        return compact_through(durable, before_kept, log.last_index_before(lowest), peers)
 
     def _release(self) -> None:
         """Releases the segments that no log needs, now that the new compaction points are
@@ -281,21 +283,21 @@ class Compactor:
         active = self._log.active_segment
         self._released = lowest_needed(active, [*firsts, self._unclaimed()])
         before = self._released
-        at_once = self._is_short
+        at_once = self._is_space_low
 
         def release() -> None:
             self._log.release(before)
             if at_once:
-                self._log.let_go()
+                self._log.reclaim_space()
 
         self._log_worker.submit(release, self._on_released)
 
     def _on_released(self, outcome: BaseException | None) -> None:
         self._is_busy = False
-        self._check(outcome)
+        self._check_outcome(outcome)
 
     @property
-    def _is_short(self) -> bool:
+    def _is_space_low(self) -> bool:
         """Whether disk space is short.
 
         Old segments are normally removed when a new segment starts. With puts refused for lack of
@@ -303,7 +305,7 @@ class Compactor:
         """
         return self._host.space.space is not Space.ENOUGH
 
-    def _check(self, outcome: BaseException | None) -> bool:
+    def _check_outcome(self, outcome: BaseException | None) -> bool:
         """Stops the node if `outcome` is a failure; returns whether the host is still running."""
         if isinstance(outcome, BaseException):
             self._host.fail(outcome)

@@ -18,24 +18,24 @@ from kvstore.cluster.disk_watch import (
     DiskState,
     DiskTimeout,
     DiskWatch,
-    HandOver,
     StepDown,
-    way_out,
+    TransferLeadership,
+    plan_step_down,
 )
 from kvstore.cluster.ids import MemberId, replica_of
 from kvstore.cluster.partition.placement import CAUGHT_UP_LAG_ENTRIES
 from kvstore.cluster.raft.quorum import is_majority
 from kvstore.commitlog.commit_log import CommitLog
-from kvstore.control.leader_balancer import led_replica
+from kvstore.control.leader_balancer import transfer_candidates
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
 from kvstore.replica.space import Space
 from kvstore.system.environment import Worker
-from kvstore.system.file_errors import Trouble, trouble_of
+from kvstore.system.file_errors import FileErrorKind, classify_error
 
-_LOOK_TICKS: Final = 20
+_MEASURE_TICKS: Final = 20
 """Ticks between measurements of free space."""
-_HASTEN_TICKS: Final = 100
+_FLUSH_TICKS: Final = 100
 """Ticks between engine flushes while space is short. A flush lets the log release segments, and
 lets the engine ask to be reopened.
 """
@@ -58,23 +58,23 @@ class DiskGuard:
         log: CommitLog,
         log_worker: Worker,
         free_bytes: Callable[[], int],
-        hasten: Callable[[], None],
+        expedite_compaction: Callable[[], None],
     ) -> None:
         """Creates a guard for the disk of `host`.
 
         `free_bytes` measures the free space, and runs in the log thread. `expedite_compaction`
         requests an early compaction.
         """
-        self._hasten = hasten
+        self._expedite_compaction = expedite_compaction
         self._host = host
         self._log = log
         self._log_worker = log_worker
         self._free_bytes = free_bytes
-        self._timeout = DiskTimeout.of_elections(host.config.election_ticks_max)
+        self._timeout = DiskTimeout.from_election_timeout(host.config.election_ticks_max)
         self._watch = DiskWatch(self._timeout)
-        self._is_looking = False
-        self._tries = 0
-        self._were = (Space.ENOUGH, DiskState.QUICK)
+        self._is_measuring = False
+        self._transfer_attempts = 0
+        self._last_states = (Space.ENOUGH, DiskState.HEALTHY)
 
     @property
     def unfit_reason(self) -> str:
@@ -100,80 +100,81 @@ class DiskGuard:
         host = self._host
         if host.is_stopped:
             return
-        self._watch.tick(host.pipeline.write_under_way)
-        host.space.refused(self._refused_by(), self._log.shortage)
-        if host.ticks % _LOOK_TICKS == 0 and not self._is_looking:
-            self._is_looking = True
-            self._log_worker.submit(self._look, self._on_looked)
-        self._note_changes()
+        self._watch.tick(host.pipeline.write_in_flight)
+        host.space.record_refusal(self._refused_by(), self._log.shortage)
+        if host.ticks % _MEASURE_TICKS == 0 and not self._is_measuring:
+            self._is_measuring = True
+            self._log_worker.submit(self._measure_space, self._on_measured)
+        self._react_to_changes()
         is_short = host.space.space is Space.SHORT or host.space.is_full
-        if is_short and host.ticks % _HASTEN_TICKS == 0:
-            self._hasten()
+        if is_short and host.ticks % _FLUSH_TICKS == 0:
+            self._expedite_compaction()
         if self.unfit_reason:
             if host.ticks % _DECLARE_TICKS == 0:
                 host.declare_unfit(takes_entries=not self.is_stuck)
             # A transfer times out after this long; then try the next voter.
             if host.ticks % (host.config.election_ticks_min + 1) == 0:
-                self._tries += 1
+                self._transfer_attempts += 1
                 for replica in list(host.replicas.values()):
                     if replica.is_leader:
-                        self._leave(replica)
+                        self._give_up_leadership(replica)
 
     def _refused_by(self) -> str | None:
         if self._host.pipeline.is_refused:
             return "the commit log"
         return "the engine" if self._host.applies.refused_ticks >= _ENGINE_REFUSED_TICKS else None
 
-    def _look(self) -> tuple[int, bool]:
-        self._log.prepare()
-        return self._free_bytes(), self._log.has_room
+    def _measure_space(self) -> tuple[int, bool]:
+        self._log.preallocate()
+        return self._free_bytes(), self._log.has_space
 
-    def _on_looked(self, outcome: tuple[int, bool] | BaseException) -> None:
-        self._is_looking = False
-        if isinstance(outcome, OSError) and trouble_of(outcome) is not Trouble.DAMAGE:
+    def _on_measured(self, outcome: tuple[int, bool] | BaseException) -> None:
+        self._is_measuring = False
+        if isinstance(outcome, OSError) and classify_error(outcome) is not FileErrorKind.DAMAGE:
             return
         if isinstance(outcome, BaseException):
             self._host.fail(outcome)
             return
-        free_bytes, log_has_room = outcome
-        self._host.space.measured(free_bytes, log_has_room=log_has_room)
+        free_bytes, log_has_space = outcome
+        self._host.space.record_measurement(free_bytes, log_has_space=log_has_space)
 
-    def _note_changes(self) -> None:
+    def _react_to_changes(self) -> None:
         """Logs changes of the disk's space and health, and refuses waiting writes when space
         runs out."""
-        (had, was), now = self._were, (self._host.space.space, self._watch.state)
-        self._were = now
+        (old_space, old_state), now = self._last_states, (self._host.space.space, self._watch.state)
+        self._last_states = now
         space, state = now
-        if space is not had:
+        if space is not old_space:
             if space is Space.ENOUGH:
                 _log.info("space is available again: writes are accepted")
             else:
                 self._host.refuse_writes()
                 if space is Space.SHORT:
-                    self._hasten()
+                    self._expedite_compaction()
                 _log.warning("writes are refused", reason=self._host.space.reason)
-        if state is not was and DiskState.STUCK in (state, was):
+        if state is not old_state and DiskState.STUCK in (state, old_state):
             _log.warning("the disk does not answer" if self.is_stuck else "the disk answers again")
 
-    def _leave(self, replica: Replica) -> None:
-        move = way_out(
+    def _give_up_leadership(self, replica: Replica) -> None:
+        decision = plan_step_down(
             self._timeout,
             writing_ticks=self._watch.writing_ticks,
-            heirs=led_replica(self._host, replica).caught_up(CAUGHT_UP_LAG_ENTRIES),
-            attempt=self._tries,
+            successors=transfer_candidates(self._host, replica).caught_up(CAUGHT_UP_LAG_ENTRIES),
+            attempt=self._transfer_attempts,
             others_can_elect=self._others_can_elect(replica),
         )
-        if isinstance(move, HandOver):
-            self._host.transfer(replica.group, move.to)
-        elif isinstance(move, StepDown):
+        if isinstance(decision, TransferLeadership):
+            self._host.transfer_leadership(replica.group, decision.to)
+        elif isinstance(decision, StepDown):
             self._host.step_down(replica.group)
 
     def _others_can_elect(self, replica: Replica) -> bool:
         return is_majority(
-            replica.core.configuration, lambda voter: voter != replica.me and self._is_there(voter)
+            replica.core.configuration,
+            lambda voter: voter != replica.me and self._can_store_entries(voter),
         )
 
-    def _is_there(self, peer: MemberId) -> bool:
+    def _can_store_entries(self, peer: MemberId) -> bool:
         """Whether `peer` was heard from recently and can store entries."""
         within_ticks = self._host.config.election_ticks_min
-        return self._host.contacts.may_store(replica_of(peer), within_ticks)
+        return self._host.contacts.can_store_entries(replica_of(peer), within_ticks)

@@ -37,17 +37,17 @@ from kvstore.replica.replica import Replica
 from kvstore.replica.requests import SectionResult, Status
 from kvstore.storage.state.intents import Intent
 
-SOON_MS = 500
+ABANDONED_AFTER_MS = 500
 """An intent older than this is assumed to be abandoned by its client."""
 ABORTS_KEPT_MS = 60_000
 """How long an abort is remembered. A client whose step arrives even later must start over."""
-_ASK_S: Final = 1.0
+_REQUEST_TIMEOUT_S: Final = 1.0
 """The timeout of requests to other partitions."""
-_LOOK_TICKS: Final = 4
+_SCAN_TICKS: Final = 4
 _TASKS_MAX: Final = 256
 
 
-_NOT_NOW: Final = SectionResult(
+_CANNOT_RESOLVE: Final = SectionResult(
     Status.UNAVAILABLE, detail="a committed transaction on the key cannot be applied here now"
 )
 
@@ -67,18 +67,18 @@ class IntentResolver:
         self._client = client
         self._tick_ms = tick_ms
         self._ticks = 0
-        self._asked: dict[tuple[GroupId, bytes], asyncio.Task[None]] = {}
+        self._status_checks: dict[tuple[GroupId, bytes], asyncio.Task[None]] = {}
         """The running status checks, by group and transaction id."""
         self._forgetting: dict[GroupId, asyncio.Task[None]] = {}
-        self._seen: dict[GroupId, dict[bytes, int]] = {}
+        self._first_seen_at: dict[GroupId, dict[bytes, int]] = {}
         """The tick at which each stored transaction status was first seen, by group and id."""
-        host.intent_reads.ask = self.ask
+        host.intent_reads.check_status = self.start_status_check
 
     async def close(self) -> None:
         """Cancels all running status checks and cleanups, and stops reads from starting new
         checks."""
-        self._host.intent_reads.ask = None
-        tasks = [*self._asked.values(), *self._forgetting.values()]
+        self._host.intent_reads.check_status = None
+        tasks = [*self._status_checks.values(), *self._forgetting.values()]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -86,58 +86,61 @@ class IntentResolver:
     def tick(self) -> None:
         """Periodically looks for old transaction locks and statuses in the partitions led here."""
         self._ticks += 1
-        if self._ticks % _LOOK_TICKS:
+        if self._ticks % _SCAN_TICKS:
             return
         for group, replica in self._host.replicas.items():
             state = replica.state
             if state is None or not replica.is_leader:
-                self._seen.pop(group, None)
+                self._first_seen_at.pop(group, None)
                 continue
             if len(state.intents):
                 clock_ms = self._host.clock_ms(replica)
-                for _name, intent in list(state.intents.items()):
-                    if clock_ms - intent.clock_ms >= SOON_MS and len(self._asked) < _TASKS_MAX:
-                        self.ask(replica, intent)
+                for _txn_id, intent in list(state.intents.items()):
+                    if (
+                        clock_ms - intent.clock_ms >= ABANDONED_AFTER_MS
+                        and len(self._status_checks) < _TASKS_MAX
+                    ):
+                        self.start_status_check(replica, intent)
             if len(state.txn_statuses) and group not in self._forgetting:
-                self._look_at_txn_statuses(replica)
+                self._clean_up_txn_statuses(replica)
 
     # Intents, which their primary partitions decide
 
-    def ask(self, replica: Replica, intent: Intent) -> None:
+    def start_status_check(self, replica: Replica, intent: Intent) -> None:
         """Starts asking a transaction's primary partition for its outcome.
 
         The outcome is needed to release the transaction's locks here (`intent`). If such a check is
         already running, reads that arrived after its start get a second check.
         """
-        place = replica.group, intent.step.id
-        if place not in self._asked:
-            task = asyncio.get_running_loop().create_task(self._end(replica, intent))
-            self._asked[place] = task
-            task.add_done_callback(self._have_asked)
+        check_key = replica.group, intent.step.id
+        if check_key not in self._status_checks:
+            task = asyncio.get_running_loop().create_task(self._run_status_checks(replica, intent))
+            self._status_checks[check_key] = task
+            task.add_done_callback(self._on_check_done)
 
-    def _have_asked(self, task: asyncio.Task[None]) -> None:
+    def _on_check_done(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (problem := task.exception()) is not None:
             self._host.fail(problem)
 
-    async def _end(self, replica: Replica, intent: Intent) -> None:
+    async def _run_status_checks(self, replica: Replica, intent: Intent) -> None:
         """Checks the status of the transaction of `intent`, and serves or refuses the reads that
         wait for it. Repeats the check while further reads have arrived meanwhile."""
-        intent_reads, place = self._host.intent_reads, (replica.group, intent.step.id)
-        requests = intent_reads.take(*place)
+        intent_reads, check_key = self._host.intent_reads, (replica.group, intent.step.id)
+        requests = intent_reads.take_waiting(*check_key)
         while True:
-            refusal, done_at = await self._ask_primary(replica, intent)
+            refusal, done_at = await self._check_and_resolve(replica, intent)
             with self._host.guard:
                 if refusal is None:
-                    intent_reads.settle(replica, intent, requests, done_at)
+                    intent_reads.resume(replica, intent, requests, done_at)
                 else:
                     for request in requests:
                         request.settle(refusal)
-            requests = intent_reads.take(*place)
+            requests = intent_reads.take_waiting(*check_key)
             if not requests:
-                del self._asked[place]
+                del self._status_checks[check_key]
                 return
 
-    async def _ask_primary(
+    async def _check_and_resolve(
         self, replica: Replica, intent: Intent
     ) -> tuple[SectionResult | None, Index]:
         """Checks the transaction's status, and proposes to resolve `intent` if it is decided.
@@ -145,12 +148,14 @@ class IntentResolver:
         Returns a refusal if reads cannot be served now. Otherwise returns None and the index of the
         resolving entry, which is 0 if the transaction has not committed.
         """
-        name, primary = intent.step.id, intent.step.primary
+        txn_id, primary = intent.step.id, intent.step.primary
         try:
-            (txn_status,) = await txn_statuses_of(self._client, primary, [name], _ASK_S)
+            (txn_status,) = await txn_statuses_of(
+                self._client, primary, [txn_id], _REQUEST_TIMEOUT_S
+            )
             age_ms = self._host.clock_ms(replica) - intent.clock_ms if replica.is_leader else 0
             if txn_status is None and age_ms >= min(intent.step.timeout_ms, INTENT_MS_MAX):
-                txn_status = await abort(self._client, primary, name, _ASK_S)
+                txn_status = await abort(self._client, primary, txn_id, _REQUEST_TIMEOUT_S)
         except KVStoreError as problem:
             detail = (
                 f"a transaction holds the key, and its primary partition does not answer: {problem}"
@@ -160,7 +165,7 @@ class IntentResolver:
             return None, Index(0)
         if txn_status.kind is TxnStatusKind.COMMITTED:
             done_at = self._resolve(replica, intent, txn_status)
-            return (None if done_at else _NOT_NOW), done_at
+            return (None if done_at else _CANNOT_RESOLVE), done_at
         if not replica.snapshot_pauses:  # an expired key vanishes when its intent is discarded
             self._resolve(replica, intent, txn_status)
         return None, Index(0)
@@ -176,7 +181,7 @@ class IntentResolver:
             (replica, intent)
             for replica in replicas
             if replica.state is not None
-            for _name, intent in replica.state.intents.items()
+            for _txn_id, intent in replica.state.intents.items()
         ]
         checks = [
             txn_statuses_of(self._client, intent.step.primary, [intent.step.id], timeout_s)
@@ -207,49 +212,51 @@ class IntentResolver:
 
     # Transaction statuses, which are decided here
 
-    def _look_at_txn_statuses(self, replica: Replica) -> None:
+    def _clean_up_txn_statuses(self, replica: Replica) -> None:
         """Starts deleting the stored outcomes of transactions that were decided a while ago."""
         state = replica.state
         if state is None:
             return
-        before, now = self._seen.get(replica.group, {}), self._ticks
-        seen = {name: before.get(name, now) for name, _txn_status in state.txn_statuses.items()}
-        self._seen[replica.group] = seen
+        before, now = self._first_seen_at.get(replica.group, {}), self._ticks
+        seen = {
+            txn_id: before.get(txn_id, now) for txn_id, _txn_status in state.txn_statuses.items()
+        }
+        self._first_seen_at[replica.group] = seen
         old: list[tuple[bytes, TxnStatus]] = []
-        for name, txn_status in state.txn_statuses.transactions():
-            age_ms = (now - seen[name]) * self._tick_ms
+        for txn_id, txn_status in state.txn_statuses.transactions():
+            age_ms = (now - seen[txn_id]) * self._tick_ms
             is_aborted = txn_status.kind is TxnStatusKind.ABORTED
-            if age_ms >= (ABORTS_KEPT_MS if is_aborted else SOON_MS):
-                old.append((name, txn_status))
+            if age_ms >= (ABORTS_KEPT_MS if is_aborted else ABANDONED_AFTER_MS):
+                old.append((txn_id, txn_status))
         if old:
             task = asyncio.get_running_loop().create_task(self._forget(replica, old[:_TASKS_MAX]))
             self._forgetting[replica.group] = task
-            task.add_done_callback(partial(self._have_forgotten, replica.group))
+            task.add_done_callback(partial(self._on_forget_done, replica.group))
 
-    def _have_forgotten(self, group: GroupId, task: asyncio.Task[None]) -> None:
+    def _on_forget_done(self, group: GroupId, task: asyncio.Task[None]) -> None:
         del self._forgetting[group]
         if not task.cancelled() and (problem := task.exception()) is not None:
             self._host.fail(problem)
 
     async def _forget(self, replica: Replica, old: Sequence[tuple[bytes, TxnStatus]]) -> None:
         unneeded = await asyncio.gather(
-            *(self._is_unneeded(name, txn_status) for name, txn_status in old)
+            *(self._is_unneeded(txn_id, txn_status) for txn_id, txn_status in old)
         )
         steps = [
-            encode_forget(name, txn_status.index)
-            for (name, txn_status), is_unneeded in zip(old, unneeded, strict=True)
+            encode_forget(txn_id, txn_status.index)
+            for (txn_id, txn_status), is_unneeded in zip(old, unneeded, strict=True)
             if is_unneeded
         ]
         if steps:
             with self._host.guard:
                 self._propose(replica, OperationKind.FORGET, steps)
 
-    async def _is_unneeded(self, name: bytes, txn_status: TxnStatus) -> bool:
+    async def _is_unneeded(self, txn_id: bytes, txn_status: TxnStatus) -> bool:
         """Whether a transaction's stored outcome can be deleted, because no partition still has the
         transaction prepared."""
         try:
             for key, number in zip(txn_status.keys, txn_status.intents, strict=True):
-                (there,) = await txn_statuses_of(self._client, key, [name], _ASK_S)
+                (there,) = await txn_statuses_of(self._client, key, [txn_id], _REQUEST_TIMEOUT_S)
                 if there is not None and there.index == number:
                     return False
         except KVStoreError:

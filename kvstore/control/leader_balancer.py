@@ -15,7 +15,11 @@ from kvstore.cluster.ids import (
 )
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import BootstrapCluster
-from kvstore.cluster.partition.placement import LedReplica, drain_targets, leaders_to_hand_over
+from kvstore.cluster.partition.placement import (
+    TransferCandidates,
+    drain_targets,
+    transfers_to_preferred,
+)
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
 
@@ -37,7 +41,7 @@ class LeaderBalancer:
         self._start_ticks = range(0, 2 * self._period_ticks, host.config.heartbeat_ticks)
         self._draining = False
         self._handing_over: dict[GroupId, Replica] = {}
-        self._proposed_in = 0
+        self._bootstrap_term = 0
 
     @property
     def is_handing_over(self) -> bool:
@@ -63,20 +67,20 @@ class LeaderBalancer:
             return
         cluster_map = self._host.meta.map
         if cluster_map is None:
-            self._begin_cluster()
+            self._propose_bootstrap()
         elif self._host.ticks % self._period_ticks == 0:
             self._balance(cluster_map)
         if self._host.ticks in self._start_ticks:
-            self._hasten_elections(cluster_map)
+            self._expedite_elections(cluster_map)
 
-    def _begin_cluster(self) -> None:
+    def _propose_bootstrap(self) -> None:
         """Proposes the first cluster map, once per term in which this node leads the meta group."""
         core = self._host.replicas[META_GROUP].core
-        if self._host.replicas[META_GROUP].is_leader and self._proposed_in != core.term:
-            self._proposed_in = core.term
+        if self._host.replicas[META_GROUP].is_leader and self._bootstrap_term != core.term:
+            self._bootstrap_term = core.term
             self._host.propose_meta(BootstrapCluster(self._bootstrap()))
 
-    def _hasten_elections(self, cluster_map: ClusterMap | None) -> None:
+    def _expedite_elections(self, cluster_map: ClusterMap | None) -> None:
         """Soon after a start, campaigns in leaderless groups that this node should lead.
 
         After a start of the whole cluster, this saves an election timeout and later transfers. The
@@ -93,27 +97,27 @@ class LeaderBalancer:
             else:
                 continue
             if preferred == self._me:
-                self._host.hasten_election(group)
+                self._host.expedite_election(group)
 
     def _balance(self, cluster_map: ClusterMap) -> None:
-        leads: dict[PartitionId, LedReplica] = {
-            partition_of(group): led_replica(self._host, replica)
+        leads: dict[PartitionId, TransferCandidates] = {
+            partition_of(group): transfer_candidates(self._host, replica)
             for group, replica in self._host.replicas.items()
             if group != META_GROUP and replica.is_leader
         }
-        for partition, to in leaders_to_hand_over(cluster_map, self._me, leads):
-            self._host.transfer(group_of(partition), to)
+        for partition, to in transfers_to_preferred(cluster_map, self._me, leads):
+            self._host.transfer_leadership(group_of(partition), to)
 
     def _hand_over(self) -> None:
-        leads: dict[GroupId, LedReplica] = {
-            group: led_replica(self._host, replica)
+        leads: dict[GroupId, TransferCandidates] = {
+            group: transfer_candidates(self._host, replica)
             for group, replica in self._handing_over.items()
             if replica.is_leader and group in self._host.replicas
         }
         targets = dict(drain_targets(self._me, leads))
         self._handing_over = {group: self._handing_over[group] for group in targets}
         for group, to in targets.items():
-            self._host.transfer(group, to)
+            self._host.transfer_leadership(group, to)
 
 
 def applied_map(host: Host) -> ClusterMap | None:
@@ -126,7 +130,7 @@ def applied_map(host: Host) -> ClusterMap | None:
     return host.meta.map if core.applied >= core.last_index else None
 
 
-def led_replica(host: Host, replica: Replica) -> LedReplica:
+def transfer_candidates(host: Host, replica: Replica) -> TransferCandidates:
     """Returns the voters that could take over from the leader `replica`, each with its lag.
 
     Only voters that were heard from recently and are fit to lead are included.
@@ -139,10 +143,10 @@ def led_replica(host: Host, replica: Replica) -> LedReplica:
         for peer in core.status().peers
         if peer.replica in core.configuration.voters
     }
-    return LedReplica(
+    return TransferCandidates(
         {
             peer: lag
             for peer, lag in lags.items()
-            if host.contacts.is_fit(peer) and host.admission.silence_ticks(peer) < recently
+            if host.contacts.is_fit_to_lead(peer) and host.admission.silence_ticks(peer) < recently
         }
     )

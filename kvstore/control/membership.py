@@ -13,7 +13,7 @@ import structlog
 
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import META_GROUP, MemberId, ReplicaId, member_of, partition_of, replica_of
-from kvstore.cluster.partition.regrouping import Members, membership_step, meta_step
+from kvstore.cluster.partition.regrouping import Members, next_membership, next_meta_membership
 from kvstore.cluster.raft.configuration import MembershipChange
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
@@ -25,7 +25,7 @@ class MembershipReconciler:
     """Proposes membership changes until each group led here matches the cluster map."""
 
     def __init__(
-        self, host: Host, may_follow: Callable[[Replica], bool] = lambda _replica: True
+        self, host: Host, is_map_fresh: Callable[[Replica], bool] = lambda _replica: True
     ) -> None:
         """Creates a reconciler for the groups that `host` leads.
 
@@ -33,7 +33,7 @@ class MembershipReconciler:
         act on.
         """
         self._host = host
-        self._may_follow = may_follow
+        self._is_map_fresh = is_map_fresh
         # The previous change has usually taken effect by then.
         self._period_ticks = 2 * host.config.heartbeat_ticks
 
@@ -49,25 +49,25 @@ class MembershipReconciler:
             if not replica.is_leader:
                 continue
             if group == META_GROUP:
-                voters = _in_meta_group(cluster_map.voters)
-                learners = _in_meta_group(cluster_map.members) - voters
-                self._follow(replica, Members(voters, learners))
+                voters = _meta_member_ids(cluster_map.voters)
+                learners = _meta_member_ids(cluster_map.members) - voters
+                self._reconcile(replica, Members(voters, learners))
             else:
                 members = cluster_map.partitions[partition_of(group)].members
-                self._follow(replica, Members(frozenset(members)))
+                self._reconcile(replica, Members(frozenset(members)))
 
-    def _follow(self, replica: Replica, wanted: Members) -> None:
+    def _reconcile(self, replica: Replica, wanted: Members) -> None:
         configuration = replica.core.configuration
         present = Members(configuration.voters, configuration.learners)
         if configuration.is_joint or present == wanted:
             return
-        if not self._may_follow(replica):
+        if not self._is_map_fresh(replica):
             return
-        lags = heard_lags(self._host, replica)
+        lags = reachable_lags(self._host, replica)
         if replica.group == META_GROUP:
-            step = meta_step(present, wanted, lags)
+            step = next_meta_membership(present, wanted, lags)
         else:
-            step = membership_step(present, wanted, lags, self._host.config.promotion_lag_max)
+            step = next_membership(present, wanted, lags, self._host.config.promotion_lag_max)
         if step is None:
             return
         try:
@@ -82,7 +82,7 @@ class MembershipReconciler:
         )
 
 
-def heard_lags(host: Host, replica: Replica) -> dict[MemberId, int]:
+def reachable_lags(host: Host, replica: Replica) -> dict[MemberId, int]:
     """Returns by how many entries each reachable member lags behind the leader `replica`.
 
     The leader itself is included, with 0. Omits peers that need a snapshot: they may lack all the
@@ -97,5 +97,5 @@ def heard_lags(host: Host, replica: Replica) -> dict[MemberId, int]:
     }
 
 
-def _in_meta_group(replicas: Collection[ReplicaId]) -> frozenset[MemberId]:
+def _meta_member_ids(replicas: Collection[ReplicaId]) -> frozenset[MemberId]:
     return frozenset(member_of(replica, 0) for replica in replicas)

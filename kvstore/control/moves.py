@@ -23,22 +23,22 @@ from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, Status
 
 
-class Moves:
+class MoveTracker:
     """Checks that a leader's cluster map is fresh, and reports finished moves to the meta group."""
 
-    def __init__(self, host: Host, tell: Callable[[EndMove], None]) -> None:
+    def __init__(self, host: Host, report_end: Callable[[EndMove], None]) -> None:
         """Creates a tracker for the moves of the partitions that `host` leads.
 
         `report_end` reports a finished move to the meta group. A lost report is repeated.
         """
         self._host = host
-        self._tell = tell
+        self._report_end = report_end
         self._period_ticks = 2 * host.config.heartbeat_ticks
         self._led_since: dict[GroupId, tuple[Term, float]] = {}
         """By group: the term in which this node leads, and a time after that term's
         first commit."""
 
-    def may_follow(self, replica: Replica) -> bool:
+    def is_map_fresh(self, replica: Replica) -> bool:
         """Returns whether this node's cluster map is fresh enough for the leader `replica` to
         change its group's members by it: at least as new as the first commit of the leader's
         term."""
@@ -53,7 +53,7 @@ class Moves:
         if term != core.term:
             since_s = self._host.monotonic_s()
             self._led_since[replica.group] = core.term, since_s
-        return self._host.follower_reads.has_map_of(since_s)
+        return self._host.follower_reads.has_map_as_of(since_s)
 
     def tick(self) -> None:
         """Looks for groups led here that have finished a move, and starts a leadership check for
@@ -68,18 +68,18 @@ class Moves:
             if group == META_GROUP or not replica.is_leader:
                 continue
             info = cluster_map.partitions[partition_of(group)]
-            if info.is_moving and _has_followed(replica, info):
-                confirmation = _Confirmation(self, replica, replica.core.term, info)
+            if info.is_moving and _group_matches_map(replica, info):
+                confirmation = _LeadershipCheck(self, replica, replica.core.term, info)
                 self._host.read(group, ReadRequest(confirmation, 0, []), self._period_ticks)
 
     def on_confirmed(self, replica: Replica, term: Term, info: PartitionInfo) -> None:
         """Reports the end of the move in `info`, now that leadership in `term` is confirmed."""
-        if replica.core.term == term and _has_followed(replica, info):
+        if replica.core.term == term and _group_matches_map(replica, info):
             old = info.leaving[0] if info.leaving else MemberId(0)
-            self._tell(EndMove(info.partition, old, info.coming, info.cancelled_at))
+            self._report_end(EndMove(info.partition, old, info.coming, info.cancelled_at))
 
 
-def _has_followed(replica: Replica, info: PartitionInfo) -> bool:
+def _group_matches_map(replica: Replica, info: PartitionInfo) -> bool:
     """Whether the group has exactly the members in the cluster map, and all are voters."""
     configuration = replica.core.configuration
     return not replica.core.is_changing_members and (
@@ -88,15 +88,15 @@ def _has_followed(replica: Replica, info: PartitionInfo) -> bool:
 
 
 @dataclass(slots=True)
-class _Confirmation:
+class _LeadershipCheck:
     """The `Reply` of the empty read that confirms leadership before a move is reported."""
 
-    moves: Moves
+    moves: MoveTracker
     replica: Replica
     term: Term
     info: PartitionInfo
 
-    def settle(self, slot: int, answer: SectionResult) -> None:
+    def settle(self, slot: int, result: SectionResult) -> None:
         """Implements `Reply.settle`: reports the move if the read succeeded."""
-        if answer.status is Status.OK:
+        if result.status is Status.OK:
             self.moves.on_confirmed(self.replica, self.term, self.info)

@@ -11,10 +11,10 @@ from typing import Final
 
 import structlog
 
-from kvstore.cluster.addresses import moves_of
+from kvstore.cluster.addresses import address_changes
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import META_GROUP, ReplicaId
-from kvstore.cluster.levels import ELASTIC, LEVEL, may_rise
+from kvstore.cluster.levels import ELASTIC, LEVEL, can_raise_level
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import (
     MetaCommand,
@@ -23,7 +23,7 @@ from kvstore.cluster.partition.meta import (
     RecordIncarnations,
 )
 from kvstore.control.leader_balancer import applied_map
-from kvstore.net.wire.peer import Introduction
+from kvstore.net.wire.peer import PeerHandshake
 from kvstore.replica.host import Host
 
 _log: Final = structlog.get_logger(__name__)
@@ -32,14 +32,14 @@ _log: Final = structlog.get_logger(__name__)
 class NodeRecorder:
     """Proposes the meta commands that update the cluster map from the nodes' handshakes."""
 
-    def __init__(self, host: Host, met: Mapping[ReplicaId, Introduction]) -> None:
+    def __init__(self, host: Host, handshakes: Mapping[ReplicaId, PeerHandshake]) -> None:
         """Creates a recorder that acts while `host` leads the meta group.
 
         `handshakes` has what this node, and each peer that has connected to it, reported about
         itself.
         """
         self._host = host
-        self._met = met
+        self._handshakes = handshakes
 
     def tick(self) -> None:
         """Proposes the incarnations, feature level or addresses that the cluster map lacks, if
@@ -49,36 +49,38 @@ class NodeRecorder:
         cluster_map = applied_map(self._host)
         if cluster_map is None or not self._host.replicas[META_GROUP].is_leader:
             return
-        for command in self._missing(cluster_map):
+        for command in self._pending_commands(cluster_map):
             try:
                 self._host.propose_meta(command)
             except ProposalRefused:
                 return  # the next tick tries again
             _log.info("recording the details of nodes in the map", command=command)
 
-    def _missing(self, cluster_map: ClusterMap) -> Sequence[MetaCommand]:
+    def _pending_commands(self, cluster_map: ClusterMap) -> Sequence[MetaCommand]:
         """Returns the next commands needed to bring the cluster map up to date."""
         incarnations = {
-            replica: said.incarnation
-            for replica, said in sorted(self._met.items())
+            replica: handshake.incarnation
+            for replica, handshake in sorted(self._handshakes.items())
             if (node := cluster_map.replica(replica)) is not None and not node.incarnation
         }
         if incarnations:
             return [RecordIncarnations(incarnations)]
-        heard = {
-            replica: said
-            for replica, said in sorted(self._met.items())
-            if self._host.contacts.is_heard(replica)
+        alive = {
+            replica: handshake
+            for replica, handshake in sorted(self._handshakes.items())
+            if self._host.contacts.is_alive(replica)
         }
-        levels = {replica: said.level for replica, said in heard.items()}
+        levels = {replica: handshake.level for replica, handshake in alive.items()}
         # Raise all levels at once, so that a new cluster never serves at an intermediate one.
         raises = [
             RaiseLevel(level + 1)
             for level in range(cluster_map.level, LEVEL)
-            if may_rise(level, cluster_map.members, levels)
+            if can_raise_level(level, cluster_map.members, levels)
         ]
         if raises:
             return raises
-        addresses = {replica: said.address for replica, said in heard.items() if said.address}
-        moved = moves_of(cluster_map, addresses)
+        addresses = {
+            replica: handshake.address for replica, handshake in alive.items() if handshake.address
+        }
+        moved = address_changes(cluster_map, addresses)
         return [RecordAddresses(moved)] if moved and cluster_map.level >= ELASTIC else []

@@ -23,7 +23,7 @@ from kvstore.cluster.partition.outlook import (
 from kvstore.cluster.partition.planner import Plan, plan
 from kvstore.codec.routing import hash64
 from kvstore.control.leader_balancer import applied_map
-from kvstore.control.membership import heard_lags
+from kvstore.control.membership import reachable_lags
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
 
@@ -33,12 +33,12 @@ _SETTLED_PAUSE_S: Final = 30.0
 """The pause between polls of all nodes. A map change, or a node that falls silent or returns,
 triggers a poll at once.
 """
-_NOTHING: Final = Plan((), {})
+_EMPTY_PLAN: Final = Plan((), {})
 
 _log: Final = structlog.get_logger("kvstore.node")
 
 
-class Reports(Protocol):
+class ReportPoller(Protocol):
     """Polls nodes for reports on themselves and on the groups that they lead."""
 
     @property
@@ -46,7 +46,7 @@ class Reports(Protocol):
         """The number of finished polls, whether or not every node responded."""
         ...
 
-    def ask(self) -> bool:
+    def start_poll(self) -> bool:
         """Starts polling all nodes for their status; returns False if a poll is still running."""
         ...
 
@@ -59,23 +59,23 @@ class Reports(Protocol):
         ...
 
 
-class Planning:
+class Rebalancer:
     """Polls the nodes, runs the planner on their reports, and proposes the resulting commands."""
 
     def __init__(
-        self, host: Host, reports: Reports, settings: PlannerSettings, ticks_per_s: float
+        self, host: Host, reports: ReportPoller, settings: PlannerSettings, ticks_per_s: float
     ) -> None:
         self._host = host
         self._reports = reports
         self.settings: Final = settings
         self._ticks_per_s = ticks_per_s
         self._pause_s = _BUSY_PAUSE_S
-        self._read = 0
+        self._polls_planned = 0
         """The value of `ReportPoller.count` when the last plan was made."""
         self._seen: object = None
         """The map's epoch and the silent nodes at the last poll. A change triggers a new poll."""
-        self._asked_at = 0
-        self.last = _NOTHING
+        self._polled_at = 0
+        self.last_plan = _EMPTY_PLAN
         """The last plan; empty if this node is not the meta leader."""
         self._settled_epoch = 0
         """The map epoch at which nothing was left to do; 0 if work may remain."""
@@ -93,43 +93,43 @@ class Planning:
         if host.ticks % host.config.heartbeat_ticks:
             return
         if not host.replicas[META_GROUP].is_leader or cluster_map is None or not cluster_map.level:
-            self.last, self._settled_epoch, self._seen = _NOTHING, 0, None
+            self.last_plan, self._settled_epoch, self._seen = _EMPTY_PLAN, 0, None
             return
         if applied_map(host) is None:
             return
-        if self._reports.count != self._read:
-            self._read = self._reports.count
+        if self._reports.count != self._polls_planned:
+            self._polls_planned = self._reports.count
             self._plan(cluster_map)
         seen = cluster_map.epoch, tuple(host.contacts.suspects())
-        rested_s = (host.ticks - self._asked_at) / self._ticks_per_s
-        if (seen != self._seen or rested_s >= self._pause_s) and self._reports.ask():
-            self._seen, self._asked_at = seen, host.ticks
+        elapsed_s = (host.ticks - self._polled_at) / self._ticks_per_s
+        if (seen != self._seen or elapsed_s >= self._pause_s) and self._reports.start_poll():
+            self._seen, self._polled_at = seen, host.ticks
 
     def _plan(self, cluster_map: ClusterMap) -> None:
         nodes = self._reports.nodes()
-        found = plan(cluster_map, nodes, self._reports.groups(), self.settings, hash64)
-        self._say(cluster_map, found)
-        self.last = found
+        new_plan = plan(cluster_map, nodes, self._reports.groups(), self.settings, hash64)
+        self._log_blocked(cluster_map, new_plan)
+        self.last_plan = new_plan
         is_known = all(
             node.free_bytes is not None for node in nodes.values() if node.silent_s < SILENT_AFTER_S
         )
         is_moving = any(info.is_moving for info in cluster_map.partitions)
-        is_busy = bool(found.commands) or is_moving or not is_known
-        self._settled_epoch = 0 if is_busy or found.waiting else cluster_map.epoch
+        is_busy = bool(new_plan.commands) or is_moving or not is_known
+        self._settled_epoch = 0 if is_busy or new_plan.waiting else cluster_map.epoch
         self._pause_s = (
-            _BUSY_PAUSE_S if is_busy else _WAITING_PAUSE_S if found.waiting else _SETTLED_PAUSE_S
+            _BUSY_PAUSE_S if is_busy else _WAITING_PAUSE_S if new_plan.waiting else _SETTLED_PAUSE_S
         )
-        for command in found.commands:
+        for command in new_plan.commands:
             try:
                 self._host.propose_meta(command)
             except ProposalRefused:
                 return  # the rest is planned again later
             _log.info("the map is changed", command=command)
 
-    def _say(self, cluster_map: ClusterMap, found: Plan) -> None:
+    def _log_blocked(self, cluster_map: ClusterMap, new_plan: Plan) -> None:
         """Logs why the plan is waiting for a node, once per reason."""
-        for replica, reason in found.waiting.items():
-            if self.last.waiting.get(replica) != reason:
+        for replica, reason in new_plan.waiting.items():
+            if self.last_plan.waiting.get(replica) != reason:
                 node = cluster_map.replica(replica)
                 _log.warning("waiting", node=node and node.node_id, reason=reason)
 
@@ -137,4 +137,4 @@ class Planning:
 def ready_members(host: Host, replica: Replica) -> set[MemberId]:
     """Returns the reachable, caught-up members of the group that `replica` leads."""
     lag_max = host.config.promotion_lag_max
-    return {member for member, lag in heard_lags(host, replica).items() if lag <= lag_max}
+    return {member for member, lag in reachable_lags(host, replica).items() if lag <= lag_max}

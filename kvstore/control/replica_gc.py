@@ -39,54 +39,54 @@ from kvstore.storage.state.position import (
 class ReplicaGC:
     """Closes the replicas of groups that this node has left, and deletes their data."""
 
-    def __init__(self, host: Host, engine: Engine, on_gone: Callable[[GroupId], None]) -> None:
+    def __init__(self, host: Host, engine: Engine, on_deleted: Callable[[GroupId], None]) -> None:
         """Creates a collector for the replicas of `host`, whose data is in `engine`.
 
         `on_deleted` is called for each group once its data is completely deleted.
         """
         self._host = host
         self._engine = engine
-        self._steps = host.installer.steps
-        self._on_gone = on_gone
-        self._under_way: dict[GroupId, LogStore | None] = {}
+        self._steps = host.installer.retries
+        self._on_deleted = on_deleted
+        self._deleting: dict[GroupId, LogStore | None] = {}
         """The groups being deleted, each with its log until the "left" record is persisted."""
 
     @property
     def first_segment(self) -> int | None:
         """The oldest log segment that is still needed for a group that this node is leaving, until
         the departure is persisted; None if there is none."""
-        firsts = [log.first_segment for log in self._under_way.values() if log is not None]
+        firsts = [log.first_segment for log in self._deleting.values() if log is not None]
         return min((first for first in firsts if first is not None), default=None)
 
-    def is_under_way(self, group: GroupId) -> bool:
+    def is_deleting(self, group: GroupId) -> bool:
         """Whether data from this node's earlier membership in `group` may still exist."""
-        return group in self._under_way
+        return group in self._deleting
 
     def begin(self, replica: Replica) -> None:
         """Starts deleting `replica`: closes it, and records in the log that this node has left
         its group. The data is deleted once that record is persisted."""
         group = replica.group
-        self._under_way[group] = replica.log
+        self._deleting[group] = replica.log
         self._host.remove_replica(replica)
         pipeline = self._host.pipeline
         left = member_epoch_records(group, MemberEpoch(replica.me, has_left=True))
-        pipeline.add_records(left, partial(self.go_on, group))
+        pipeline.add_records(left, partial(self.delete_data, group))
         pipeline.flush()
 
-    def go_on(self, group: GroupId) -> None:
+    def delete_data(self, group: GroupId) -> None:
         """Deletes the state of `group`, once the log records that this node has left it."""
-        self._under_way[group] = None
-        self._steps.take(partial(self._delete, group))
+        self._deleting[group] = None
+        self._steps.run_or_defer(partial(self._delete, group))
 
     def _delete(self, group: GroupId) -> None:
         is_empty = not load_position(self._engine, group).applied_index
         if not (is_empty and self._host.receiver.partials.find(group)):
             delete_state(self._engine, group)
-        self._steps.flush(partial(self._end, group))
+        self._steps.flush(partial(self._finish, group))
 
-    def _end(self, group: GroupId) -> None:
-        del self._under_way[group]
-        self._on_gone(group)
+    def _finish(self, group: GroupId) -> None:
+        del self._deleting[group]
+        self._on_deleted(group)
 
 
 def has_state(engine: Engine, group: GroupId) -> bool:

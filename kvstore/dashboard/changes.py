@@ -8,12 +8,12 @@ from kvstore.client import AsyncClient
 from kvstore.client.admin.reshaping import ShapeChange
 from kvstore.errors import InvalidArgument
 
-_OF_NODES: Final = ("drain", "undrain")
-_OF_ALL: Final = ("pause", "resume")
+_NODE_ACTIONS: Final = ("drain", "undrain")
+_CLUSTER_ACTIONS: Final = ("pause", "resume")
 _TIMEOUT_S: Final = 10.0
 
 
-async def change(client: AsyncClient, name: str, node_id: str) -> str:
+async def run_action(client: AsyncClient, name: str, node_id: str) -> str:
     """Runs an admin action from the dashboard, and returns a confirmation for the page to show.
 
     `name` is "spread" (leaders), "pause" or "resume" (rebalancing), or "drain" or "undrain" (the
@@ -25,10 +25,10 @@ async def change(client: AsyncClient, name: str, node_id: str) -> str:
         return (
             f"{left} leaders have not moved yet; they will soon" if left else "Leaders are spread"
         )
-    if name not in (*_OF_NODES, *_OF_ALL):
+    if name not in (*_NODE_ACTIONS, *_CLUSTER_ACTIONS):
         raise InvalidArgument(f"unknown action {name[:50]!r}")
-    of = node_id if name in _OF_NODES else ""
-    await client.reshape(cast("ShapeChange", name), of, timeout_s=_TIMEOUT_S)
+    target_node = node_id if name in _NODE_ACTIONS else ""
+    await client.reshape(cast("ShapeChange", name), target_node, timeout_s=_TIMEOUT_S)
     return {
         "drain": f"{node_id} is moving its partitions to other nodes",
         "undrain": f"{node_id} gets its share of the data again",

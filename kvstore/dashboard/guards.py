@@ -15,46 +15,46 @@ from hmac import compare_digest
 from http import HTTPStatus
 from ipaddress import ip_address
 
-from kvstore.dashboard.web import refusal
-from kvstore.net.http1 import HttpRequest, Response
+from kvstore.dashboard.web import error_response
+from kvstore.net.http1 import HttpRequest, HttpResponse
 
 SECRET_HEADER = "x-kvstore-secret"  # noqa: S105 - a name
 
 
-def stranger(request: HttpRequest, name: str) -> Response | None:
+def reject_cross_site(request: HttpRequest, listen_host: str) -> HttpResponse | None:
     """Returns an error response for a cross-site or DNS-rebinding request, and None otherwise.
 
     `listen_host` is the host of --listen: the only DNS name besides localhost that is accepted.
     """
     host = request.headers.get("host", "")
-    if not _is_here(_host_of(host), name):
-        return refusal(
+    if not _is_allowed_host(_host_of(host), listen_host):
+        return error_response(
             HTTPStatus.MISDIRECTED_REQUEST,
             f"the dashboard is not at {host[:100]!r}: use the address that the command printed",
         )
     origin = request.headers.get("origin")
     site = request.headers.get("sec-fetch-site", "same-origin")
-    visits = request.method == "GET" and request.headers.get("sec-fetch-mode") == "navigate"
+    is_navigation = request.method == "GET" and request.headers.get("sec-fetch-mode") == "navigate"
     if origin not in (None, f"http://{host}") or (
-        site not in ("same-origin", "none") and not visits
+        site not in ("same-origin", "none") and not is_navigation
     ):
-        return refusal(HTTPStatus.FORBIDDEN, "requests from other web sites are refused")
+        return error_response(HTTPStatus.FORBIDDEN, "requests from other web sites are refused")
     return None
 
 
-def unentitled(request: HttpRequest, secret: str | None) -> Response | None:
+def reject_unauthorized_change(request: HttpRequest, secret: str | None) -> HttpResponse | None:
     """Returns an error response if the request may not change the cluster, or else None.
 
     If `secret` is None, the dashboard is read-only and all changes are refused.
     """
     if secret is None:
-        return refusal(
+        return error_response(
             HTTPStatus.FORBIDDEN,
             "this dashboard only reads: start it with kvstore dashboard --allow-changes",
         )
-    shown = request.headers.get(SECRET_HEADER, "")
-    if "origin" not in request.headers or not compare_digest(shown.encode(), secret.encode()):
-        return refusal(
+    presented = request.headers.get(SECRET_HEADER, "")
+    if "origin" not in request.headers or not compare_digest(presented.encode(), secret.encode()):
+        return error_response(
             HTTPStatus.FORBIDDEN, "for changes, open the whole address that the command printed"
         )
     return None
@@ -67,8 +67,8 @@ def _host_of(host: str) -> str:
     return host.partition(":")[0]
 
 
-def _is_here(host: str, name: str) -> bool:
-    if host.lower() in ("localhost", name.lower()):
+def _is_allowed_host(host: str, listen_host: str) -> bool:
+    if host.lower() in ("localhost", listen_host.lower()):
         return True
     try:
         ip_address(host)

@@ -13,12 +13,12 @@ from kvstore.system.histogram import Histogram
 _OPERATION: Final = "kvstore_operation_duration_seconds"
 _LOG_WRITE: Final = "kvstore_log_write_duration_seconds"
 _REFUSALS: Final = "kvstore_refusals_total"
-KINDS: Final = ("read", "write", "scan")
+OPERATION_KINDS: Final = ("read", "write", "scan")
 """The kinds of operation. A TTL lookup counts as a read."""
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
+class RateAndLatency:
     """The rate and server-side latency of operations. Without operations, latencies are None."""
 
     per_s: float = 0.0
@@ -27,10 +27,10 @@ class Pace:
 
 
 @dataclass(frozen=True, slots=True)
-class NodeMoment:
+class NodeActivity:
     """One node's operation rates, latencies and resource use between two polls of its metrics."""
 
-    paces: Mapping[str, Pace]
+    rates: Mapping[str, RateAndLatency]
     """The rate and latency of each kind of operation (read, write, scan)."""
     refused_per_s: Mapping[str, float]
     """The rate of failed per-partition requests by reason, omitting zeros."""
@@ -38,11 +38,11 @@ class NodeMoment:
     """CPU time per second: 1 is a whole core."""
     memory_bytes: int
     connections: int
-    log_write: Pace
+    log_write: RateAndLatency
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
+class ClusterActivity:
     """A cluster's operation rates and latencies between two polls of its metrics.
 
     Covers only the nodes that responded to both polls, and did not restart in between.
@@ -50,10 +50,10 @@ class Moment:
 
     at_s: float
     """The end of the interval, by this machine's clock."""
-    paces: Mapping[str, Pace]
+    rates: Mapping[str, RateAndLatency]
     """The rate and latency of each kind of operation (read, write, scan)."""
-    nodes: Mapping[NodeId, NodeMoment]
-    took_s: float = 0.0
+    nodes: Mapping[NodeId, NodeActivity]
+    duration_s: float = 0.0
     """The length of the interval."""
 
     @property
@@ -63,52 +63,53 @@ class Moment:
 
 
 @dataclass(frozen=True, slots=True)
-class Answers:
+class MetricsSample:
     """The metrics of all nodes that responded to one poll, and the time of that poll."""
 
     monotonic_s: float
     nodes: Mapping[NodeId, NodeMetrics] = field(default_factory=dict)
 
 
-def moment_between(before: Answers, now: Answers, at_s: float) -> Moment:
+def activity_between(before: MetricsSample, now: MetricsSample, at_s: float) -> ClusterActivity:
     """Computes rates and latencies from two samples of the nodes' metrics.
 
     `at_s` is the wall-clock time of the later sample.
     """
-    took_s = max(now.monotonic_s - before.monotonic_s, 1e-3)
-    together = {kind: Histogram() for kind in KINDS}
-    nodes: dict[NodeId, NodeMoment] = {}
+    duration_s = max(now.monotonic_s - before.monotonic_s, 1e-3)
+    total = {kind: Histogram() for kind in OPERATION_KINDS}
+    nodes: dict[NodeId, NodeActivity] = {}
     for node_id, metrics in now.nodes.items():
         earlier = before.nodes.get(node_id)
         if earlier is None or _has_restarted(earlier, metrics):
             continue
         done = {
-            kind: _operations(metrics, kind).since(_operations(earlier, kind)) for kind in KINDS
+            kind: _operation_histogram(metrics, kind).since(_operation_histogram(earlier, kind))
+            for kind in OPERATION_KINDS
         }
         for kind, own in done.items():
-            together[kind] = _sum((together[kind], own))
-        nodes[node_id] = _node_moment(earlier, metrics, done, took_s)
-    paces = {kind: _pace(each, took_s) for kind, each in together.items()}
-    return Moment(at_s, paces, nodes, took_s)
+            total[kind] = _sum((total[kind], own))
+        nodes[node_id] = _node_activity(earlier, metrics, done, duration_s)
+    rates = {kind: _rate_and_latency(each, duration_s) for kind, each in total.items()}
+    return ClusterActivity(at_s, rates, nodes, duration_s)
 
 
-def _node_moment(
-    earlier: NodeMetrics, now: NodeMetrics, done: Mapping[str, Histogram], took_s: float
-) -> NodeMoment:
+def _node_activity(
+    earlier: NodeMetrics, now: NodeMetrics, histograms: Mapping[str, Histogram], duration_s: float
+) -> NodeActivity:
     refused_before = earlier.by("reason", _REFUSALS)
     refused = {
-        reason: (count - refused_before.get(reason, 0.0)) / took_s
+        reason: (count - refused_before.get(reason, 0.0)) / duration_s
         for reason, count in now.by("reason", _REFUSALS).items()
     }
     cpu_s = now.total("process_cpu_seconds_total") - earlier.total("process_cpu_seconds_total")
     log_writes = now.histogram(_LOG_WRITE).since(earlier.histogram(_LOG_WRITE))
-    return NodeMoment(
-        {kind: _pace(each, took_s) for kind, each in done.items()},
+    return NodeActivity(
+        {kind: _rate_and_latency(each, duration_s) for kind, each in histograms.items()},
         {reason: per_s for reason, per_s in refused.items() if per_s > 0},
-        cpu_s / took_s,
+        cpu_s / duration_s,
         int(now.total("process_resident_memory_bytes")),
         int(now.total("kvstore_connections")),
-        _pace(log_writes, took_s),
+        _rate_and_latency(log_writes, duration_s),
     )
 
 
@@ -118,7 +119,7 @@ def _has_restarted(earlier: NodeMetrics, now: NodeMetrics) -> bool:
     return now.total(cpu) < earlier.total(cpu)
 
 
-def _operations(metrics: NodeMetrics, kind: str) -> Histogram:
+def _operation_histogram(metrics: NodeMetrics, kind: str) -> Histogram:
     """Returns the latency histogram of one kind of operation, over all consistency levels."""
     own = metrics.histogram(_OPERATION, operation=kind)
     if kind != "read":
@@ -127,15 +128,17 @@ def _operations(metrics: NodeMetrics, kind: str) -> Histogram:
 
 
 def _sum(histograms: Iterable[Histogram]) -> Histogram:
-    together = Histogram()
+    total = Histogram()
     for each in histograms:
-        together.counts = [a + b for a, b in zip(together.counts, each.counts, strict=True)]
-        together.sum_s += each.sum_s
-    return together
+        total.counts = [a + b for a, b in zip(total.counts, each.counts, strict=True)]
+        total.sum_s += each.sum_s
+    return total
 
 
-def _pace(done: Histogram, took_s: float) -> Pace:
-    count = sum(done.counts)
+def _rate_and_latency(histogram: Histogram, duration_s: float) -> RateAndLatency:
+    count = sum(histogram.counts)
     if not count:
-        return Pace()
-    return Pace(count / took_s, done.quantile_s(0.5) * 1e3, done.quantile_s(0.99) * 1e3)
+        return RateAndLatency()
+    return RateAndLatency(
+        count / duration_s, histogram.quantile_s(0.5) * 1e3, histogram.quantile_s(0.99) * 1e3
+    )

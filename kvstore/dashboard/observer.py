@@ -12,17 +12,17 @@ from typing import Final
 from kvstore.client import AsyncClient
 from kvstore.client.admin.hot_keys import HotBy, HotKey
 from kvstore.client.admin.status import ClusterStatus
-from kvstore.dashboard.moments import Answers, Moment, moment_between
+from kvstore.dashboard.moments import ClusterActivity, MetricsSample, activity_between
 from kvstore.errors import KVStoreError, PermissionDenied, Unauthenticated
 
-MOMENTS_KEPT: Final = 450
+INTERVALS_KEPT: Final = 450
 """How many poll intervals are kept: 15 minutes, at one poll every two seconds."""
 _TIMEOUT_S: Final = 1.5
 """The timeout of a poll. A paused node delays each poll by this long."""
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class PollResult:
     """The result of one poll of a cluster: its status and hot keys, or why they are missing."""
 
     at_s: float
@@ -40,7 +40,7 @@ class View:
     """Whether the `problem` is that this user is not authorized."""
 
 
-class Observer:
+class ClusterObserver:
     """Polls a cluster, and keeps its latest state and recent activity.
 
     One task polls, and any task may read.
@@ -51,44 +51,46 @@ class Observer:
     ) -> None:
         self.hot_by: HotBy = hot_by
         self.hot_limit = hot_limit
-        self.moments: Final[deque[Moment]] = deque(maxlen=MOMENTS_KEPT)
+        self.intervals: Final[deque[ClusterActivity]] = deque(maxlen=INTERVALS_KEPT)
         """The recent poll intervals, oldest first. Periods without responses are omitted."""
-        self.view: View | None = None
+        self.latest: PollResult | None = None
         """The result of the last poll; None before the first."""
         self._client = client
-        self._answers: Answers | None = None
+        self._last_sample: MetricsSample | None = None
 
-    async def look(self) -> View:
+    async def poll(self) -> PollResult:
         """Fetches the status, metrics and hot keys of all nodes, and stores and returns the result.
 
         Does not raise if they fail to respond: the result says what is missing.
         """
-        status = self.view.status if self.view else None
-        heard, (hot_keys, hot_keys_problem) = await asyncio.gather(
-            self._figures(), self._hot_keys()
+        status = self.latest.status if self.latest else None
+        fetched, (hot_keys, hot_keys_problem) = await asyncio.gather(
+            self._fetch_status_and_metrics(), self._hot_keys()
         )
-        if isinstance(heard, KVStoreError):
-            problem: str | None = str(heard)
+        if isinstance(fetched, KVStoreError):
+            problem: str | None = str(fetched)
         else:
-            found, metrics = heard
-            self._note(metrics)
+            found, metrics = fetched
+            self._record_sample(metrics)
             problem = None
             if all(not node.is_reachable for node in found.nodes):
                 problem = found.nodes[0].problem
             if problem is None or status is None:
                 status = found
         if problem is not None:
-            self._answers = None  # no rates are computed across the gap
+            self._last_sample = None  # no rates are computed across the gap
             hot_keys, hot_keys_problem = (), None
         now_s = time.time()
-        known_at_s = self.view.known_at_s if self.view else None
+        known_at_s = self.latest.known_at_s if self.latest else None
         if problem is None:
             known_at_s = now_s
-        is_refused = isinstance(heard, PermissionDenied | Unauthenticated)
-        self.view = View(now_s, status, problem, hot_keys, hot_keys_problem, known_at_s, is_refused)
-        return self.view
+        is_refused = isinstance(fetched, PermissionDenied | Unauthenticated)
+        self.latest = PollResult(
+            now_s, status, problem, hot_keys, hot_keys_problem, known_at_s, is_refused
+        )
+        return self.latest
 
-    async def _figures(self) -> tuple[ClusterStatus, Answers] | KVStoreError:
+    async def _fetch_status_and_metrics(self) -> tuple[ClusterStatus, MetricsSample] | KVStoreError:
         """Returns the nodes' status and metrics, or the error that prevented fetching them."""
         try:
             status, metrics = await asyncio.gather(
@@ -97,19 +99,19 @@ class Observer:
             )
         except KVStoreError as error:
             return error
-        heard = {each.node_id: each for each in metrics if each.problem is None}
-        return status, Answers(time.monotonic(), heard)
+        by_node = {each.node_id: each for each in metrics if each.problem is None}
+        return status, MetricsSample(time.monotonic(), by_node)
 
-    def _note(self, answers: Answers) -> None:
-        if self._answers is not None:
-            moment = moment_between(self._answers, answers, time.time())
-            if moment.nodes:
-                self.moments.append(moment)
-        self._answers = answers
+    def _record_sample(self, sample: MetricsSample) -> None:
+        if self._last_sample is not None:
+            activity = activity_between(self._last_sample, sample, time.time())
+            if activity.nodes:
+                self.intervals.append(activity)
+        self._last_sample = sample
 
     async def _hot_keys(self) -> tuple[Sequence[HotKey], str | None]:
-        ask = self._client.hot_keys
+        fetch = self._client.hot_keys
         try:
-            return await ask(self.hot_by, limit=self.hot_limit, timeout_s=_TIMEOUT_S), None
+            return await fetch(self.hot_by, limit=self.hot_limit, timeout_s=_TIMEOUT_S), None
         except KVStoreError as error:
             return (), str(error)

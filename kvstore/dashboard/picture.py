@@ -14,38 +14,40 @@ from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
 from kvstore.cluster.errors import REJOINING
 from kvstore.cluster.ids import NodeId
 from kvstore.codec.text import to_cell
-from kvstore.dashboard.event_log import Event
-from kvstore.dashboard.moments import KINDS, Moment, NodeMoment
-from kvstore.dashboard.observer import View
+from kvstore.dashboard.event_log import ClusterEvent
+from kvstore.dashboard.moments import OPERATION_KINDS, ClusterActivity, NodeActivity
+from kvstore.dashboard.observer import PollResult
 from kvstore.dashboard.security import security_of
-from kvstore.dashboard.verdict import verdict_on
+from kvstore.dashboard.verdict import summarize_health
 
 _FRESH_S: Final = 30.0
 """A node's figures are not shown as current once they are older than this."""
 _KEY_BYTES_SHOWN: Final = 200
 
 
-def picture_of(view: View, moments: Sequence[Moment], events: Iterable[Event]) -> dict[str, Any]:
+def page_state(
+    poll: PollResult, intervals: Sequence[ClusterActivity], events: Iterable[ClusterEvent]
+) -> dict[str, Any]:
     """Builds the JSON for the dashboard's page: health, events, nodes, partitions and hot spots.
 
     `intervals` is the recent activity, oldest first. The charts' data come from `chart_rows`.
     """
-    status = view.status
-    picture: dict[str, Any] = {
-        "at_s": view.at_s,
-        "known_at_s": view.known_at_s,
-        "is_silent": view.problem is not None,
-        "verdict": asdict(verdict_on(status, view.problem, is_refused=view.is_refused)),
+    status = poll.status
+    state: dict[str, Any] = {
+        "at_s": poll.at_s,
+        "known_at_s": poll.known_at_s,
+        "is_silent": poll.problem is not None,
+        "verdict": asdict(summarize_health(status, poll.problem, is_refused=poll.is_refused)),
         "events": [asdict(event) for event in reversed([*events])],
-        "refusals": refusals_in(moments),
+        "refusals": count_refusals(intervals),
         "cluster": None,
     }
     if status is None:
-        return picture
-    last = moments[-1] if moments and view.at_s - moments[-1].at_s < _FRESH_S else None
-    places = {node.node_id: place for place, node in enumerate(status.nodes)}
-    share = _share(status)
-    picture["cluster"] = {
+        return state
+    last = intervals[-1] if intervals and poll.at_s - intervals[-1].at_s < _FRESH_S else None
+    node_indexes = {node.node_id: index for index, node in enumerate(status.nodes)}
+    counts = _count_replicas(status)
+    state["cluster"] = {
         "id": status.cluster_id,
         "level": status.level,
         "older_nodes": status.older_nodes,
@@ -54,48 +56,48 @@ def picture_of(view: View, moments: Sequence[Moment], events: Iterable[Event]) -
         "moves": status.shape.moves if status.shape else 0,
         "waiting": status.shape.waiting if status.shape else "",
     }
-    picture["nodes"] = [
-        _node(status, node, last.nodes.get(node.node_id) if last else None, share)
+    state["nodes"] = [
+        _node_record(status, node, last.nodes.get(node.node_id) if last else None, counts)
         for node in status.nodes
     ]
-    if view.problem is not None:
-        for node in picture["nodes"]:
+    if poll.problem is not None:
+        for node in state["nodes"]:
             node["state"] = "down"
-    picture["partitions"] = [_partition(group, places) for group in status.partitions]
-    picture["hot_spots"] = [
+    state["partitions"] = [_partition_row(group, node_indexes) for group in status.partitions]
+    state["hot_spots"] = [
         {
             "partition": spot.partition,
             "share": spot.share,
             "advice": spot.advice,
-            "keys": hot_keys_in(spot.keys),
+            "keys": hot_keys_to_json(spot.keys),
         }
         for spot in status.hot_spots
     ]
-    return picture
+    return state
 
 
-def rows_of(moments: Iterable[Moment], after_s: float) -> list[list[float | None]]:
+def chart_rows(intervals: Iterable[ClusterActivity], after_s: float) -> list[list[float | None]]:
     """Returns a chart row for each interval that ended after `after_s`: end, duration, refusals per
     second, and for each kind of operation the rate, p50 and p99.
     """
     return [
         [
-            round(moment.at_s, 3),
-            round(moment.took_s, 3),
-            _rounded(moment.refused_per_s),
+            round(interval.at_s, 3),
+            round(interval.duration_s, 3),
+            _rounded(interval.refused_per_s),
             *(
                 _rounded(figure)
-                for kind in KINDS
-                for pace in (moment.paces[kind],)
-                for figure in (pace.per_s, pace.p50_ms, pace.p99_ms)
+                for kind in OPERATION_KINDS
+                for rate in (interval.rates[kind],)
+                for figure in (rate.per_s, rate.p50_ms, rate.p99_ms)
             ),
         ]
-        for moment in moments
-        if moment.at_s > after_s
+        for interval in intervals
+        if interval.at_s > after_s
     ]
 
 
-def hot_keys_in(keys: Iterable[HotKey]) -> list[dict[str, Any]]:
+def hot_keys_to_json(keys: Iterable[HotKey]) -> list[dict[str, Any]]:
     """Converts hot keys to JSON, each key both as display text and URL-encoded for queries."""
     return [
         {
@@ -109,7 +111,7 @@ def hot_keys_in(keys: Iterable[HotKey]) -> list[dict[str, Any]]:
     ]
 
 
-def why_silent(problem: str) -> str:
+def explain_unreachable(problem: str) -> str:
     """Translates a node's connection error into its likely cause."""
     if REJOINING in problem:
         return REJOINING.capitalize()
@@ -120,32 +122,32 @@ def why_silent(problem: str) -> str:
     return problem
 
 
-def refusals_in(moments: Iterable[Moment]) -> dict[str, int]:
+def count_refusals(intervals: Iterable[ClusterActivity]) -> dict[str, int]:
     """Counts the refused per-partition requests by reason, most frequent first."""
     found: dict[str, float] = {}
-    for moment in moments:
-        for node in moment.nodes.values():
+    for interval in intervals:
+        for node in interval.nodes.values():
             for reason, per_s in node.refused_per_s.items():
-                found[reason] = found.get(reason, 0.0) + per_s * moment.took_s
+                found[reason] = found.get(reason, 0.0) + per_s * interval.duration_s
     return {reason: round(found[reason]) for reason in sorted(found, key=lambda each: -found[each])}
 
 
-def _node(
-    status: ClusterStatus, node: NodeStatus, did: NodeMoment | None, share: _Share
+def _node_record(
+    status: ClusterStatus, node: NodeStatus, activity: NodeActivity | None, counts: _ReplicaCounts
 ) -> dict[str, Any]:
-    own = status.shape.nodes.get(node.node_id) if status.shape else None
-    why = node.problem and why_silent(node.problem)
-    notes = [*filter(None, (why, node.unfit_reason, own and own.waiting))]
+    placement = status.shape.nodes.get(node.node_id) if status.shape else None
+    why = node.problem and explain_unreachable(node.problem)
+    notes = [*filter(None, (why, node.unfit_reason, placement and placement.waiting))]
     return {
         "name": node.node_id,
         "address": node.address,
-        "state": _state(node, is_draining=bool(own and own.is_draining)),
+        "state": _state(node, is_draining=bool(placement and placement.is_draining)),
         "notes": [*notes, *(node.warnings or ())],
-        "zone": own.zone if own else "",
-        "leads": share.leads[node.node_id],
-        "holds": share.holds[node.node_id],
-        "coming": own.coming if own else 0,
-        "lag": share.lags.get(node.node_id),
+        "zone": placement.zone if placement else "",
+        "leads": counts.leads[node.node_id],
+        "holds": counts.holds[node.node_id],
+        "coming": placement.coming if placement else 0,
+        "lag": counts.lags.get(node.node_id),
         "version": node.version,
         "tls": node.tls or None,
         "auth": node.auth or None,
@@ -153,11 +155,11 @@ def _node(
         "data_bytes": node.data_bytes,
         "log_bytes": node.log_bytes,
         "free_bytes": node.free_bytes or None,
-        "memory_bytes": did and did.memory_bytes,
-        "cpu": did and _rounded(did.cpu),
-        "connections": did and did.connections,
-        "per_s": did and _rounded(sum(pace.per_s for pace in did.paces.values())),
-        "sync_ms": did and _rounded(did.log_write.p99_ms),
+        "memory_bytes": activity and activity.memory_bytes,
+        "cpu": activity and _rounded(activity.cpu),
+        "connections": activity and activity.connections,
+        "per_s": activity and _rounded(sum(rate.per_s for rate in activity.rates.values())),
+        "sync_ms": activity and _rounded(activity.log_write.p99_ms),
     }
 
 
@@ -169,7 +171,7 @@ def _state(node: NodeStatus, *, is_draining: bool) -> str:
     return "draining" if is_draining else "up"
 
 
-class _Share(NamedTuple):
+class _ReplicaCounts(NamedTuple):
     """How many partitions each node leads and holds, and how far it lags."""
 
     leads: Counter[NodeId | None]
@@ -178,22 +180,24 @@ class _Share(NamedTuple):
     """Each node's largest lag in any partition, in log entries."""
 
 
-def _share(status: ClusterStatus) -> _Share:
+def _count_replicas(status: ClusterStatus) -> _ReplicaCounts:
     lags: dict[NodeId, int] = {}
     for group in status.partitions:
         for name, entries in (group.lag or {}).items():
             lags[name] = max(entries, lags.get(name, 0))
     leads = Counter(group.leader for group in status.partitions)
-    return _Share(leads, Counter(chain(*(group.replicas for group in status.partitions))), lags)
+    return _ReplicaCounts(
+        leads, Counter(chain(*(group.replicas for group in status.partitions))), lags
+    )
 
 
-def _partition(group: GroupStatus, places: Mapping[NodeId, int]) -> list[Any]:
+def _partition_row(group: GroupStatus, node_indexes: Mapping[NodeId, int]) -> list[Any]:
     """Returns a compact row, since there may be many: leader, replicas, lag, and reads and writes
     per second. Nodes are given by index, and -1 means no leader.
     """
     return [
-        -1 if group.leader is None else places[group.leader],
-        [places[name] for name in group.replicas],
+        -1 if group.leader is None else node_indexes[group.leader],
+        [node_indexes[name] for name in group.replicas],
         max((group.lag or {}).values(), default=0),
         round(group.reads_per_s),
         round(group.writes_per_s),

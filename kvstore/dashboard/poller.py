@@ -8,13 +8,13 @@ from contextlib import suppress
 from typing import Final
 
 from kvstore.dashboard.event_log import EventLog
-from kvstore.dashboard.observer import Observer, View
-from kvstore.dashboard.verdict import Mood, verdict_on
+from kvstore.dashboard.observer import ClusterObserver, PollResult
+from kvstore.dashboard.verdict import Severity, summarize_health
 
-_EVERY_S: Final = 2.0
-_IDLE_EVERY_S: Final = 15.0
+_INTERVAL_S: Final = 2.0
+_IDLE_INTERVAL_S: Final = 15.0
 """The interval while no page is open, so that a page opened later still shows what happened."""
-_SECOND_LOOK_S: Final = 0.3
+_RECHECK_DELAY_S: Final = 0.3
 _OPEN_FOR_S: Final = 10.0
 """A page counts as open for this long after its last request."""
 
@@ -22,55 +22,55 @@ _OPEN_FOR_S: Final = 10.0
 class Poller:
     """Polls a cluster often while a page is open and rarely otherwise, and keeps the event log."""
 
-    def __init__(self, observer: Observer) -> None:
+    def __init__(self, observer: ClusterObserver) -> None:
         self.observer: Final = observer
         self.event_log: Final = EventLog()
-        self.number = 0
+        self.poll_count = 0
         """The number of polls so far."""
         self.is_idle = False
         """Whether no page is open."""
-        self._mood = Mood.UNKNOWN
-        self._asked_s = time.monotonic()
-        self._wanted: Final = asyncio.Event()
+        self._severity = Severity.UNKNOWN
+        self._last_request_s = time.monotonic()
+        self._page_requested: Final = asyncio.Event()
 
-    def ask(self) -> None:
+    def on_page_request(self) -> None:
         """Records that a dashboard page is open, and triggers a poll if the poller was idle."""
-        self._asked_s = time.monotonic()
-        self._wanted.set()
+        self._last_request_s = time.monotonic()
+        self._page_requested.set()
 
     async def run(self) -> None:
         """Polls until cancelled."""
         while True:
             began_s = time.monotonic()
-            self.event_log.note(await self._view())
-            self.number += 1
-            await asyncio.sleep(max(_EVERY_S / 4, began_s + _EVERY_S - time.monotonic()))
-            if time.monotonic() - self._asked_s > _OPEN_FOR_S:
-                await self._until_asked()
+            self.event_log.record_poll(await self._poll_confirmed())
+            self.poll_count += 1
+            await asyncio.sleep(max(_INTERVAL_S / 4, began_s + _INTERVAL_S - time.monotonic()))
+            if time.monotonic() - self._last_request_s > _OPEN_FOR_S:
+                await self._wait_for_page()
 
-    async def _view(self) -> View:
+    async def _poll_confirmed(self) -> PollResult:
         """Polls the cluster, and polls again if its health seems worse than at the previous poll.
 
         One poll can mislead: nodes are queried concurrently, so a partition that is changing its
         leader may seem to have none, and a busy node may respond late.
         """
-        view = await self.observer.look()
-        mood = _mood_in(view)
-        if mood.is_worse_than(self._mood):
-            await asyncio.sleep(_SECOND_LOOK_S)
-            view = await self.observer.look()
-            mood = _mood_in(view)
-        self._mood = mood
-        return view
+        poll = await self.observer.poll()
+        severity = _severity_of(poll)
+        if severity.is_worse_than(self._severity):
+            await asyncio.sleep(_RECHECK_DELAY_S)
+            poll = await self.observer.poll()
+            severity = _severity_of(poll)
+        self._severity = severity
+        return poll
 
-    async def _until_asked(self) -> None:
-        self._wanted.clear()
+    async def _wait_for_page(self) -> None:
+        self._page_requested.clear()
         self.is_idle = True
         with suppress(TimeoutError):
-            async with asyncio.timeout(_IDLE_EVERY_S):
-                await self._wanted.wait()
+            async with asyncio.timeout(_IDLE_INTERVAL_S):
+                await self._page_requested.wait()
         self.is_idle = False
 
 
-def _mood_in(view: View) -> Mood:
-    return verdict_on(view.status, view.problem).mood
+def _severity_of(poll: PollResult) -> Severity:
+    return summarize_health(poll.status, poll.problem).mood

@@ -23,7 +23,7 @@ _MEANINGS: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Security:
+class SecuritySummary:
     """A cluster's effective security settings: the weakest that any node has."""
 
     tls: str | None = None
@@ -35,7 +35,7 @@ class Security:
     """A warning for each setting in which nodes differ."""
 
 
-def security_of(status: ClusterStatus) -> Security:
+def security_of(status: ClusterStatus) -> SecuritySummary:
     """Summarizes the security settings of the nodes that responded."""
     weakest: dict[str, str] = {}
     warnings = []
@@ -48,16 +48,16 @@ def security_of(status: ClusterStatus) -> Security:
         if in_use:
             weakest[setting] = next(iter(in_use))
         if len(in_use) > 1:
-            warnings.append(_difference(setting, in_use))
-    of_nodes = (sentence for node in status.nodes for sentence in node.warnings or ())
-    warnings += dict.fromkeys(each for each in of_nodes if each.startswith(NODES_DIFFER))
+            warnings.append(_mismatch_warning(setting, in_use))
+    node_warnings = (sentence for node in status.nodes for sentence in node.warnings or ())
+    warnings += dict.fromkeys(each for each in node_warnings if each.startswith(NODES_DIFFER))
     parts = [", ".join(_MEANINGS[setting][value] for setting, value in weakest.items())]
     if older := [node.node_id for node in status.nodes if node.is_reachable and not node.tls]:
         parts.append(f"not reported by the older release of {', '.join(older)}")
     summary = "; ".join(filter(None, parts))
-    return Security(weakest.get("tls"), weakest.get("auth"), summary, tuple(warnings))
+    return SecuritySummary(weakest.get("tls"), weakest.get("auth"), summary, tuple(warnings))
 
 
-def _difference(setting: str, nodes: Mapping[str, str]) -> str:
+def _mismatch_warning(setting: str, nodes: Mapping[str, str]) -> str:
     where = "; ".join(f"{names}: {value}" for value, names in nodes.items())
     return f"{NODES_DIFFER} --{setting} ({where}): restart them with the same value"

@@ -7,14 +7,14 @@ from collections.abc import Awaitable, Callable, Mapping
 from http import HTTPStatus
 from typing import Any, Final
 
-from kvstore.net.http1 import HttpRequest, Response, Site
+from kvstore.net.http1 import HttpRequest, HttpResponse, HttpServer
 
 _HEAD_BYTES_MAX: Final = 32 << 10
 """The size limit of a request's head. It fits a 4,096-byte key, which URL encoding may triple."""
 _TIMEOUT_S: Final = 20.0
 _CONNECTIONS_MAX: Final = 128
 
-_SAFETY: Final = {
+_SECURITY_HEADERS: Final = {
     # The page loads nothing from other origins, cannot be framed, and builds no HTML from strings.
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; "
     "img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; "
@@ -27,24 +27,24 @@ _SAFETY: Final = {
 }
 
 
-def json_response(record: Mapping[str, Any], status: HTTPStatus = HTTPStatus.OK) -> Response:
+def json_response(record: Mapping[str, Any], status: HTTPStatus = HTTPStatus.OK) -> HttpResponse:
     """Returns a response with `record` as JSON."""
     body = json.dumps(record, separators=(",", ":")).encode()
-    return Response(status, body, "application/json")
+    return HttpResponse(status, body, "application/json")
 
 
-def refusal(status: HTTPStatus, why: str) -> Response:
+def error_response(status: HTTPStatus, reason: str) -> HttpResponse:
     """Returns an error response with the reason as JSON."""
-    return json_response({"problem": why}, status)
+    return json_response({"problem": reason}, status)
 
 
-def site_of(answer: Callable[[HttpRequest], Awaitable[Response]]) -> Site:
+def create_site(handler: Callable[[HttpRequest], Awaitable[HttpResponse]]) -> HttpServer:
     """Returns the dashboard's HTTP server, which passes each request to `handler`."""
-    return Site(
-        answer=answer,
-        refusal=refusal,
+    return HttpServer(
+        respond=handler,
+        error_response=error_response,
         head_bytes_max=_HEAD_BYTES_MAX,
         connections_max=_CONNECTIONS_MAX,
         timeout_s=_TIMEOUT_S,
-        headers=_SAFETY,
+        headers=_SECURITY_HEADERS,
     )

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 __all__ = ["LocalCluster", "NodeReport", "Place", "ProcessState"]
 
-_HOMES: Final = {
+_DEFINING_MODULES: Final = {
     "LocalCluster": "kvstore.local.cluster",
     "NodeReport": "kvstore.local.cluster",
     "Place": "kvstore.local.state",
@@ -25,6 +25,6 @@ _HOMES: Final = {
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _HOMES:
+    if name not in _DEFINING_MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(_HOMES[name]), name)
+    return getattr(import_module(_DEFINING_MODULES[name]), name)

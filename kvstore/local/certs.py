@@ -7,31 +7,31 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from kvstore.client.sync.background import Background
-from kvstore.local.state import ClusterState, LocalNode
+from kvstore.client.sync.background import BackgroundLoop
+from kvstore.local.state import LocalClusterState, LocalNode
 from kvstore.security.tls import Tls
 
 FOLDER: Final = "certs"
 _TIMEOUT_S: Final = 20.0
-_OF_NODES: Final = ("tls_cert", "tls_key")
+_NODE_CERT_SETTINGS: Final = ("tls_cert", "tls_key")
 ADMIN: Final = "admin"
 """The name of both the user with all permissions and that user's role."""
 
 
-def is_secure(state: ClusterState) -> bool:
+def is_secure(state: LocalClusterState) -> bool:
     """Returns whether the cluster was created with its own certificates."""
     return "tls_ca" in state.shape.settings
 
 
-def secure(folder: Path, state: ClusterState, nodes: Iterable[LocalNode]) -> None:
+def issue_certificates(folder: Path, state: LocalClusterState, nodes: Iterable[LocalNode]) -> None:
     """Creates TLS certificates for `nodes` in the cluster's `folder`, and sets them in `state`.
 
     The first call also creates a CA and the admin's certificate.
     """
-    from kvstore.security.certificates import create  # noqa: PLC0415 - slow to load
+    from kvstore.security.certificates import create_certificates  # noqa: PLC0415 - slow to load
 
     certs, new = folder / FOLDER, list(nodes)
-    create(certs, [node.node_id for node in new], () if is_secure(state) else [ADMIN])
+    create_certificates(certs, [node.node_id for node in new], () if is_secure(state) else [ADMIN])
     state.shape.settings["tls_ca"] = str(certs / "ca.pem")
     state.shape.settings.setdefault("auth", "on")
     for node in new:
@@ -39,9 +39,9 @@ def secure(folder: Path, state: ClusterState, nodes: Iterable[LocalNode]) -> Non
         node.settings["tls_key"] = str(certs / f"{node.node_id}.key")
 
 
-def make_admin(state: ClusterState) -> None:
+def create_admin_user(state: LocalClusterState) -> None:
     """Creates the admin user, authenticating with a node's certificate. Safe to repeat."""
-    from kvstore.client.admin.access import Users  # noqa: PLC0415
+    from kvstore.client.admin.access import UserManager  # noqa: PLC0415
     from kvstore.client.async_client import AsyncClient  # noqa: PLC0415 - slow to load
     from kvstore.security.access import Role  # noqa: PLC0415
 
@@ -49,29 +49,29 @@ def make_admin(state: ClusterState) -> None:
     ca = Path(state.shape.settings["tls_ca"])
     tls = Tls(ca, Path(node.settings["tls_cert"]), Path(node.settings["tls_key"]))
     client = AsyncClient(node.address, timeout_s=_TIMEOUT_S, tls=tls)
-    users = Users(client)
+    users = UserManager(client)
 
     async def make() -> None:
         await users.set_role(Role(ADMIN, (b"",), (b"",), is_admin=True))
         await users.add(ADMIN)
         await users.grant(ADMIN, ADMIN)
 
-    background = Background()
+    background = BackgroundLoop()
     try:
         background.run(make())
     finally:
         background.close(client.aclose())
 
 
-def own_settings(node: LocalNode) -> dict[str, str]:
+def user_given_settings(node: LocalNode) -> dict[str, str]:
     """Returns the settings that the user gave the node, without its certificate files."""
-    return {name: value for name, value in node.settings.items() if name not in _OF_NODES}
+    return {name: value for name, value in node.settings.items() if name not in _NODE_CERT_SETTINGS}
 
 
-def tls_of(state: ClusterState) -> Tls | None:
+def tls_of(state: LocalClusterState) -> Tls | None:
     """Returns the TLS settings for clients, or None if the nodes have no certificates."""
-    kept = (state.shape.settings, *(node.settings for node in state.nodes.values()))
-    ca = next((Path(each["tls_ca"]) for each in kept if "tls_ca" in each), None)
+    all_settings = (state.shape.settings, *(node.settings for node in state.nodes.values()))
+    ca = next((Path(each["tls_ca"]) for each in all_settings if "tls_ca" in each), None)
     if ca is None:
         return None
     if not is_secure(state):
@@ -79,7 +79,7 @@ def tls_of(state: ClusterState) -> Tls | None:
     return Tls(ca, ca.parent / f"{ADMIN}.pem", ca.parent / f"{ADMIN}.key")
 
 
-def optional_tls_of(state: ClusterState) -> Tls | None:
+def optional_tls_of(state: LocalClusterState) -> Tls | None:
     """Returns client TLS settings that also allow plaintext, for nodes that have no TLS yet."""
     tls = tls_of(state)
     return None if tls is None else replace(tls, is_optional=True)

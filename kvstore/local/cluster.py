@@ -15,18 +15,24 @@ from typing import Final, Self
 
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.local.certs import FOLDER as CERTS
-from kvstore.local.certs import is_secure, make_admin, optional_tls_of, secure, tls_of
+from kvstore.local.certs import (
+    create_admin_user,
+    is_secure,
+    issue_certificates,
+    optional_tls_of,
+    tls_of,
+)
 from kvstore.local.health import HealthProbe
 from kvstore.local.launch import check_port, check_settings, launch, log_file, read_log
-from kvstore.local.newcomer import newcomer
-from kvstore.local.plan import LaunchPlan, as_text
+from kvstore.local.newcomer import new_node
+from kvstore.local.plan import LaunchPlan, stringify_settings
 from kvstore.local.processes import ProcessIdentity, ProcessState, send_signal, state_of, wait_until
 from kvstore.local.redis_gateway import GATEWAY_FOLDER, start_gateway, stop_gateway
 from kvstore.local.removal import remove_node
 from kvstore.local.state import (
     LOCK_FILE,
     STATE_FILE,
-    ClusterState,
+    LocalClusterState,
     LocalNode,
     Place,
     has_cluster,
@@ -34,10 +40,10 @@ from kvstore.local.state import (
     read_state,
     write_state,
 )
-from kvstore.local.waiting import too_few_run, wait_answering, wait_caught_up, wait_serving
-from kvstore.node.needs import check_node_needs
+from kvstore.local.waiting import lacks_majority, wait_caught_up, wait_responding, wait_serving
+from kvstore.node.needs import check_node_platform
 from kvstore.security.tls import Tls
-from kvstore.system.machine import with_home
+from kvstore.system.machine import expand_home
 
 _STOP_TIMEOUT_S: Final = 20.0
 
@@ -96,14 +102,14 @@ class LocalCluster:
         ready_timeout_s: float = 60.0,
         progress: Callable[[str], None] | None = None,
     ) -> None:
-        check_node_needs()
+        check_node_platform()
         shape = nodes, partitions, replicas, base_port
         self._plan = LaunchPlan(*shape, settings or {}, node_settings or {}, places or {}, secure)
-        self._owner = os.getpid()
+        self._owner_pid = os.getpid()
         self._ready_timeout_s = ready_timeout_s
         self._progress = progress
         self._temporary = data_dir is None
-        self._folder = None if data_dir is None else with_home(Path(data_dir)).absolute()
+        self._folder = None if data_dir is None else expand_home(Path(data_dir)).absolute()
 
     @classmethod
     def attach(
@@ -115,7 +121,7 @@ class LocalCluster:
         return cluster
 
     def __enter__(self) -> Self:
-        self._owner = os.getpid()
+        self._owner_pid = os.getpid()
         try:
             self.up()
         except BaseException:
@@ -126,7 +132,7 @@ class LocalCluster:
 
     def __exit__(self, *_problem: object) -> None:
         # A forked child may leave the block too, by sys.exit. Only the parent owns the cluster.
-        if self._owner == os.getpid():
+        if self._owner_pid == os.getpid():
             self.down(delete_data=self._temporary)
 
     @property
@@ -169,9 +175,9 @@ class LocalCluster:
                 state = read_state(folder)
                 self._plan.check(folder, state)
             else:
-                state = self._plan.make()
+                state = self._plan.create_state()
                 if self._plan.secure:
-                    secure(folder, state, state.nodes.values())
+                    issue_certificates(folder, state, state.nodes.values())
                 check_settings(folder, state)
             down = [n for n in state.nodes.values() if n.state is ProcessState.DOWN]
             for node in down:
@@ -181,14 +187,14 @@ class LocalCluster:
                 for node in down:
                     launch(folder, state, node)
             except BaseException:
-                _end_all(down)
+                _terminate_all(down)
                 raise
         try:
             self.wait_ready(self._ready_timeout_s)
             if down and is_secure(state):
-                make_admin(state)
+                create_admin_user(state)
         except BaseException:
-            _end_all(down)
+            _terminate_all(down)
             raise
         return bool(down)
 
@@ -218,13 +224,13 @@ class LocalCluster:
                     raise ConfigurationError(f"{node_id} is paused, not down: resume it")
             check_port(node)
             if settings:
-                node.settings |= as_text(settings)
+                node.settings |= stringify_settings(settings)
                 check_settings(self.data_dir, state)
             launch(self.data_dir, state, node, rejoin=rejoin)
         if not wait:
             return False
-        if too_few_run(state):
-            wait_answering(self.data_dir, state, node)
+        if lacks_majority(state):
+            wait_responding(self.data_dir, state, node)
             return False
         self._wait_serving([node_id], self._ready_timeout_s)
         tls = optional_tls_of(state)
@@ -239,9 +245,9 @@ class LocalCluster:
         """
         with locked(self.data_dir):
             state = read_state(self.data_dir)
-            node = newcomer(state, node_id, settings or {})
+            node = new_node(state, node_id, settings or {})
             if is_secure(state):
-                secure(self.data_dir, state, [node])
+                issue_certificates(self.data_dir, state, [node])
             state.nodes[node.node_id] = node
             check_settings(self.data_dir, state)
             launch(self.data_dir, state, node)
@@ -249,7 +255,7 @@ class LocalCluster:
             self._wait_serving([node.node_id], self._ready_timeout_s)
         except Unavailable:
             if node.state is ProcessState.DOWN:
-                self._forget(node.node_id)  # the node failed to join
+                self._delete_node(node.node_id)  # the node failed to join
             raise
         return node.node_id
 
@@ -267,7 +273,7 @@ class LocalCluster:
 
         tls = optional_tls_of(state)
         remove_node(self.endpoints, node_id, stop, self._ready_timeout_s, self._progress, tls)
-        self._forget(node_id)
+        self._delete_node(node_id)
 
     def start_redis(self, port: int | None = None, *, timeout_s: float | None = None) -> str:
         """Starts a Redis gateway unless one is running, and returns its URL. `down` stops it.
@@ -286,28 +292,28 @@ class LocalCluster:
 
     def stop(self, node_id: str) -> None:
         """Stops a node gracefully (SIGTERM), and waits until it has exited."""
-        self._end(node_id, signal.SIGTERM)
+        self._terminate(node_id, signal.SIGTERM)
 
     def kill(self, node_id: str) -> None:
         """Kills a node as in a crash (SIGKILL), and waits until it has exited."""
-        self._end(node_id, signal.SIGKILL)
+        self._terminate(node_id, signal.SIGKILL)
 
     def pause(self, node_id: str) -> None:
         """Freezes a node (SIGSTOP). Its connections stay open, but it does not respond."""
-        process = self._running(node_id)
+        process = self._require_process(node_id)
         send_signal(process, signal.SIGSTOP)
         if not wait_until(process, ProcessState.PAUSED, _STOP_TIMEOUT_S):
             raise Unavailable(f"{node_id} did not pause within {_STOP_TIMEOUT_S:.0f} s")
 
     def resume(self, node_id: str) -> None:
         """Resumes a paused node (SIGCONT)."""
-        send_signal(self._running(node_id), signal.SIGCONT)
+        send_signal(self._require_process(node_id), signal.SIGCONT)
 
     def status(self) -> list[NodeReport]:
         """Returns the current state of every node, in order."""
         state = self._state()
         with HealthProbe(optional_tls_of(state)) as probe:
-            return [_report(node, probe) for node in state.nodes.values()]
+            return [_node_report(node, probe) for node in state.nodes.values()]
 
     def process_state(self, node_id: str) -> ProcessState:
         """Returns whether a node's process is running, paused or down.
@@ -342,12 +348,12 @@ class LocalCluster:
         with locked(folder):
             state = read_state(folder)
             stop_gateway(folder, signal.SIGTERM)
-            _end_all([n for n in state.nodes.values() if n.state is not ProcessState.DOWN])
+            _terminate_all([n for n in state.nodes.values() if n.state is not ProcessState.DOWN])
             for node in state.nodes.values():
                 node.process = None
             write_state(folder, state)
             if delete_data:
-                _delete(folder, state)
+                _delete_cluster_files(folder, state)
         if self._temporary and delete_data:
             self._folder = None
 
@@ -359,7 +365,7 @@ class LocalCluster:
                 if node.process is not None:
                     send_signal(node.process, signal.SIGKILL)
 
-    def _forget(self, node_id: str) -> None:
+    def _delete_node(self, node_id: str) -> None:
         """Deletes the record and files of a node that is down and not a member of the cluster."""
         with locked(self.data_dir):
             state = read_state(self.data_dir)
@@ -369,7 +375,7 @@ class LocalCluster:
             write_state(self.data_dir, state)
             shutil.rmtree(self.data_dir / node_id, ignore_errors=True)
 
-    def _state(self) -> ClusterState:
+    def _state(self) -> LocalClusterState:
         return read_state(self.data_dir)
 
     def _make_folder(self) -> Path:
@@ -390,7 +396,7 @@ class LocalCluster:
             )
         return self._folder
 
-    def _find(self, node_id: str) -> tuple[ClusterState, LocalNode]:
+    def _find(self, node_id: str) -> tuple[LocalClusterState, LocalNode]:
         state = self._state()
         node = state.nodes.get(node_id)
         if node is None:
@@ -399,16 +405,16 @@ class LocalCluster:
             )
         return state, node
 
-    def _running(self, node_id: str) -> ProcessIdentity:
+    def _require_process(self, node_id: str) -> ProcessIdentity:
         _state, node = self._find(node_id)
         if node.process is None or state_of(node.process) is ProcessState.DOWN:
             raise ConfigurationError(f"{node_id} is down")
         return node.process
 
-    def _end(self, node_id: str, how: signal.Signals) -> None:
+    def _terminate(self, node_id: str, signum: signal.Signals) -> None:
         with locked(self.data_dir):
-            process = self._running(node_id)
-            send_signal(process, how)
+            process = self._require_process(node_id)
+            send_signal(process, signum)
             # A paused process handles SIGTERM only after it resumes.
             send_signal(process, signal.SIGCONT)
             if not wait_until(process, ProcessState.DOWN, _STOP_TIMEOUT_S):
@@ -418,14 +424,14 @@ class LocalCluster:
         wait_serving(self.data_dir, self._state(), node_ids, timeout_s, self._progress)
 
 
-def _report(node: LocalNode, probe: HealthProbe) -> NodeReport:
+def _node_report(node: LocalNode, probe: HealthProbe) -> NodeReport:
     state = node.state
     pid = node.process.pid if node.process and state is not ProcessState.DOWN else None
-    serving = state is ProcessState.RUNNING and probe.serves(node.address)
+    serving = state is ProcessState.RUNNING and probe.is_serving(node.address)
     return NodeReport(node.node_id, node.address, state, pid, serving)
 
 
-def _end_all(nodes: Sequence[LocalNode]) -> None:
+def _terminate_all(nodes: Sequence[LocalNode]) -> None:
     """Sends SIGTERM to all `nodes`, then SIGKILL to any that have not exited by the deadline."""
     processes = [node.process for node in nodes if node.process is not None]
     for process in processes:
@@ -438,7 +444,7 @@ def _end_all(nodes: Sequence[LocalNode]) -> None:
             wait_until(process, ProcessState.DOWN, _STOP_TIMEOUT_S)
 
 
-def _delete(folder: Path, state: ClusterState) -> None:
+def _delete_cluster_files(folder: Path, state: LocalClusterState) -> None:
     if is_secure(state):
         shutil.rmtree(folder / CERTS, ignore_errors=True)
     for name in (*state.nodes, GATEWAY_FOLDER):

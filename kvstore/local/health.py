@@ -6,11 +6,11 @@ from typing import Final, Self
 
 from grpc_health.v1 import health_pb2
 
-from kvstore.client.sync.background import Background
+from kvstore.client.sync.background import BackgroundLoop
 from kvstore.net.http2.calls import ClientLink
-from kvstore.net.http2.connecting import FAILURES, connect
+from kvstore.net.http2.connecting import CONNECT_ERRORS, connect
 from kvstore.net.status import CallFailed
-from kvstore.security.tls import Credentials, Tls
+from kvstore.security.tls import Tls, TlsCredentials
 
 _CHECK: Final = "/grpc.health.v1.Health/Check"
 
@@ -23,8 +23,8 @@ class HealthProbe:
 
         Raises ConfigurationError if the TLS files are unusable.
         """
-        self._tls = None if tls is None else Credentials(tls)
-        self._background = Background()
+        self._tls = None if tls is None else TlsCredentials(tls)
+        self._background = BackgroundLoop()
         self._links: dict[str, ClientLink] = {}
 
     def __enter__(self) -> Self:
@@ -33,15 +33,15 @@ class HealthProbe:
     def __exit__(self, *_problem: object) -> None:
         self._background.close(self._close())
 
-    def serves(self, address: str, timeout_s: float = 1.0) -> bool:
+    def is_serving(self, address: str, timeout_s: float = 1.0) -> bool:
         """Returns whether the node at `address` runs and knows a leader for every partition."""
-        return self.ask(address, timeout_s) or False
+        return self.check(address, timeout_s) or False
 
-    def ask(self, address: str, timeout_s: float = 1.0) -> bool | None:
+    def check(self, address: str, timeout_s: float = 1.0) -> bool | None:
         """Returns whether the node at `address` serves, or None if it does not respond."""
-        return self._background.run(self._ask(address, timeout_s))
+        return self._background.run(self._check(address, timeout_s))
 
-    async def _ask(self, address: str, timeout_s: float) -> bool | None:
+    async def _check(self, address: str, timeout_s: float) -> bool | None:
         request = health_pb2.HealthCheckRequest(service="").SerializeToString()
         decode = health_pb2.HealthCheckResponse.FromString
         try:
@@ -50,11 +50,11 @@ class HealthProbe:
                 # Nodes of release 0.1.0 serve health checks only over a standard gRPC connection.
                 link = await connect(address, timeout_s, is_direct=False, tls=self._tls)
                 self._links[address] = link
-            answer = await link.unary(_CHECK, request, timeout_s, decode)
-        except (*FAILURES, CallFailed):
+            response = await link.unary(_CHECK, request, timeout_s, decode)
+        except (*CONNECT_ERRORS, CallFailed):
             return None
-        return bool(answer.status == health_pb2.HealthCheckResponse.SERVING)
+        return bool(response.status == health_pb2.HealthCheckResponse.SERVING)
 
     async def _close(self) -> None:
         for link in self._links.values():
-            link.lose("no further probes are sent")
+            link.disconnect("no further probes are sent")

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.errors import ConfigurationError
-from kvstore.local.plan import HOST, is_free
+from kvstore.local.plan import HOST, is_port_free
 from kvstore.local.processes import spawn
-from kvstore.local.state import DATA_FOLDER, LOG_FILE, ClusterState, LocalNode, write_state
+from kvstore.local.state import DATA_FOLDER, LOG_FILE, LocalClusterState, LocalNode, write_state
 
 _LOG_BYTES_MAX: Final = 16 << 20
 # Only flags set a node's identity. The environment may change all other settings.
@@ -41,14 +41,16 @@ def check_port(node: LocalNode) -> None:
     if node.command:
         return  # The node runs in a different network than this process.
     port = int(node.address.rpartition(":")[2])
-    if not is_free(HOST, port):
+    if not is_port_free(HOST, port):
         raise ConfigurationError(
             f"port {port}, where {node.node_id} would listen, is in use: stop what uses it, "
             "or choose another --base-port"
         )
 
 
-def launch(folder: Path, state: ClusterState, node: LocalNode, *, rejoin: bool = False) -> None:
+def launch(
+    folder: Path, state: LocalClusterState, node: LocalNode, *, rejoin: bool = False
+) -> None:
     """Starts the process of `node`, and records it in the state file. Raises OSError.
 
     The caller must hold the cluster's lock, and have checked that the node is down.
@@ -80,7 +82,7 @@ def read_log(folder: Path, node_id: str, lines: int | None = None) -> str:
         return ""
 
 
-def check_settings(folder: Path, state: ClusterState) -> None:
+def check_settings(folder: Path, state: LocalClusterState) -> None:
     """Raises ConfigurationError if any node would reject its settings."""
     from kvstore.node.settings.settings_sources import load_settings  # noqa: PLC0415 - slow to load
 
@@ -88,10 +90,10 @@ def check_settings(folder: Path, state: ClusterState) -> None:
         own = {**state.shape.settings, **node.settings}
         # This process's environment may have TLS files for the user's client commands.
         plain = {} if "tls_ca" in own else {"tls": "off"}
-        load_settings({**_identity(folder, state, node), **plain, **own})
+        load_settings({**_identity_settings(folder, state, node), **plain, **own})
 
 
-def _identity(folder: Path, state: ClusterState, node: LocalNode) -> dict[str, str]:
+def _identity_settings(folder: Path, state: LocalClusterState, node: LocalNode) -> dict[str, str]:
     """Returns the settings that identify the node and its cluster."""
     own = {
         "node_id": node.node_id,
@@ -101,8 +103,8 @@ def _identity(folder: Path, state: ClusterState, node: LocalNode) -> dict[str, s
     if node.has_joined:
         others = (other.address for other in state.nodes.values() if other is not node)
         return {**own, "join": ",".join(others)}
-    founders = {n.node_id: n.address for n in state.nodes.values() if not n.has_joined}
-    initial = (state.removed | founders).items()
+    initial_nodes = {n.node_id: n.address for n in state.nodes.values() if not n.has_joined}
+    initial = (state.removed | initial_nodes).items()
     return {
         **own,
         "initial_nodes": ",".join(f"{name}={address}" for name, address in initial),
@@ -111,8 +113,8 @@ def _identity(folder: Path, state: ClusterState, node: LocalNode) -> dict[str, s
     }
 
 
-def _command(folder: Path, state: ClusterState, node: LocalNode) -> list[str]:
-    identity = _identity(folder, state, node)
+def _command(folder: Path, state: LocalClusterState, node: LocalNode) -> list[str]:
+    identity = _identity_settings(folder, state, node)
     flags = [f"--{name.replace('_', '-')}={value}" for name, value in identity.items()]
     # -P keeps Python from importing from the current directory.
     return [*node.command, sys.executable, "-P", "-m", "kvstore", "serve", *flags]

@@ -12,16 +12,18 @@ from kvstore.local.plan import (
     HOST,
     NODES_MAX,
     PORT_MAX,
-    as_text,
     free_ports,
-    is_free,
+    is_port_free,
+    stringify_settings,
 )
-from kvstore.local.state import ClusterState, LocalNode
+from kvstore.local.state import LocalClusterState, LocalNode
 
 _NUMBERED: Final = re.compile(r"n([1-9][0-9]*)")
 
 
-def newcomer(state: ClusterState, node_id: str | None, settings: Mapping[str, object]) -> LocalNode:
+def new_node(
+    state: LocalClusterState, node_id: str | None, settings: Mapping[str, object]
+) -> LocalNode:
     """Returns a new node named `node_id`, or by default the next in sequence: n4 after n3.
 
     If the existing ports are consecutive and the next one is free, the node gets that port.
@@ -35,9 +37,9 @@ def newcomer(state: ClusterState, node_id: str | None, settings: Mapping[str, ob
     port = 1 + ports[-1]
     # Continue a run of consecutive ports. A single randomly chosen port is not such a run.
     is_next = port - ports[0] == len(ports) and (len(ports) > 1 or port < FREE_PORT_MIN)
-    if not is_next or port > PORT_MAX or not is_free(HOST, port):
+    if not is_next or port > PORT_MAX or not is_port_free(HOST, port):
         (port,) = free_ports(HOST, 1)
-    name, own = node_id or _next_name(state.nodes), as_text(settings)
+    name, own = node_id or _next_name(state.nodes), stringify_settings(settings)
     return LocalNode(name, f"{HOST}:{port}", settings=own, has_joined=True)
 
 

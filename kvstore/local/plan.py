@@ -15,17 +15,17 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.errors import ConfigurationError
-from kvstore.local.certs import is_secure, own_settings
-from kvstore.local.state import ClusterState, LocalNode, Place, Shape
+from kvstore.local.certs import is_secure, user_given_settings
+from kvstore.local.state import LocalClusterState, LocalNode, Place, Shape
 
 _EPHEMERAL: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 FREE_PORT_MIN: Final = 10_000
 """The lowest port that is chosen automatically."""
 PORT_MAX: Final = 65_535
-_TRIES_MAX: Final = 1000
+_ATTEMPTS_MAX: Final = 1000
 
 
-def is_free(host: str, port: int) -> bool:
+def is_port_free(host: str, port: int) -> bool:
     """Returns whether a node could listen on `host`:`port` now."""
     with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
         # Like the node, ignore lingering connections of an earlier process.
@@ -42,11 +42,11 @@ def free_ports(host: str, count: int) -> list[int]:
     """Returns `count` distinct free ports. Raises ConfigurationError if it finds too few."""
     candidates = _outside_ephemeral()
     found: list[int] = []
-    for _ in range(_TRIES_MAX):
+    for _ in range(_ATTEMPTS_MAX):
         if len(found) == count:
             return found
         port = random.choice(candidates)
-        if port not in found and is_free(host, port):
+        if port not in found and is_port_free(host, port):
             found.append(port)
     raise ConfigurationError(f"{count} free ports were not found on {host}; name a --base-port")
 
@@ -96,7 +96,7 @@ class LaunchPlan:
         if self.nodes is not None and not 1 <= self.nodes <= NODES_MAX:
             raise ConfigurationError(f"nodes is {self.nodes}; the limit is 1 to {NODES_MAX}")
 
-    def make(self) -> ClusterState:
+    def create_state(self) -> LocalClusterState:
         """Chooses the names and ports of a new cluster's nodes, and returns its initial state.
 
         Raises ConfigurationError if ports are unavailable, or `node_settings` has an unknown node.
@@ -105,25 +105,23 @@ class LaunchPlan:
         shape = Shape(
             partitions=16 if self.partitions is None else self.partitions,
             replicas=min(3, count) if self.replicas is None else self.replicas,
-            settings=as_text(self.settings),
+            settings=stringify_settings(self.settings),
         )
         if self.base_port is None:
             ports = free_ports(HOST, count)
         else:
             ports = consecutive_ports(self.base_port, count)
         names = [f"n{number}" for number in range(1, count + 1)]
-        strangers = ", ".join(name for name in self.node_settings if name not in names)
-        if strangers:
-            raise ConfigurationError(
-                f"node-settings name {strangers}; nodes are {', '.join(names)}"
-            )
+        unknown = ", ".join(name for name in self.node_settings if name not in names)
+        if unknown:
+            raise ConfigurationError(f"node-settings name {unknown}; nodes are {', '.join(names)}")
         nodes = [self._node(name, port) for name, port in zip(names, ports, strict=True)]
-        return ClusterState(shape, {node.node_id: node for node in nodes})
+        return LocalClusterState(shape, {node.node_id: node for node in nodes})
 
-    def check(self, folder: Path, state: ClusterState) -> None:
+    def check(self, folder: Path, state: LocalClusterState) -> None:
         """Raises ConfigurationError if the cluster in `folder` does not match this plan."""
         nodes = list(state.nodes.values())
-        kept_settings = state.shape.settings
+        stored_settings = state.shape.settings
         pairs: list[tuple[str, object, object]] = [
             ("nodes", self.nodes, len(nodes)),
             ("partitions", self.partitions, state.shape.partitions),
@@ -131,17 +129,19 @@ class LaunchPlan:
             ("base-port", self.base_port, int(nodes[0].address.rpartition(":")[2])),
             ("secure", self.secure, is_secure(state)),
         ]
-        for name, value in as_text(self.settings).items():
-            pairs.append((name, value, kept_settings.get(name, "left at its default")))
+        for name, value in stringify_settings(self.settings).items():
+            pairs.append((name, value, stored_settings.get(name, "left at its default")))
         for node_id in self.node_settings:
-            kept_node = state.nodes.get(node_id)
-            kept_own = None if kept_node is None else own_settings(kept_node)
-            pairs.append((f"settings of {node_id}", self._settings_of(node_id), kept_own))
-        for name, asked, kept in pairs:
-            if asked is not None and asked != kept:
+            stored_node = state.nodes.get(node_id)
+            stored_node_settings = None if stored_node is None else user_given_settings(stored_node)
+            pairs.append(
+                (f"settings of {node_id}", self._settings_of(node_id), stored_node_settings)
+            )
+        for name, requested, stored in pairs:
+            if requested is not None and requested != stored:
                 raise ConfigurationError(
-                    f"the cluster in {folder} has {name} {kept}, not {asked}: leave {name} out, "
-                    "or take the cluster down with --delete-data first"
+                    f"the cluster in {folder} has {name} {stored}, not {requested}: leave {name}"
+                    " out, or take the cluster down with --delete-data first"
                 )
 
     def _node(self, name: str, port: int) -> LocalNode:
@@ -151,10 +151,10 @@ class LaunchPlan:
         return LocalNode(name, address, settings=settings, command=list(place.command))
 
     def _settings_of(self, node_id: str) -> dict[str, str]:
-        return as_text(self.node_settings.get(node_id, {}))
+        return stringify_settings(self.node_settings.get(node_id, {}))
 
 
-def as_text(settings: Mapping[str, object]) -> dict[str, str]:
+def stringify_settings(settings: Mapping[str, object]) -> dict[str, str]:
     """Returns `settings` as strings for a node's environment variables."""
     return {
         name: str(value).lower() if isinstance(value, bool) else str(value)

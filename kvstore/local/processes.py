@@ -25,7 +25,7 @@ _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 _STATE_FIELD: Final = 0
 _THREADS_FIELD: Final = 17
 _START_FIELD: Final = 19
-_SAME_WORDS_EVERYWHERE: Final = {"LC_ALL": "C", "TZ": "UTC"}
+_FIXED_LOCALE: Final = {"LC_ALL": "C", "TZ": "UTC"}
 _POLL_S: Final = 0.02
 _exit_codes: Final[dict[int, int]] = {}
 """Exit codes of this process's children, by pid. A negative code is the terminating signal."""
@@ -49,7 +49,7 @@ class ProcessIdentity:
     """The start time, as the system's process table reports it."""
 
 
-class _Row(NamedTuple):
+class _ProcessEntry(NamedTuple):
     """One entry of the system's process table."""
 
     state: str
@@ -104,7 +104,7 @@ def state_of(process: ProcessIdentity) -> ProcessState:
     return ProcessState.RUNNING
 
 
-def how_it_ended(process: ProcessIdentity) -> str:
+def describe_exit(process: ProcessIdentity) -> str:
     """Describes the exit, such as "exit code 2" or "SIGKILL". Known only for child processes."""
     code = _exit_codes.get(process.pid)
     if code is None:
@@ -132,7 +132,7 @@ def wait_until(process: ProcessIdentity, state: ProcessState, timeout_s: float) 
     return True
 
 
-def _look_up(pid: int) -> _Row | None:
+def _look_up(pid: int) -> _ProcessEntry | None:
     """Returns the process table entry for `pid`, or None."""
     return _from_proc(pid) if _has_proc() else _from_ps(pid)
 
@@ -146,7 +146,7 @@ def _has_proc() -> bool:
         return False
 
 
-def _from_proc(pid: int) -> _Row | None:
+def _from_proc(pid: int) -> _ProcessEntry | None:
     try:
         text = Path(f"/proc/{pid}/stat").read_text(errors="replace")
     except (FileNotFoundError, ProcessLookupError):
@@ -154,23 +154,23 @@ def _from_proc(pid: int) -> _Row | None:
     fields = text.rpartition(")")[2].split()
     # The boot's id, and clock ticks since then.
     started = f"{_BOOT_ID.read_text().strip()}:{fields[_START_FIELD]}"
-    return _Row(fields[_STATE_FIELD], started, int(fields[_THREADS_FIELD]))
+    return _ProcessEntry(fields[_STATE_FIELD], started, int(fields[_THREADS_FIELD]))
 
 
-def _from_ps(pid: int) -> _Row | None:
+def _from_ps(pid: int) -> _ProcessEntry | None:
     """Looks up `pid` with `ps`. `lstart` has whole seconds, and no pid is reused that quickly."""
-    asked = subprocess.run(  # noqa: S603 - the only variable is a number
+    result = subprocess.run(  # noqa: S603 - the only variable is a number
         ["ps", "-o", "stat=", "-o", "lstart=", "-p", str(pid)],  # noqa: S607 - found on PATH
-        env={**os.environ, **_SAME_WORDS_EVERYWHERE},
+        env={**os.environ, **_FIXED_LOCALE},
         capture_output=True,
         text=True,
         check=False,
     )
-    state, _, started = asked.stdout.strip().partition(" ")
-    return _Row(state[0], " ".join(started.split()), 1) if state else None
+    state, _, started = result.stdout.strip().partition(" ")
+    return _ProcessEntry(state[0], " ".join(started.split()), 1) if state else None
 
 
-def _has_ended(pid: int, row: _Row) -> bool:
+def _has_ended(pid: int, row: _ProcessEntry) -> bool:
     """Returns whether the last thread of an exiting process is gone, and reaps a child."""
     try:
         ended, status = os.waitpid(pid, os.WNOHANG)

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from kvstore.errors import ConfigurationError, Unavailable
-from kvstore.local.plan import HOST, free_ports, is_free
+from kvstore.local.plan import HOST, free_ports, is_port_free
 from kvstore.local.processes import (
     ProcessIdentity,
     ProcessState,
@@ -49,10 +49,10 @@ def start_gateway(
     the port is in use, and Unavailable if the gateway does not start within `timeout_s`.
     """
     folder = cluster_folder / GATEWAY_FOLDER
-    running = _running(folder)
+    running = _running_gateway(folder)
     if running is None:
         port = port or free_ports(HOST, 1)[0]
-        if not is_free(HOST, port):
+        if not is_port_free(HOST, port):
             raise ConfigurationError(
                 f"port {port}, where the Redis gateway would listen, is in use: stop what uses "
                 "it, or choose another --redis-port"
@@ -60,7 +60,7 @@ def start_gateway(
         running = _launch(folder, flags, port), port
     process, port = running
     deadline_s = time.monotonic() + timeout_s
-    while not _replies(port):
+    while not _responds_to_ping(port):
         if state_of(process) is ProcessState.DOWN or time.monotonic() > deadline_s:
             stop_gateway(cluster_folder, signal.SIGKILL)
             raise Unavailable(f"the Redis gateway did not start: see {folder / _LOG_FILE}")
@@ -68,10 +68,10 @@ def start_gateway(
     return f"redis://{HOST}:{port}"
 
 
-def stop_gateway(cluster_folder: Path, how: signal.Signals) -> None:
+def stop_gateway(cluster_folder: Path, signum: signal.Signals) -> None:
     """Signals the Redis gateway if it is running, and waits for its exit; kills it on timeout."""
-    if (running := _running(cluster_folder / GATEWAY_FOLDER)) is not None:
-        for number in (how, signal.SIGKILL):
+    if (running := _running_gateway(cluster_folder / GATEWAY_FOLDER)) is not None:
+        for number in (signum, signal.SIGKILL):
             send_signal(running[0], number)
             if wait_until(running[0], ProcessState.DOWN, _STOP_TIMEOUT_S):
                 return
@@ -79,12 +79,12 @@ def stop_gateway(cluster_folder: Path, how: signal.Signals) -> None:
 
 def gateway_status(cluster_folder: Path) -> GatewayStatus | None:
     """Returns the status of the cluster's gateway, or None if it never had one. Needs no lock."""
-    recorded = _recorded(cluster_folder / GATEWAY_FOLDER)
+    recorded = _read_record(cluster_folder / GATEWAY_FOLDER)
     if recorded is None:
         return None
     process, port = recorded
     state = state_of(process)
-    serving = state is ProcessState.RUNNING and _replies(port)
+    serving = state is ProcessState.RUNNING and _responds_to_ping(port)
     pid = None if state is ProcessState.DOWN else process.pid
     return GatewayStatus(state, serving, f"{HOST}:{port}", pid)
 
@@ -99,13 +99,13 @@ def _launch(folder: Path, flags: list[str], port: int) -> ProcessIdentity:
     return process
 
 
-def _running(folder: Path) -> tuple[ProcessIdentity, int] | None:
+def _running_gateway(folder: Path) -> tuple[ProcessIdentity, int] | None:
     """Returns the gateway's process and port, or None if it is not running."""
-    recorded = _recorded(folder)
+    recorded = _read_record(folder)
     return None if recorded is None or state_of(recorded[0]) is ProcessState.DOWN else recorded
 
 
-def _recorded(folder: Path) -> tuple[ProcessIdentity, int] | None:
+def _read_record(folder: Path) -> tuple[ProcessIdentity, int] | None:
     try:
         record = json.loads((folder / _RECORD_FILE).read_text())
     except (FileNotFoundError, ValueError):
@@ -113,7 +113,7 @@ def _recorded(folder: Path) -> tuple[ProcessIdentity, int] | None:
     return ProcessIdentity(**record["process"]), record["port"]
 
 
-def _replies(port: int) -> bool:
+def _responds_to_ping(port: int) -> bool:
     with suppress(OSError), socket.create_connection((HOST, port), timeout=1) as connection:
         connection.sendall(b"PING\r\n")
         return bool(connection.recv(1024))

@@ -43,12 +43,12 @@ def remove_node(
 def _wait_until_empty(
     client: Client, node_id: str, timeout_s: float, progress: Callable[[str], None] | None
 ) -> None:
-    from kvstore.client.admin.draining import DrainWatch  # noqa: PLC0415 - loads the client
+    from kvstore.client.admin.draining import DrainProgress  # noqa: PLC0415 - loads the client
 
-    watch, held, deadline_s = DrainWatch(node_id), -1, 0.0
-    while left := watch.left(client.status()):
-        if watch.held != held:
-            held, deadline_s = watch.held, time.monotonic() + timeout_s
+    watch, held, deadline_s = DrainProgress(node_id), -1, 0.0
+    while left := watch.describe_remaining(client.status()):
+        if watch.partitions_left != held:
+            held, deadline_s = watch.partitions_left, time.monotonic() + timeout_s
         if time.monotonic() > deadline_s:
             raise Unavailable(f"the drain of {node_id} is stuck: {left}")
         if progress is not None:

@@ -19,7 +19,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from kvstore.backup.places import replacing
+from kvstore.backup.places import atomic_write
 from kvstore.errors import ConfigurationError
 from kvstore.local.processes import ProcessIdentity, ProcessState, state_of
 from kvstore.system.machine import home_folder
@@ -72,7 +72,7 @@ class LocalNode:
 
 
 @dataclass(slots=True)
-class ClusterState:
+class LocalClusterState:
     """The configuration and nodes of a local cluster, as stored in its file cluster.json."""
 
     shape: Shape
@@ -98,7 +98,7 @@ def has_cluster(folder: Path) -> bool:
     return (folder / STATE_FILE).is_file()
 
 
-def read_state(folder: Path) -> ClusterState:
+def read_state(folder: Path) -> LocalClusterState:
     """Reads cluster.json in `folder`. Raises ConfigurationError if it is missing or unreadable."""
     path = folder / STATE_FILE
     try:
@@ -107,8 +107,8 @@ def read_state(folder: Path) -> ClusterState:
             raise ConfigurationError(
                 f"{path} has format {found['format']}; this version of kvstore reads {_FORMAT}"
             )
-        nodes = dict(map(_node, found["nodes"]))
-        return ClusterState(Shape(**found["shape"]), nodes, found.get("removed", {}))
+        nodes = dict(map(_parse_node, found["nodes"]))
+        return LocalClusterState(Shape(**found["shape"]), nodes, found.get("removed", {}))
     except FileNotFoundError:
         raise ConfigurationError(
             f"there is no local cluster in {folder}: make one with `kvstore local up`"
@@ -119,7 +119,7 @@ def read_state(folder: Path) -> ClusterState:
         raise ConfigurationError(f"{path} is damaged: {problem}") from problem
 
 
-def write_state(folder: Path, state: ClusterState) -> None:
+def write_state(folder: Path, state: LocalClusterState) -> None:
     """Atomically writes `state` to cluster.json in `folder`."""
     found = {
         "format": _FORMAT,
@@ -127,7 +127,7 @@ def write_state(folder: Path, state: ClusterState) -> None:
         "nodes": [asdict(node) for node in state.nodes.values()],
         "removed": state.removed,
     }
-    with replacing(folder / STATE_FILE) as file:
+    with atomic_write(folder / STATE_FILE) as file:
         file.write(json.dumps(found, indent=2).encode() + b"\n")
 
 
@@ -141,7 +141,7 @@ def locked(folder: Path) -> Iterator[None]:
         yield
 
 
-def _node(found: dict[str, Any]) -> tuple[str, LocalNode]:
+def _parse_node(found: dict[str, Any]) -> tuple[str, LocalNode]:
     process = found["process"]
     node = LocalNode(**{**found, "process": process and ProcessIdentity(**process)})
     return node.node_id, node

@@ -13,8 +13,8 @@ from kvstore.errors import Unavailable
 from kvstore.local.certs import optional_tls_of
 from kvstore.local.health import HealthProbe
 from kvstore.local.launch import read_log
-from kvstore.local.processes import ProcessState, how_it_ended
-from kvstore.local.state import ClusterState, LocalNode
+from kvstore.local.processes import ProcessState, describe_exit
+from kvstore.local.state import LocalClusterState, LocalNode
 
 if TYPE_CHECKING:
     from kvstore.client.admin.status import ClusterStatus
@@ -24,7 +24,7 @@ _POLL_S: Final = 0.05
 _LOG_LINES_SHOWN: Final = 8
 _REASON: Final = re.compile(r"""\breason"?[=:] ?"((?:[^"\\]|\\.)*)\"""")
 """Matches the `reason` field in a node's log line, in text or JSON format."""
-_FIRST_ANSWER_S: Final = 5.0
+_FIRST_RESPONSE_TIMEOUT_S: Final = 5.0
 """A node that cannot start because of its settings or data exits within this time."""
 
 Progress = Callable[[str], None]
@@ -32,7 +32,7 @@ Progress = Callable[[str], None]
 
 def wait_serving(
     folder: Path,
-    state: ClusterState,
+    state: LocalClusterState,
     node_ids: Sequence[str],
     timeout_s: float,
     progress: Progress | None,
@@ -41,12 +41,14 @@ def wait_serving(
     deadline_s = time.monotonic() + timeout_s
     nodes = [state.nodes[node_id] for node_id in node_ids]
     with HealthProbe(optional_tls_of(state)) as probe:
-        while waiting := [node for node in nodes if not probe.serves(node.address)]:
+        while waiting := [node for node in nodes if not probe.is_serving(node.address)]:
             for node in nodes:
-                _check_going(folder, node)
+                _require_running(folder, node)
             names = ", ".join(node.node_id for node in waiting)
             if time.monotonic() > deadline_s:
-                idle = ", ".join(node.node_id for node in state.nodes.values() if not _runs(node))
+                idle = ", ".join(
+                    node.node_id for node in state.nodes.values() if not _is_running(node)
+                )
                 meanwhile = f" while {idle} did not run" if idle else ""
                 raise Unavailable(
                     f"{names} did not serve within {timeout_s:.0f} s{meanwhile}; see the logs in"
@@ -57,38 +59,38 @@ def wait_serving(
             time.sleep(_POLL_S)
 
 
-def wait_answering(folder: Path, state: ClusterState, node: LocalNode) -> None:
+def wait_responding(folder: Path, state: LocalClusterState, node: LocalNode) -> None:
     """Waits until `node` responds, even if it does not serve. Raises Unavailable if it exits."""
-    deadline_s = time.monotonic() + _FIRST_ANSWER_S
+    deadline_s = time.monotonic() + _FIRST_RESPONSE_TIMEOUT_S
     with HealthProbe(optional_tls_of(state)) as probe:
-        while probe.ask(node.address) is None and time.monotonic() < deadline_s:
-            _check_going(folder, node)
+        while probe.check(node.address) is None and time.monotonic() < deadline_s:
+            _require_running(folder, node)
             time.sleep(_POLL_S)
 
 
-def too_few_run(state: ClusterState) -> bool:
+def lacks_majority(state: LocalClusterState) -> bool:
     """Returns whether too few nodes are running to elect a leader of the meta group."""
-    return 2 * sum(map(_runs, state.nodes.values())) <= len(state.nodes)
+    return 2 * sum(map(_is_running, state.nodes.values())) <= len(state.nodes)
 
 
-def _runs(node: LocalNode) -> bool:
+def _is_running(node: LocalNode) -> bool:
     return node.state is ProcessState.RUNNING
 
 
-def _check_going(folder: Path, node: LocalNode) -> None:
+def _require_running(folder: Path, node: LocalNode) -> None:
     """Raises Unavailable if the node is paused or down; if down, with the end of its log."""
     match node.state:
         case ProcessState.DOWN:
             last = read_log(folder, node.node_id, _LOG_LINES_SHOWN).rstrip()
-            how = "it never ran" if node.process is None else how_it_ended(node.process)
+            how = "it never ran" if node.process is None else describe_exit(node.process)
             raise Unavailable(
-                f"{node.node_id} is down ({how}): {_reason(last)}\nits log ends with:\n{last}"
+                f"{node.node_id} is down ({how}): {_exit_reason(last)}\nits log ends with:\n{last}"
             )
         case ProcessState.PAUSED:
             raise Unavailable(f"{node.node_id} is paused: resume it first")
 
 
-def _reason(log: str) -> str:
+def _exit_reason(log: str) -> str:
     """Returns why the node exited, from the last line of its log."""
     last = log.rpartition("\n")[2]
     found = _REASON.search(last)

@@ -6,9 +6,9 @@ from typing import Final
 
 from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
-from kvstore.metrics.report import report
+from kvstore.metrics.report import render_metrics
 from kvstore.metrics.sources import MetricSources
-from kvstore.service.hot_keys import NAMED_MAX
+from kvstore.service.hot_keys import TOP_KEYS_MAX
 from kvstore.service.load import HotBy
 from kvstore.service.rpc.handlers import Context
 
@@ -20,7 +20,7 @@ _MEASURES: Final = {
 
 
 class MetricsCalls:
-    """The `HotKeys` and `Metrics` RPCs of the admin service."""
+    """The `HotKeySketch` and `Metrics` RPCs of the admin service."""
 
     def __init__(self, sources: MetricSources) -> None:
         self._sources = sources
@@ -34,11 +34,11 @@ class MetricsCalls:
         return pb.HotKeysResponse(
             keys=[
                 pb.HotKey(key=each.key, per_s=each.per_s)
-                for each in load.hottest(by, NAMED_MAX, now_s)
+                for each in load.hottest(by, TOP_KEYS_MAX, now_s)
             ],
             total_per_s=load.total_per_s(by, now_s),
         )
 
     async def metrics(self, _request: pb.MetricsRequest, _context: Context) -> pb.MetricsResponse:
         """Returns all metrics in the Prometheus text format."""
-        return pb.MetricsResponse(text=await report(self._sources))
+        return pb.MetricsResponse(text=await render_metrics(self._sources))

@@ -13,12 +13,12 @@ from typing import Final
 from kvstore.cluster.ids import META_GROUP, replica_of
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.metrics import process
-from kvstore.metrics.families import Family
+from kvstore.metrics.families import MetricFamily
 from kvstore.metrics.sources import MetricSources
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Status
 from kvstore.replica.space import Space
-from kvstore.system.exposition import Figure, Labels, MetricKind
+from kvstore.system.exposition import Labels, MetricKind, MetricValue
 
 _KINDS: Final[dict[int, Labels]] = {
     pb.SECTION_KIND_WRITE: ("write", "linearizable"),
@@ -33,17 +33,17 @@ _KINDS: Final[dict[int, Labels]] = {
 """The `operation` and `level` labels for each kind of section."""
 
 
-def _refusals(sources: MetricSources) -> dict[Labels, Figure]:
+def _refusals(sources: MetricSources) -> dict[Labels, MetricValue]:
     load = sources.view.load
-    found: dict[Labels, Figure] = {
+    found: dict[Labels, MetricValue] = {
         (status.name.lower(),): count
         for status, count in load.refused.items()
         if status is not Status.OK
     }
-    return {**found, ("queue_full",): load.turned_away}
+    return {**found, ("queue_full",): load.rejected_calls}
 
 
-def _by_partition(sources: MetricSources) -> dict[Labels, Figure]:
+def _operations_by_partition(sources: MetricSources) -> dict[Labels, MetricValue]:
     load = sources.view.load
     return {
         (str(partition), operation): counts[partition]
@@ -53,32 +53,32 @@ def _by_partition(sources: MetricSources) -> dict[Labels, Figure]:
     }
 
 
-def _partitions(sources: MetricSources) -> list[Replica]:
+def _partition_replicas(sources: MetricSources) -> list[Replica]:
     """Returns this node's replicas, without that of the meta group."""
     replicas = sources.view.host.replicas
     return [replica for group, replica in replicas.items() if group != META_GROUP]
 
 
-def _silent_nodes(sources: MetricSources) -> int:
+def _count_silent_nodes(sources: MetricSources) -> int:
     admission = sources.view.host.admission
     return sum(map(admission.is_silent, sources.view.host.contacts.peers))
 
 
-def _short_of_replicas(sources: MetricSources) -> int:
+def _count_under_replicated(sources: MetricSources) -> int:
     """Counts the partitions led by this node that have a voter on an unreachable node."""
     host = sources.view.host
     silent = set(filter(host.admission.is_silent, host.contacts.peers))
     if not silent:
         return 0
-    led = [replica for replica in _partitions(sources) if replica.is_leader]
+    led = [replica for replica in _partition_replicas(sources) if replica.is_leader]
     return sum(not silent.isdisjoint(map(replica_of, replica.voters)) for replica in led)
 
 
-def _lags(sources: MetricSources) -> dict[Labels, Figure]:
+def _lags(sources: MetricSources) -> dict[Labels, MetricValue]:
     """Returns each follower's largest lag, in entries, over the groups that this node leads."""
     view = sources.view
     cluster_map = view.host.meta.map
-    lags: dict[Labels, Figure] = {}
+    lags: dict[Labels, MetricValue] = {}
     for replica in view.host.replicas.values():
         if not replica.is_leader or cluster_map is None:
             continue
@@ -90,13 +90,13 @@ def _lags(sources: MetricSources) -> dict[Labels, Figure]:
     return lags
 
 
-def _moving(sources: MetricSources) -> int:
+def _count_moving(sources: MetricSources) -> int:
     cluster_map = sources.view.host.meta.map
     return 0 if cluster_map is None else sum(info.is_moving for info in cluster_map.partitions)
 
 
-def _engine(name: str) -> Callable[[MetricSources], int]:
-    return lambda sources: sources.engine.number(name)
+def _engine_property(name: str) -> Callable[[MetricSources], int]:
+    return lambda sources: sources.engine.int_property(name)
 
 
 def _dropped_traces(sources: MetricSources) -> int:
@@ -104,14 +104,14 @@ def _dropped_traces(sources: MetricSources) -> int:
     return 0 if traces is None else traces.dropped
 
 
-def _info(sources: MetricSources) -> dict[Labels, Figure]:
+def _info(sources: MetricSources) -> dict[Labels, MetricValue]:
     view = sources.view
     return {(view.node_id, view.cluster_id, view.version, view.zone or ""): 1}
 
 
-FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
+FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
     "Requests": (
-        Family(
+        MetricFamily(
             "kvstore_operation_duration_seconds",
             MetricKind.HISTOGRAM,
             "Time from when the node has an operation until its answer is ready.",
@@ -121,7 +121,7 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
             ("operation", "level"),
             "The 99th percentile is several times higher than on other days.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_refusals_total",
             MetricKind.COUNTER,
             "Groups of operations that were refused, by reason.",
@@ -130,60 +130,60 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
             "`overloaded`, `queue_full` or `unavailable` rise for minutes. `not_leader` is normal "
             "when leaders change.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_partition_operations_total",
             MetricKind.COUNTER,
             "Operations done on each partition.",
-            _by_partition,
+            _operations_by_partition,
             ("partition", "operation"),
             "One partition has many times the rate of the others: see `kvstore hot`.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_pending_requests",
             MetricKind.GAUGE,
             "Groups of operations that wait for their answers.",
             lambda sources: sources.view.host.admission.requests,
-            worry="It stays near `kvstore_pending_requests_max`.",
+            alert_when="It stays near `kvstore_pending_requests_max`.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_pending_requests_max",
             MetricKind.GAUGE,
             "The number at which the node refuses more (`--pending-requests-max`).",
             lambda sources: sources.view.host.admission.limits.requests_max,
         ),
-        Family(
+        MetricFamily(
             "kvstore_pending_bytes",
             MetricKind.GAUGE,
             "The size of the calls that wait for their answers.",
             lambda sources: sources.view.host.admission.bytes,
         ),
-        Family(
+        MetricFamily(
             "kvstore_traces_dropped_total",
             MetricKind.COUNTER,
             "Traced requests without this node's part, since too many were under way.",
             _dropped_traces,
-            worry="It rises: programs sample too many of their requests.",
+            alert_when="It rises: programs sample too many of their requests.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_connections",
             MetricKind.GAUGE,
             "Open connections of clients and other nodes.",
             lambda sources: sources.connections(),
-            worry="It grows for days: a program opens clients and never closes them.",
+            alert_when="It grows for days: a program opens clients and never closes them.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_waiting_watchers",
             MetricKind.GAUGE,
             "Calls that wait for the next change.",
             lambda sources: len(sources.view.host.feeds),
         ),
-        Family(
+        MetricFamily(
             "kvstore_open_views",
             MetricKind.GAUGE,
             "Views that consistent scans read from.",
             lambda sources: len(sources.view.host.scan_views),
         ),
-        Family(
+        MetricFamily(
             "kvstore_open_snapshots",
             MetricKind.GAUGE,
             "Snapshots of the cluster, including those of backups, that have views on this node.",
@@ -191,78 +191,78 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         ),
     ),
     "Cluster": (
-        Family(
+        MetricFamily(
             "kvstore_ready",
             MetricKind.GAUGE,
             "1 if the node knows a leader for each of its partitions.",
-            lambda sources: int(sources.view.serves()),
-            worry="0 for longer than a minute.",
+            lambda sources: int(sources.view.is_serving()),
+            alert_when="0 for longer than a minute.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_info",
             MetricKind.GAUGE,
             "Always 1. The labels describe the node.",
             _info,
             ("node", "cluster", "version", "zone"),
         ),
-        Family(
+        MetricFamily(
             "kvstore_certificate_expiry_timestamp_seconds",
             MetricKind.GAUGE,
             "When the node's certificate expires, and the first CA certificate of its chain.",
             lambda sources: {(kind,): at for kind, at in sources.certificate_expiries().items()},
             ("certificate",),
-            worry="Less than 30 days from now.",
+            alert_when="Less than 30 days from now.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_silent_nodes",
             MetricKind.GAUGE,
             "Neighbors that are unreachable from this node. Voters of the meta group monitor all"
             " nodes.",
-            _silent_nodes,
-            worry="More than 0 for longer than a minute.",
+            _count_silent_nodes,
+            alert_when="More than 0 for longer than a minute.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_partitions",
             MetricKind.GAUGE,
             "Partitions that the node holds.",
-            lambda sources: len(_partitions(sources)),
+            lambda sources: len(_partition_replicas(sources)),
         ),
-        Family(
+        MetricFamily(
             "kvstore_partitions_led",
             MetricKind.GAUGE,
             "Partitions that the node leads.",
-            lambda sources: sum(replica.is_leader for replica in _partitions(sources)),
-            worry="One node leads far more than the others: see `kvstore leaders spread`.",
+            lambda sources: sum(replica.is_leader for replica in _partition_replicas(sources)),
+            alert_when="One node leads far more than the others: see `kvstore leaders spread`.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_partitions_leaderless",
             MetricKind.GAUGE,
             "Partitions that the node holds and for which it knows no leader.",
-            lambda sources: sum(replica.leader is None for replica in _partitions(sources)),
-            worry="More than 0 for longer than a minute: these partitions take no writes.",
+            lambda sources: sum(replica.leader is None for replica in _partition_replicas(sources)),
+            alert_when="More than 0 for longer than a minute: these partitions take no writes.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_partitions_short_of_replicas",
             MetricKind.GAUGE,
             "Partitions that the node leads and that have a replica on an unreachable node.",
-            _short_of_replicas,
-            worry="More than 0 for longer than it takes to restart a node.",
+            _count_under_replicated,
+            alert_when="More than 0 for longer than it takes to restart a node.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_partitions_moving",
             MetricKind.GAUGE,
             "Moves of partitions under way in the whole cluster.",
-            _moving,
-            worry="It does not reach 0 within hours: `kvstore nodes` says what waits.",
+            _count_moving,
+            alert_when="It does not reach 0 within hours: `kvstore nodes` says what waits.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_map_epoch",
             MetricKind.GAUGE,
             "The version of the cluster map that the node has.",
             lambda sources: sources.view.epoch,
-            worry="Nodes differ for longer than a minute.",
+            alert_when="Nodes differ for longer than a minute.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_feature_level",
             MetricKind.GAUGE,
             "The feature level of the cluster.",
@@ -270,14 +270,14 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         ),
     ),
     "Raft": (
-        Family(
+        MetricFamily(
             "kvstore_raft_elections_total",
             MetricKind.COUNTER,
             "Elections in the groups of this node, counted from the first time that it was asked.",
             lambda sources: sources.elections.count(sources.view.host.replicas),
-            worry="It rises while no node stops or starts: the network or a disk is slow.",
+            alert_when="It rises while no node stops or starts: the network or a disk is slow.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_raft_lag_entries",
             MetricKind.GAUGE,
             "The most log entries that a follower lacks in any group led here.",
@@ -285,13 +285,13 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
             ("follower",),
             "It grows for minutes: the follower cannot keep up.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_raft_messages_sent_total",
             MetricKind.COUNTER,
             "Messages to other nodes. One message carries the traffic of all groups.",
             lambda sources: sources.view.host.messages_sent,
         ),
-        Family(
+        MetricFamily(
             "kvstore_raft_unapplied_entries",
             MetricKind.GAUGE,
             "Committed log entries that the engine does not have yet.",
@@ -299,51 +299,51 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
                 replica.core.commit - replica.core.applied
                 for replica in sources.view.host.replicas.values()
             ),
-            worry="It grows for minutes: the engine cannot keep up.",
+            alert_when="It grows for minutes: the engine cannot keep up.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_round_duration_seconds",
             MetricKind.HISTOGRAM,
             "Duration of rounds. A round handles all that has arrived, for all groups.",
             lambda sources: sources.view.host.round_times,
-            worry="`rate(…_sum)` comes near 1: the node's core is busy all the time.",
+            alert_when="`rate(…_sum)` comes near 1: the node's core is busy all the time.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_event_loop_lag_seconds",
             MetricKind.HISTOGRAM,
             "How late the event loop ran what was due.",
             lambda sources: sources.view.loop_lag.all,
-            worry="The 99th percentile is above 0.1: heartbeats are late.",
+            alert_when="The 99th percentile is above 0.1: heartbeats are late.",
         ),
     ),
     "Commit log": (
-        Family(
+        MetricFamily(
             "kvstore_log_write_duration_seconds",
             MetricKind.HISTOGRAM,
             "Duration of writes to the commit log, sync included.",
             lambda sources: sources.log_times.all,
-            worry="The 99th percentile is above 0.1: the disk is slow, and so is every write.",
+            alert_when="The 99th percentile is above 0.1: the disk is slow, and so is every write.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_log_slowest_write_seconds",
             MetricKind.GAUGE,
             "The slowest of the last minute. A write under way counts as long as it lasts.",
             lambda sources: sources.log_times.slowest_s,
-            worry="Above 1. If it rises with time, the disk does not answer.",
+            alert_when="Above 1. If it rises with time, the disk does not answer.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_log_written_bytes_total",
             MetricKind.COUNTER,
             "Bytes written to the commit log.",
             lambda sources: sources.log.bytes_written,
         ),
-        Family(
+        MetricFamily(
             "kvstore_log_size_bytes",
             MetricKind.GAUGE,
             "The size of the commit log on disk.",
             lambda sources: sources.log.bytes_on_disk,
         ),
-        Family(
+        MetricFamily(
             "kvstore_log_waiting_writes",
             MetricKind.GAUGE,
             "Bundles of entries on their way to the commit log.",
@@ -351,102 +351,102 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         ),
     ),
     "Disk and engine": (
-        Family(
+        MetricFamily(
             "kvstore_disk_free_bytes",
             MetricKind.GAUGE,
             "Free space on the disk of the data directory.",
             lambda sources: sources.view.host.space.free_bytes or 0,
-            worry="It comes near `kvstore_disk_reserve_bytes`.",
+            alert_when="It comes near `kvstore_disk_reserve_bytes`.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_disk_reserve_bytes",
             MetricKind.GAUGE,
             "With less free space the node refuses writes (`--disk-reserve-bytes`).",
             lambda sources: sources.reserve_bytes,
         ),
-        Family(
+        MetricFamily(
             "kvstore_disk_full",
             MetricKind.GAUGE,
             "1 while the node refuses writes for lack of space.",
             lambda sources: int(sources.view.host.space.space is not Space.ENOUGH),
-            worry="1.",
+            alert_when="1.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_unfit_to_lead",
             MetricKind.GAUGE,
             "1 while the node hands its partitions over, since its disk is full, slow or stuck.",
             lambda sources: int(bool(sources.view.unfit_reason())),
-            worry="1: `kvstore status` gives the reason.",
+            alert_when="1: `kvstore status` gives the reason.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_engine_write_duration_seconds",
             MetricKind.HISTOGRAM,
             "Duration of writes to the engine.",
             lambda sources: sources.applies.all,
-            worry="The 99th percentile is above 0.05: nothing else runs meanwhile.",
+            alert_when="The 99th percentile is above 0.05: nothing else runs meanwhile.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_engine_applied_entries_total",
             MetricKind.COUNTER,
             "Log entries of partitions that were applied.",
             lambda sources: sources.view.host.applies.entries_applied,
         ),
-        Family(
+        MetricFamily(
             "kvstore_engine_refusing",
             MetricKind.GAUGE,
             "1 while the engine takes no writes, because it has no space or cannot keep up.",
             lambda sources: int(sources.view.host.applies.is_refused),
-            worry="1 for longer than a few seconds.",
+            alert_when="1 for longer than a few seconds.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_engine_size_bytes",
             MetricKind.GAUGE,
             "About how much the engine holds, in memory and on disk.",
             lambda sources: sources.engine.approximate_bytes(),
         ),
-        Family(
+        MetricFamily(
             "kvstore_engine_keys",
             MetricKind.GAUGE,
             "About how many keys the engine holds, its own included.",
-            _engine("estimate-num-keys"),
+            _engine_property("estimate-num-keys"),
         ),
-        Family(
+        MetricFamily(
             "kvstore_engine_level0_files",
             MetricKind.GAUGE,
             "Files that were flushed and not yet merged with older ones.",
-            _engine("num-files-at-level0"),
-            worry="It stays above 20: compaction does not keep up.",
+            _engine_property("num-files-at-level0"),
+            alert_when="It stays above 20: compaction does not keep up.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_engine_compaction_pending_bytes",
             MetricKind.GAUGE,
             "About how much compaction has to rewrite.",
-            _engine("estimate-pending-compaction-bytes"),
+            _engine_property("estimate-pending-compaction-bytes"),
         ),
     ),
     "Scrubs, moves and streams": (
-        Family(
+        MetricFamily(
             "kvstore_scrubs_total",
             MetricKind.COUNTER,
             "Completed scrubs.",
-            lambda sources: sources.view.host.scrubber.ended,
-            worry="It does not change for days, unless `--scrub-bytes-per-s` is 0.",
+            lambda sources: sources.view.host.scrubber.finished,
+            alert_when="It does not change for days, unless `--scrub-bytes-per-s` is 0.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_scrub_mismatches_total",
             MetricKind.COUNTER,
             "Scrubs in which replicas differed.",
             lambda sources: sources.view.host.scrubber.mismatches,
-            worry="It rises: a disk or memory is damaged.",
+            alert_when="It rises: a disk or memory is damaged.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_rebuilds",
             MetricKind.GAUGE,
             "How often in a row the node has replaced damaged data.",
             lambda sources: sources.view.rebuilds(),
-            worry="More than 0: the disk may be failing.",
+            alert_when="More than 0: the disk may be failing.",
         ),
-        Family(
+        MetricFamily(
             "kvstore_state_streams",
             MetricKind.GAUGE,
             "Snapshots in transfer from and to this node.",
@@ -456,20 +456,20 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
             },
             ("direction",),
         ),
-        Family(
+        MetricFamily(
             "kvstore_state_sent_bytes_total",
             MetricKind.COUNTER,
             "Bytes of snapshots sent to other nodes.",
             lambda sources: sources.view.host.sender.sent_bytes,
         ),
-        Family(
+        MetricFamily(
             "kvstore_state_reused_bytes_total",
             MetricKind.COUNTER,
             "Bytes of snapshots not sent, because the receiver had kept them from an interrupted"
             " transfer.",
             lambda sources: sources.view.host.sender.reused_bytes,
         ),
-        Family(
+        MetricFamily(
             "kvstore_state_resumed_total",
             MetricKind.COUNTER,
             "Incoming snapshots that resumed an interrupted transfer.",
@@ -477,39 +477,39 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         ),
     ),
     "Process": (
-        Family(
+        MetricFamily(
             "process_cpu_seconds_total",
             MetricKind.COUNTER,
             "Processor time of the process.",
             lambda _sources: process.cpu_s(),
         ),
-        Family(
+        MetricFamily(
             "process_resident_memory_bytes",
             MetricKind.GAUGE,
             "Memory of the process.",
             lambda _sources: process.memory_bytes(),
-            worry="It grows for days while the load stays the same.",
+            alert_when="It grows for days while the load stays the same.",
         ),
-        Family(
+        MetricFamily(
             "process_open_fds",
             MetricKind.GAUGE,
             "Open files and connections.",
             lambda _sources: process.open_files(),
-            worry="It comes near three quarters of `process_max_fds`: clients are refused from "
-            "there.",
+            alert_when="It comes near three quarters of `process_max_fds`: clients are refused"
+            " from there.",
         ),
-        Family(
+        MetricFamily(
             "process_max_fds",
             MetricKind.GAUGE,
             "The most files and connections that the process may have open.",
             lambda _sources: process.files_max(),
         ),
-        Family(
+        MetricFamily(
             "process_start_time_seconds",
             MetricKind.GAUGE,
             "When the node started, in seconds since 1970.",
             lambda sources: time.time() - sources.view.uptime_s(),
-            worry="It changes: the node has restarted.",
+            alert_when="It changes: the node has restarted.",
         ),
     ),
 }

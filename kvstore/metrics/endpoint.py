@@ -9,16 +9,16 @@ from __future__ import annotations
 from http import HTTPStatus
 from typing import Final
 
-from kvstore.metrics.http_port import METRICS_TYPE, HttpPort, probe, response
-from kvstore.metrics.report import report
+from kvstore.metrics.http_port import METRICS_TYPE, HttpPort, probe_response, text_response
+from kvstore.metrics.report import render_metrics
 from kvstore.metrics.sources import MetricSources
-from kvstore.net.http1 import Response
+from kvstore.net.http1 import HttpResponse
 from kvstore.service.catch_up import STARTING, outage_reason
 
 _PATHS: Final = "the paths are /metrics, /healthz, /readyz and /caughtupz\n"
 
 
-class Endpoint(HttpPort):
+class MonitoringEndpoint(HttpPort):
     """The HTTP server for metrics and health checks. Use it with `async with`."""
 
     def __init__(self, listen: str) -> None:
@@ -29,18 +29,18 @@ class Endpoint(HttpPort):
         self.lag_reason = STARTING
         """Why the running node has not caught up; empty once it has."""
 
-    async def page(self, path: str) -> Response:
+    async def page(self, path: str) -> HttpResponse:
         """Returns the response for `path`: the metrics, the result of a health probe, or 404."""
         node = self.node
         match path:
             case "/healthz":
-                return response(HTTPStatus.OK, "alive\n")
+                return text_response(HTTPStatus.OK, "alive\n")
             case "/readyz":
-                return probe("ready", outage_reason(node.view) if node else STARTING)
+                return probe_response("ready", outage_reason(node.view) if node else STARTING)
             case "/caughtupz":
-                return probe("caught up", self.lag_reason if node else STARTING)
+                return probe_response("caught up", self.lag_reason if node else STARTING)
             case "/metrics" if node is not None:
-                return response(HTTPStatus.OK, await report(node), METRICS_TYPE)
+                return text_response(HTTPStatus.OK, await render_metrics(node), METRICS_TYPE)
             case "/metrics":
-                return response(HTTPStatus.SERVICE_UNAVAILABLE, "starting\n")
-        return response(HTTPStatus.NOT_FOUND, _PATHS)
+                return text_response(HTTPStatus.SERVICE_UNAVAILABLE, "starting\n")
+        return text_response(HTTPStatus.NOT_FOUND, _PATHS)

@@ -10,7 +10,7 @@ from typing import Final, Self
 import structlog
 
 from kvstore.net.closing import close_server
-from kvstore.net.http1 import TEXT_TYPE, HttpRequest, Response, Site
+from kvstore.net.http1 import TEXT_TYPE, HttpRequest, HttpResponse, HttpServer
 from kvstore.service.rpc.listener import bind
 
 METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
@@ -31,13 +31,13 @@ class HttpPort(ABC):
         self._server: asyncio.Server
 
     @abstractmethod
-    async def page(self, path: str) -> Response:
+    async def page(self, path: str) -> HttpResponse:
         """Returns the response to a GET of `path`."""
 
     async def __aenter__(self) -> Self:
-        site = Site(
-            answer=self._answer,
-            refusal=lambda status, reason: response(status, f"{reason}\n"),
+        site = HttpServer(
+            respond=self._respond,
+            error_response=lambda status, reason: text_response(status, f"{reason}\n"),
             head_bytes_max=_HEAD_BYTES_MAX,
             connections_max=_CONNECTIONS_MAX,
             timeout_s=_TIMEOUT_S,
@@ -50,19 +50,19 @@ class HttpPort(ABC):
     async def __aexit__(self, *_exception: object) -> None:
         await close_server(self._server)
 
-    async def _answer(self, request: HttpRequest) -> Response:
+    async def _respond(self, request: HttpRequest) -> HttpResponse:
         if request.method not in ("GET", "HEAD"):
-            return response(HTTPStatus.METHOD_NOT_ALLOWED, "Method Not Allowed\n")
+            return text_response(HTTPStatus.METHOD_NOT_ALLOWED, "Method Not Allowed\n")
         return await self.page(request.path)
 
 
-def probe(success: str, problem: str) -> Response:
+def probe_response(success: str, problem: str) -> HttpResponse:
     """Returns the response to a health probe: 503 with the text `problem` if that is not empty, or
     else 200 with the text `success`."""
     status = HTTPStatus.SERVICE_UNAVAILABLE if problem else HTTPStatus.OK
-    return response(status, f"{problem or success}\n")
+    return text_response(status, f"{problem or success}\n")
 
 
-def response(status: HTTPStatus, text: str, content_type: str = TEXT_TYPE) -> Response:
+def text_response(status: HTTPStatus, text: str, content_type: str = TEXT_TYPE) -> HttpResponse:
     """Returns a response with `text` as its body."""
-    return Response(status, text.encode(), content_type)
+    return HttpResponse(status, text.encode(), content_type)

@@ -9,19 +9,19 @@ from typing import Final
 from kvstore.metrics.catalogue import FAMILIES
 from kvstore.metrics.sources import MetricSources
 
-_TURN_S: Final = 0.001
+_SLICE_S: Final = 0.001
 """Rendering yields to the event loop after this time."""
 
 
-async def report(sources: MetricSources) -> str:
+async def render_metrics(sources: MetricSources) -> str:
     """Returns all metrics of a node in the Prometheus text format."""
     now_s = sources.view.host.monotonic_s
     lines: list[str] = []
-    ends_s = now_s() + _TURN_S
+    ends_s = now_s() + _SLICE_S
     for family in chain.from_iterable(FAMILIES.values()):
         for line in family.lines(sources):
             lines.append(line)
             if now_s() > ends_s:
                 await asyncio.sleep(0)
-                ends_s = now_s() + _TURN_S
+                ends_s = now_s() + _SLICE_S
     return "\n".join(lines) + "\n"

@@ -13,7 +13,7 @@ from kvstore.service.node_view import NodeView
 from kvstore.storage.engine.engine import Engine
 
 
-class Elections:
+class ElectionCounter:
     """Counts the elections in a node's groups. Each election starts a term, so comparing terms at
     each scrape is enough.
     """
@@ -44,4 +44,4 @@ class MetricSources:
     """The node refuses writes when its disk has less free space than this."""
     connections: Callable[[], int]
     certificate_expiries: Callable[[], Mapping[str, float]] = dict
-    elections: Elections = field(default_factory=Elections)
+    elections: ElectionCounter = field(default_factory=ElectionCounter)

@@ -12,22 +12,22 @@ from dataclasses import dataclass, field
 from typing import Final, Literal
 
 from kvstore import AsyncClient, Record
-from kvstore.mirror.sides import is_state_key, naming, require_distinct
+from kvstore.mirror.sides import is_state_key, label_errors, require_distinct
 
-SUSPECTS_MAX: Final = 10_000
+DIFFERENCES_MAX: Final = 10_000
 """The most differing keys that are remembered and read again."""
-_READ_AT_ONCE: Final = 100
-_AGAIN_S: Final = 0.1
+_REREAD_BATCH_KEYS: Final = 100
+_REREAD_INTERVAL_S: Final = 0.1
 
 
 @dataclass(slots=True)
-class Comparison:
+class MirrorComparison:
     """The result of comparing a mirror's source and target: which keys differ, and how."""
 
     keys: int = 0
     """How many keys the source had."""
     differences: dict[bytes, str] = field(default_factory=dict)
-    """How each key differs, for up to SUSPECTS_MAX keys. Empty if the clusters are equal."""
+    """How each key differs, for up to DIFFERENCES_MAX keys. Empty if the clusters are equal."""
     unlisted: int = 0
     """How many further keys differed, and were not read again."""
 
@@ -39,27 +39,27 @@ async def compare(
     *,
     settle_s: float,
     progress: Callable[[int], None] = lambda _keys: None,
-) -> Comparison:
+) -> MirrorComparison:
     """Compares the keys with `prefix` in two clusters: their values, and whether they have a TTL.
 
     Keys that differ are read again for up to `settle_s`, in case the mirror is only lagging.
     `progress` is called with the number of source keys compared so far.
     """
     await require_distinct(source, target)
-    result = Comparison()
-    async with aclosing(_pairs(source, target, prefix)) as pairs:
+    result = MirrorComparison()
+    async with aclosing(_merge_scans(source, target, prefix)) as pairs:
         async for key, original, copy in pairs:
             result.keys += original is not None
             progress(result.keys)
             if difference := _difference(original, copy):
-                if len(result.differences) < SUSPECTS_MAX:
+                if len(result.differences) < DIFFERENCES_MAX:
                     result.differences[key] = difference
                 else:
                     result.unlisted += 1
     loop = asyncio.get_running_loop()
     until_s = loop.time() + settle_s
     while result.differences and loop.time() < until_s:
-        await asyncio.sleep(_AGAIN_S)
+        await asyncio.sleep(_REREAD_INTERVAL_S)
         result.differences = await _still_different(source, target, list(result.differences))
     return result
 
@@ -68,13 +68,13 @@ async def _still_different(
     source: AsyncClient, target: AsyncClient, keys: list[bytes]
 ) -> dict[bytes, str]:
     differences: dict[bytes, str] = {}
-    for start in range(0, len(keys), _READ_AT_ONCE):
-        some = keys[start : start + _READ_AT_ONCE]
-        with naming("source"):
-            originals = await source.get_many_records(some)
-        with naming("target"):
-            copies = await target.get_many_records(some)
-        for key in some:
+    for start in range(0, len(keys), _REREAD_BATCH_KEYS):
+        batch = keys[start : start + _REREAD_BATCH_KEYS]
+        with label_errors("source"):
+            originals = await source.get_many_records(batch)
+        with label_errors("target"):
+            copies = await target.get_many_records(batch)
+        for key in batch:
             if difference := _difference(originals.get(key), copies.get(key)):
                 differences[key] = difference
     return differences
@@ -91,13 +91,13 @@ def _difference(original: Record | None, copy: Record | None) -> str:
     return "" if bool(original.expiry_ms) == bool(copy.expiry_ms) else "only one has a TTL"
 
 
-async def _pairs(
+async def _merge_scans(
     source: AsyncClient, target: AsyncClient, prefix: bytes
 ) -> AsyncGenerator[tuple[bytes, Record | None, Record | None], None]:
     """Yields each key of either cluster in order, with its record in the source and the target."""
     async with (
-        aclosing(_rows("source", source, prefix)) as originals,
-        aclosing(_rows("target", target, prefix)) as copies,
+        aclosing(_scan_mirrored("source", source, prefix)) as originals,
+        aclosing(_scan_mirrored("target", target, prefix)) as copies,
     ):
         original, copy = await anext(originals, None), await anext(copies, None)
         while keys := [row[0] for row in (original, copy) if row is not None]:
@@ -109,10 +109,10 @@ async def _pairs(
             yield key, left, right
 
 
-async def _rows(
+async def _scan_mirrored(
     side: Literal["source", "target"], client: AsyncClient, prefix: bytes
 ) -> AsyncGenerator[tuple[bytes, Record], None]:
-    with naming(side):
+    with label_errors(side):
         async with aclosing(client.scan_records(prefix=prefix)) as rows:
             async for row in rows:
                 if not is_state_key(row[0]):

@@ -30,31 +30,31 @@ from kvstore import (
     ResourceExhausted,
     Unavailable,
 )
-from kvstore.mirror.lag import Lag
+from kvstore.mirror.lag import LagTracker
 from kvstore.mirror.sides import (
     current_revisions,
     gather_all,
     is_state_key,
-    naming,
+    label_errors,
     require_distinct,
 )
-from kvstore.mirror.target import State, Target
+from kvstore.mirror.target import MirrorState, MirrorTarget
 
 BATCH_CHANGES: Final = 2048
-SWEPT_KEYS: Final = 1024
+SWEEP_PAGE_KEYS: Final = 1024
 """How many keys of the target are checked for staleness between two batches."""
-SAVE_S: Final = 1.0
+SAVE_INTERVAL_S: Final = 1.0
 """The interval at which the cursor is saved."""
-SAMPLE_S: Final = 0.2
+SAMPLE_INTERVAL_S: Final = 0.2
 """The interval at which the source's revisions are read, for up to _SAMPLED_PARTITIONS."""
 RETRY_S: Final = 0.5
 _SAMPLED_PARTITIONS: Final = 128
-_ABSENT: Final = 0.0
+_ABSENT_KEY_TTL: Final = 0.0
 """What `ttl` returns for a key that does not exist."""
 
 
 @unique
-class Phase(StrEnum):
+class MirrorPhase(StrEnum):
     """The current phase of a mirror that copies one cluster to another."""
 
     COPYING = "copying"
@@ -64,10 +64,10 @@ class Phase(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Status:
+class MirrorStatus:
     """The progress of a running mirror."""
 
-    phase: Phase
+    phase: MirrorPhase
     changes: int
     """How many keys and changes this mirror has applied."""
     lag_s: float | None
@@ -90,19 +90,19 @@ class Mirror:
     ) -> None:
         self._source = source
         self._target_client = target
-        self._target = Target(target, prefix)
+        self._target = MirrorTarget(target, prefix)
         self._prefix = prefix
         self._warn = warn
-        self._state: State
-        self._phase = Phase.COPYING
+        self._state: MirrorState
+        self._phase = MirrorPhase.COPYING
         self._changes = 0
-        self._lag = Lag()
+        self._lag = LagTracker()
         self._now_s = asyncio.get_running_loop().time
 
     @property
-    def status(self) -> Status:
+    def status(self) -> MirrorStatus:
         """The current progress."""
-        return Status(self._phase, self._changes, self._lag.seconds(self._now_s()))
+        return MirrorStatus(self._phase, self._changes, self._lag.seconds(self._now_s()))
 
     async def start(self, *, overwrite: bool = False) -> None:
         """Claims the target, which stops any other mirror that writes the same prefix there.
@@ -112,10 +112,12 @@ class Mirror:
         and copies everything again.
         """
         source_id = await require_distinct(self._source, self._target_client)
-        with naming("source"):  # change nothing in the target if the keys cannot be read
+        with label_errors("source"):  # change nothing in the target if the keys cannot be read
             async with self._source.watch(prefix=self._prefix, keys_only=True):
                 pass
-        fresh = State(source_id, secrets.token_hex(16), recovery_index=await self._recovery_index())
+        fresh = MirrorState(
+            source_id, secrets.token_hex(16), recovery_index=await self._recovery_index()
+        )
         self._state = await self._target.take_over(fresh, overwrite=overwrite)
 
     async def run(self) -> NoReturn:
@@ -139,7 +141,7 @@ class Mirror:
                     self._state = replace(self._state, cursor=None, has_stale_keys=True)
                 except (Unavailable, OutcomeUnknown, ResourceExhausted) as problem:
                     self._warn(f"{problem}; trying again")
-                has_failed, self._phase = True, Phase.RETRYING
+                has_failed, self._phase = True, MirrorPhase.RETRYING
                 await asyncio.sleep(RETRY_S)
         finally:
             sampling.cancel()
@@ -161,7 +163,7 @@ class Mirror:
         """Applies changes, starting at the saved cursor, until an error is raised."""
         cursor = self._state.cursor
         async with AsyncExitStack() as closing:
-            with naming("source"):
+            with label_errors("source"):
                 watch = await closing.enter_async_context(
                     self._source.snapshot_and_watch(prefix=self._prefix)
                     if cursor is None
@@ -172,27 +174,27 @@ class Mirror:
             sweep_from, saved_s = b"", self._now_s()
             while True:
                 await self._apply_batch(watch)
-                if self._phase is Phase.SWEEPING:
+                if self._phase is MirrorPhase.SWEEPING:
                     sweep_from = await self._sweep(sweep_from)
-                if self._now_s() - saved_s >= SAVE_S:
+                if self._now_s() - saved_s >= SAVE_INTERVAL_S:
                     await self._target.save(self._state)
                     saved_s = self._now_s()
 
     async def _apply_batch(self, watch: AsyncWatch[bytes]) -> None:
-        wait_s = 0.0 if self._phase is Phase.SWEEPING else SAMPLE_S
-        with naming("source"):
+        wait_s = 0.0 if self._phase is MirrorPhase.SWEEPING else SAMPLE_INTERVAL_S
+        with label_errors("source"):
             changes = await watch.take(BATCH_CHANGES, wait_s=wait_s)
         cursor, revisions, is_copying = watch.cursor, watch.progress, watch.is_in_snapshot
         await self._target.write(await self._writes_of(changes))
         self._changes += len(changes)
         self._state = replace(self._state, cursor=cursor)
         if is_copying:
-            self._phase = Phase.COPYING
+            self._phase = MirrorPhase.COPYING
         elif self._state.has_stale_keys:
-            self._phase = Phase.SWEEPING
+            self._phase = MirrorPhase.SWEEPING
         else:
-            self._phase = Phase.FOLLOWING
-            self._lag.note_target(revisions)
+            self._phase = MirrorPhase.FOLLOWING
+            self._lag.record_target(revisions)
 
     async def _writes_of(self, changes: Sequence[Change[bytes]]) -> list[Put | Delete]:
         """Returns one write for each changed key.
@@ -203,7 +205,9 @@ class Mirror:
         values = {each.key: each.value for each in changes if not is_state_key(each.key)}
         ttls = await self._ttls([key for key, value in values.items() if value is not None])
         return [
-            Delete(key) if value is None or ttls[key] == _ABSENT else Put(key, value, ttls[key])
+            Delete(key)
+            if value is None or ttls[key] == _ABSENT_KEY_TTL
+            else Put(key, value, ttls[key])
             for key, value in values.items()
         ]
 
@@ -214,19 +218,19 @@ class Mirror:
         initial copy: if a key is deleted in the source before the copy reaches it, no change
         reports that.
         """
-        page = await self._target.keys(start, SWEPT_KEYS)
+        page = await self._target.keys(start, SWEEP_PAGE_KEYS)
         ttls = await self._ttls([key for key in page if not is_state_key(key)])
-        await self._target.write(Delete(key) for key, ttl in ttls.items() if ttl == _ABSENT)
-        if len(page) == SWEPT_KEYS:
+        await self._target.write(Delete(key) for key, ttl in ttls.items() if ttl == _ABSENT_KEY_TTL)
+        if len(page) == SWEEP_PAGE_KEYS:
             return page[-1] + b"\0"
         self._state = replace(self._state, has_stale_keys=False)
         return b""
 
     async def _ttls(self, keys: Sequence[bytes]) -> dict[bytes, float | None]:
-        with naming("source"):
+        with label_errors("source"):
             ttls = await gather_all(map(self._source.ttl, keys))
         # An absent key may have been lost in a recovery that the watch has not noticed yet.
-        if _ABSENT in ttls:
+        if _ABSENT_KEY_TTL in ttls:
             await self._require_same_history()
         return dict(zip(keys, ttls, strict=True))
 
@@ -234,7 +238,7 @@ class Mirror:
         self._state.require_same_history(await self._recovery_index())
 
     async def _recovery_index(self) -> int:
-        with naming("source"):
+        with label_errors("source"):
             return (await self._source.cluster_map()).recovery_index
 
     async def _sample_source(self) -> NoReturn:
@@ -242,5 +246,5 @@ class Mirror:
             at_s, revisions = self._now_s(), dict[int, int]()
             with suppress(KVStoreError):  # a failure shows up as growing lag
                 revisions = await current_revisions(self._source, self._prefix)
-                self._lag.note_source(at_s, revisions)
-            await asyncio.sleep(SAMPLE_S * max(1, len(revisions) / _SAMPLED_PARTITIONS))
+                self._lag.record_source(at_s, revisions)
+            await asyncio.sleep(SAMPLE_INTERVAL_S * max(1, len(revisions) / _SAMPLED_PARTITIONS))

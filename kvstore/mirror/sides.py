@@ -12,9 +12,9 @@ from kvstore import AsyncClient, InvalidArgument, KVStoreError, Receipt
 
 T = TypeVar("T")
 
-STATE_NAME: Final = b".kvstore-mirror"
+STATE_KEY_SUFFIX: Final = b".kvstore-mirror"
 """Appended to the prefix, this is the key of a mirror's state in the target."""
-_RESERVED: Final = re.compile(re.escape(STATE_NAME) + rb"(/\d+)?\Z")
+_RESERVED: Final = re.compile(re.escape(STATE_KEY_SUFFIX) + rb"(/\d+)?\Z")
 """Matches state keys, and the numbered keys that a mirror deletes to fence out an earlier one."""
 
 
@@ -24,7 +24,7 @@ def is_state_key(key: bytes) -> bool:
 
 
 @contextmanager
-def naming(side: Literal["source", "target"]) -> Iterator[None]:
+def label_errors(side: Literal["source", "target"]) -> Iterator[None]:
     """Prefixes the message of any client error raised in the block with "source" or "target"."""
     try:
         yield
@@ -48,15 +48,15 @@ async def current_revisions(client: AsyncClient, prefix: bytes) -> dict[int, int
     This reads a nearly empty range, so it waits for no transaction and delays no writer.
     """
     receipts: list[Receipt] = []
-    await client.count(prefix=prefix + STATE_NAME, receipts=receipts)
+    await client.count(prefix=prefix + STATE_KEY_SUFFIX, receipts=receipts)
     return {each.partition: each.revision for each in receipts}
 
 
 async def require_distinct(source: AsyncClient, target: AsyncClient) -> str:
     """Returns the id of the source cluster. Raises InvalidArgument if the target is the same."""
-    with naming("source"):
+    with label_errors("source"):
         source_id = (await source.cluster_map()).cluster_id
-    with naming("target"):
+    with label_errors("target"):
         target_id = (await target.cluster_map()).cluster_id
     if source_id == target_id:
         raise InvalidArgument(

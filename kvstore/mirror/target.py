@@ -23,15 +23,17 @@ from kvstore import (
     Put,
     Receipt,
 )
-from kvstore.mirror.sides import STATE_NAME, current_revisions, gather_all, naming
+from kvstore.mirror.sides import STATE_KEY_SUFFIX, current_revisions, gather_all, label_errors
 
 _FORMAT: Final = 1
-_FENCED_AT_ONCE: Final = 256
-_OVERWRITE: Final = "--overwrite replaces its keys by those of the source, and deletes all others"
+_FENCE_BATCH_KEYS: Final = 256
+_OVERWRITE_HINT: Final = (
+    "--overwrite replaces its keys by those of the source, and deletes all others"
+)
 
 
 @dataclass(frozen=True, slots=True)
-class State:
+class MirrorState:
     """A mirror's progress, stored as JSON in the target cluster."""
 
     source: str
@@ -53,11 +55,11 @@ class State:
         if recovery_index > self.recovery_index:
             raise InvalidArgument(
                 "the source was recovered, so the target may have the last copy of some writes:"
-                f" back up the target first. Then {_OVERWRITE}"
+                f" back up the target first. Then {_OVERWRITE_HINT}"
             )
 
 
-class Target:
+class MirrorTarget:
     """A mirror's exclusive write access to the keys with one prefix in the target cluster.
 
     Every write carries a fencing token, so writes fail once another mirror takes over the prefix.
@@ -66,13 +68,13 @@ class Target:
     def __init__(self, client: AsyncClient, prefix: bytes) -> None:
         self._client = client
         self._prefix = prefix
-        self._key = prefix + STATE_NAME
+        self._key = prefix + STATE_KEY_SUFFIX
         self._fence: Fence | None = None
-        self._saved: State | None = None
+        self._saved: MirrorState | None = None
         self._revision = 0
         """The revision of the state key, as last read or written; 0 if it was absent."""
 
-    async def take_over(self, fresh: State, *, overwrite: bool) -> State:
+    async def take_over(self, fresh: MirrorState, *, overwrite: bool) -> MirrorState:
         """Fences out any earlier mirror of this prefix, and returns the state to continue from.
 
         That is the earlier mirror's progress, or `fresh` if there is none or `overwrite` is set.
@@ -80,51 +82,51 @@ class Target:
         from before a recovery of the source.
         """
         while True:
-            with naming("target"):
-                state = fresh if overwrite else await self._inherited(fresh)
+            with label_errors("target"):
+                state = fresh if overwrite else await self._state_to_resume(fresh)
                 try:
-                    revision = await self._put(state, None if overwrite else self._revision)
+                    revision = await self._put_state(state, None if overwrite else self._revision)
                 except ConditionFailed:
                     continue  # the earlier mirror has just saved its progress
             await self._fence_all(revision)
             return state
 
-    async def reclaim(self, state: State) -> None:
+    async def reclaim(self, state: MirrorState) -> None:
         """Saves `state` and gets a new fencing token, so that delayed writes from before a failure
         are rejected. Raises Fenced if another mirror has taken over the target."""
         while True:
-            with naming("target"):
-                found = await self._load()
+            with label_errors("target"):
+                found = await self._load_state()
                 if found is None or found.owner != state.owner:
-                    raise self._superseded()
+                    raise self._superseded_error()
                 try:
-                    revision = await self._put(state, self._revision)
+                    revision = await self._put_state(state, self._revision)
                 except ConditionFailed:
                     continue
             await self._fence_all(revision)
             return
 
-    async def save(self, state: State) -> None:
+    async def save(self, state: MirrorState) -> None:
         """Stores `state` if it has changed. Raises Fenced if another mirror has the target now."""
-        with naming("target"):
+        with label_errors("target"):
             try:
                 if state != self._saved:
-                    await self._put(state, self._revision)
-                elif await self._load() != state:
-                    raise self._superseded()
+                    await self._put_state(state, self._revision)
+                elif await self._load_state() != state:
+                    raise self._superseded_error()
             except ConditionFailed:
-                raise self._superseded() from None
+                raise self._superseded_error() from None
 
     async def write(
         self, writes: Iterable[Put | Delete], receipts: list[Receipt] | None = None
     ) -> None:
         """Applies writes to distinct keys. Raises Fenced if another mirror has the target now."""
-        with naming("target"):
+        with label_errors("target"):
             await gather_all(self._apply(each, receipts) for each in writes)
 
     async def keys(self, start: bytes, limit: int) -> list[bytes]:
         """Returns up to `limit` keys of the target from `start` on."""
-        with naming("target"):
+        with label_errors("target"):
             found = self._client.scan_keys(prefix=self._prefix, start=start, limit=limit)
             return [key async for key in found]
 
@@ -132,26 +134,27 @@ class Target:
         try:
             await self._client.apply(write, fence=self._fence, receipts=receipts)
         except Fenced:
-            raise self._superseded() from None
+            raise self._superseded_error() from None
         except InvalidArgument as problem:
             raise InvalidArgument(f"key {write.key[:100]!r}: {problem}") from problem
 
-    async def _inherited(self, fresh: State) -> State:
-        found = await self._load()
+    async def _state_to_resume(self, fresh: MirrorState) -> MirrorState:
+        found = await self._load_state()
         if found is None:
             async for key in self._client.scan_keys(prefix=self._prefix, limit=1):
                 raise InvalidArgument(
-                    f"it has key {key[:100]!r}, and is not a mirror of this prefix; {_OVERWRITE}"
+                    f"it has key {key[:100]!r}, and is not a mirror of this prefix;"
+                    f" {_OVERWRITE_HINT}"
                 )
             return fresh
         if found.source != fresh.source:
             raise InvalidArgument(
-                f"it mirrors cluster {found.source}, not {fresh.source}; {_OVERWRITE}"
+                f"it mirrors cluster {found.source}, not {fresh.source}; {_OVERWRITE_HINT}"
             )
         found.require_same_history(fresh.recovery_index)
         return replace(found, owner=fresh.owner)
 
-    async def _load(self) -> State | None:
+    async def _load_state(self) -> MirrorState | None:
         record = await self._client.get_record(self._key)
         self._revision = 0 if record is None else record.mod_revision
         if record is None:
@@ -159,11 +162,11 @@ class Target:
         state = _decode(record.value)
         if state is None:
             raise InvalidArgument(
-                f"key {self._key!r} is not a mirror state of this release; {_OVERWRITE}"
+                f"key {self._key!r} is not a mirror state of this release; {_OVERWRITE_HINT}"
             )
         return state
 
-    async def _put(self, state: State, if_revision: int | None) -> int:
+    async def _put_state(self, state: MirrorState, if_revision: int | None) -> int:
         value = json.dumps({"format": _FORMAT, **asdict(state)})
         self._revision = await self._client.put(self._key, value, if_revision=if_revision)
         self._saved = state
@@ -172,19 +175,19 @@ class Target:
     async def _fence_all(self, token: int) -> None:
         """Sends the fencing `token` to every partition, by deleting an absent key in each."""
         self._fence = Fence(self._key, token)
-        with naming("target"):
+        with label_errors("target"):
             left = set(await current_revisions(self._client, self._prefix))
         deletes = (Delete(b"%b/%d" % (self._key, number)) for number in count())
         while left:
             receipts: list[Receipt] = []
-            await self.write(islice(deletes, _FENCED_AT_ONCE), receipts)
+            await self.write(islice(deletes, _FENCE_BATCH_KEYS), receipts)
             left -= {each.partition for each in receipts}
 
-    def _superseded(self) -> Fenced:
+    def _superseded_error(self) -> Fenced:
         return Fenced(f"another mirror has taken over, or key {self._key!r} was changed")
 
 
-def _decode(value: bytes) -> State | None:
+def _decode(value: bytes) -> MirrorState | None:
     try:
         fields = json.loads(value)
     except ValueError:
@@ -198,5 +201,5 @@ def _decode(value: bytes) -> State | None:
             "has_stale_keys": bool(has_stale_keys),
             "recovery_index": int(recovery_index),
         } if number == _FORMAT:
-            return State(source, owner, cursor, has_stale_keys, recovery_index)
+            return MirrorState(source, owner, cursor, has_stale_keys, recovery_index)
     return None

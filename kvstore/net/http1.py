@@ -31,7 +31,7 @@ class HttpRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class Response:
+class HttpResponse:
     """An HTTP response."""
 
     status: HTTPStatus
@@ -40,12 +40,12 @@ class Response:
 
 
 @dataclass(slots=True, kw_only=True)
-class Site:
+class HttpServer:
     """A minimal HTTP/1 server that passes each request to `respond`, with limits on header size,
     connections and time. Close its listeners with `closing.close_server`."""
 
-    answer: Callable[[HttpRequest], Awaitable[Response]]
-    refusal: Callable[[HTTPStatus, str], Response]
+    respond: Callable[[HttpRequest], Awaitable[HttpResponse]]
+    error_response: Callable[[HTTPStatus, str], HttpResponse]
     """Builds the response to a request that is malformed or too long, from status and reason."""
     head_bytes_max: int
     connections_max: int
@@ -82,11 +82,11 @@ class Site:
         try:
             head = await _read_head(connection, reader)
             method = head.method
-            response = await self.answer(_request(head, await _read_body(connection, reader)))
-        except _Refused as refused:
-            response = self.refusal(refused.status, str(refused))
+            response = await self.respond(_request(head, await _read_body(connection, reader)))
+        except _BadHttpRequest as refused:
+            response = self.error_response(refused.status, str(refused))
         except h11.RemoteProtocolError:
-            response = self.refusal(HTTPStatus.BAD_REQUEST, "malformed HTTP request")
+            response = self.error_response(HTTPStatus.BAD_REQUEST, "malformed HTTP request")
         headers = {
             "Content-Type": response.content_type,
             "Content-Length": str(len(response.body)),
@@ -98,7 +98,7 @@ class Site:
         return connection.send(start) + (b"" if method == b"HEAD" else response.body)
 
 
-class _Refused(Exception):
+class _BadHttpRequest(Exception):
     """A request exceeds a size limit, and gets the HTTP error `status`."""
 
     def __init__(self, status: HTTPStatus, reason: str) -> None:
@@ -111,14 +111,14 @@ async def _read_head(connection: h11.Connection, reader: asyncio.StreamReader) -
         data = await reader.readuntil(b"\r\n\r\n")
     except asyncio.LimitOverrunError:
         status = HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE
-        raise _Refused(status, "the request is too long") from None
+        raise _BadHttpRequest(status, "the request is too long") from None
     # Hand-written health probes often omit the Host header, which only HTTP/1.1 requires.
     connection.receive_data(data.replace(b" HTTP/1.1\r\n", b" HTTP/1.0\r\n", 1))
     head = connection.next_event()
     if not isinstance(head, h11.Request) or not head.target.startswith(b"/"):
         raise h11.RemoteProtocolError("not a request for a path")
     if int(dict(head.headers).get(b"content-length", 0)) > _BODY_BYTES_MAX:
-        raise _Refused(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "the body is too long")
+        raise _BadHttpRequest(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "the body is too long")
     return head
 
 
@@ -131,14 +131,14 @@ async def _read_body(connection: h11.Connection, reader: asyncio.StreamReader) -
         data = await reader.read(_BODY_BYTES_MAX)
         received += len(data)
         if received > _BODY_BYTES_MAX:  # a chunked body announces no length
-            raise _Refused(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "the body is too long")
+            raise _BadHttpRequest(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "the body is too long")
         connection.receive_data(data)
     return body
 
 
 def _request(head: h11.Request, body: bytes) -> HttpRequest:
-    path, _, asked = head.target.decode().partition("?")
-    pairs = (pair.partition("=") for pair in asked.split("&") if pair)
+    path, _, query_string = head.target.decode().partition("?")
+    pairs = (pair.partition("=") for pair in query_string.split("&") if pair)
     query = {name: unquote_to_bytes(value) for name, _, value in pairs}
     headers = {name.decode(): value.decode("latin-1") for name, value in head.headers}
     repeats_header = len(headers) < len(head.headers)

@@ -22,8 +22,8 @@ OTHER_NODE: Final = "other-node"
 """The value of REASON_KEY when a call reached a node other than the one in NODE_KEY."""
 
 # Values of REASON_KEY when authentication or authorization fails.
-STRANGER: Final = "unauthenticated"
-DENIED: Final = "permission-denied"
+UNAUTHENTICATED_REASON: Final = "unauthenticated"
+PERMISSION_DENIED_REASON: Final = "permission-denied"
 
 
 @unique

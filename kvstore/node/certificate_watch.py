@@ -12,13 +12,13 @@ from typing import Final
 import structlog
 
 from kvstore.errors import ConfigurationError
-from kvstore.security.certificates import node_in
-from kvstore.security.chain import Expiry, chain_expiries, handshake_defect
-from kvstore.security.tls import Credentials, Tls, VersionMin
+from kvstore.security.certificates import read_node_name
+from kvstore.security.chain import CertificateExpiry, chain_expiries, self_handshake_error
+from kvstore.security.tls import Tls, TlsCredentials, VersionMin
 from kvstore.security.tls_contexts import Path
 
-LOOK_S: Final = 10.0
-_LOOKS_BAD: Final = 2
+CHECK_INTERVAL_S: Final = 10.0
+_BAD_CHECKS_BEFORE_LOG: Final = 2
 _DAY_S: Final = 86_400
 _NOTICE_DAYS: Final = (30, 1, 0)
 """The node logs a notice this many days before a certificate expires."""
@@ -26,7 +26,7 @@ _NOTICE_DAYS: Final = (30, 1, 0)
 _log = structlog.get_logger("kvstore.node")
 
 
-class CertificateWatch:
+class CertificateMonitor:
     """Reloads a node's TLS files when they change, rejects unusable certificates, and warns before
     a certificate expires.
     """
@@ -39,20 +39,22 @@ class CertificateWatch:
         self._node_id = node_id
         self._name: str | None = None
         """The node name in the certificate in use."""
-        self._expiries: list[Expiry] = []
-        self._told: dict[Expiry, int] = {}
+        self._expiries: list[CertificateExpiry] = []
+        self._notices_logged: dict[CertificateExpiry, int] = {}
         """For each certificate, how many of the thresholds in _NOTICE_DAYS have been logged."""
-        self._looks_bad = 0
-        self.credentials: Final = Credentials(files, version_min, self._admit)
-        self._seen = self.credentials.loads
+        self._bad_checks = 0
+        self.credentials: Final = TlsCredentials(files, version_min, self._validate_new_files)
+        self._loads_seen = self.credentials.loads
 
-    def _admit(self, calling: ssl.SSLContext, serving: ssl.SSLContext) -> None:
+    def _validate_new_files(
+        self, client_context: ssl.SSLContext, server_context: ssl.SSLContext
+    ) -> None:
         """Validates newly loaded TLS files, and records their node name and expiry times.
 
         Raises ConfigurationError if other nodes or clients would reject them.
         """
         cert = self._files.cert
-        name = None if cert is None else node_in(cert)
+        name = None if cert is None else read_node_name(cert)
         if cert is None or name is None:
             raise ConfigurationError(
                 f"{cert} is not a node certificate, so other nodes would refuse it: it lacks"
@@ -60,43 +62,43 @@ class CertificateWatch:
             )
         if self._name is not None and name not in (self._name, self._node_id):
             raise ConfigurationError(f"{cert} is the certificate of node {name}, not {self._name}")
-        if defect := handshake_defect(calling, serving):
+        if defect := self_handshake_error(client_context, server_context):
             raise ConfigurationError(f"the certificate in {cert} is not usable: {defect}")
         self._name, self._expiries = name, chain_expiries(cert, self._files.ca)
-        self._told.clear()
-        self._tell_expiries()
+        self._notices_logged.clear()
+        self._log_expiries()
 
     async def run(self) -> None:
-        """Checks the files every `LOOK_S` seconds."""
+        """Checks the files every `CHECK_INTERVAL_S` seconds."""
         while True:
-            await asyncio.sleep(LOOK_S)
-            self.look()
+            await asyncio.sleep(CHECK_INTERVAL_S)
+            self.check_files()
 
-    def look(self) -> None:
+    def check_files(self) -> None:
         """Reloads the files if they have changed, and logs renewals, defects and expiries."""
         credentials = self.credentials
         credentials.refresh()
-        if credentials.loads != self._seen:
+        if credentials.loads != self._loads_seen:
             _log.info("new certificates are in use")
-            self._seen = credentials.loads
-        self._looks_bad = self._looks_bad + 1 if credentials.problem else 0
+            self._loads_seen = credentials.loads
+        self._bad_checks = self._bad_checks + 1 if credentials.problem else 0
         # The three files are not replaced atomically, so a problem seen only once is not logged.
-        if self._looks_bad == _LOOKS_BAD:
+        if self._bad_checks == _BAD_CHECKS_BEFORE_LOG:
             _log.error(
                 "new certificates cannot be used: the last good ones stay in use",
                 reason=credentials.problem,
             )
-        self._tell_expiries()
+        self._log_expiries()
 
-    def _tell_expiries(self) -> None:
+    def _log_expiries(self) -> None:
         """Logs one notice each time a certificate passes a threshold in `_NOTICE_DAYS`."""
         for expiry in self._expiries:
             days = (expiry.at_s - time.time()) / _DAY_S
             due = sum(days <= limit for limit in _NOTICE_DAYS)
-            if due > self._told.get(expiry, 0):
-                self._told[expiry] = due
-                say = _log.warning if due == 1 else _log.error
-                say("a certificate expires", file=expiry.file, reason=_sentence(expiry))
+            if due > self._notices_logged.get(expiry, 0):
+                self._notices_logged[expiry] = due
+                log = _log.warning if due == 1 else _log.error
+                log("a certificate expires", file=expiry.file, reason=_expiry_message(expiry))
 
     def expiries(self) -> dict[str, float]:
         """Returns the Unix times at which the node's certificate (key "node") and the earliest of
@@ -108,23 +110,23 @@ class CertificateWatch:
     def warnings(self) -> list[str]:
         """Returns a sentence for each certificate problem that an operator should fix."""
         soon_s = time.time() + _NOTICE_DAYS[0] * _DAY_S
-        found = [_sentence(each) for each in self._expiries if each.at_s <= soon_s]
+        found = [_expiry_message(each) for each in self._expiries if each.at_s <= soon_s]
         if self.credentials.problem:
             found.append(f"new certificates cannot be used: {self.credentials.problem}")
         key = self.credentials.files.key
-        if key is not None and _is_open_to_all(key):
+        if key is not None and _is_world_readable(key):
             found.append(f"all users of its machine can read the key {key}: chmod 600 {key}")
         return found
 
 
-def _is_open_to_all(file: Path) -> bool:
+def _is_world_readable(file: Path) -> bool:
     try:
         return bool(os.stat(file).st_mode & stat.S_IROTH)
     except OSError:
         return False
 
 
-def _sentence(expiry: Expiry) -> str:
+def _expiry_message(expiry: CertificateExpiry) -> str:
     which = f"the CA certificate {expiry.ca!r}" if expiry.ca else "the certificate"
     day = time.strftime("%Y-%m-%d", time.gmtime(expiry.at_s))
     left_s = expiry.at_s - time.time()

@@ -20,16 +20,16 @@ from kvstore.errors import ConfigurationError, KVStoreError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed
 from kvstore.node.datadir.identity import Identity, read_identity
-from kvstore.node.older_peers import requires_users
-from kvstore.node.seams import Seams
+from kvstore.node.older_peers import requires_auth
+from kvstore.node.seams import NodeDependencies
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.replica.host import Host
 from kvstore.security.access_format import is_access_change
-from kvstore.security.requirements import Requirements, inherited
+from kvstore.security.requirements import SecurityRequirements, effective_requirements
 
 _TIMEOUT_S: Final = 1.0
 _RETRY_S: Final = 0.25
-_TLS_ONLY: Final = "takes encrypted connections only"
+_TLS_ONLY_MESSAGE: Final = "takes encrypted connections only"
 """Part of the error with which a node, even of release 0.2.0, refuses an unencrypted connection."""
 
 _log: Final = structlog.get_logger("kvstore.node")
@@ -39,63 +39,67 @@ class StricterPeer(KVStoreError):
     """A peer that responded late has stricter requirements, so this node must restart."""
 
 
-class Inheritance:
+class SecurityInheritance:
     """Determines whether a starting node must require TLS and authentication.
 
     What the flags leave unset is inherited from the node's last start and from its peers.
     """
 
-    def __init__(self, settings: NodeSettings, seams: Seams) -> None:
+    def __init__(self, settings: NodeSettings, dependencies: NodeDependencies) -> None:
         self._settings = settings
-        self._seams = seams
+        self._dependencies = dependencies
         has_files = settings.tls_files is not None
         tls = settings.tls or ("required" if has_files else "")
         auth = settings.auth if "auth" in settings.model_fields_set else ""
-        self._given = Requirements(tls, auth)
+        self._given = SecurityRequirements(tls, auth)
         identity = None
         with suppress(KVStoreError, OSError):  # reported when the directory is opened
-            identity = read_identity(seams.files, str(settings.data_dir))
+            identity = read_identity(dependencies.files, str(settings.data_dir))
         self._identity = identity or Identity(NodeId(settings.node_id))
-        self._answers: dict[str, Requirements] = {}
+        self._peer_requirements: dict[str, SecurityRequirements] = {}
 
     @property
-    def requirements(self) -> Requirements:
+    def requirements(self) -> SecurityRequirements:
         """The node's TLS and authentication requirements, given the responses so far. Raises
         ConfigurationError if the node cannot meet them.
         """
-        return inherited(self._given, self._identity.requirements, self._answers)
+        return effective_requirements(
+            self._given, self._identity.requirements, self._peer_requirements
+        )
 
     @property
     def _depends_on_peers(self) -> bool:
         """Whether a peer's response could still make this node's requirements stricter."""
         is_given = self._given.tls and self._given.auth
-        return self._seams.has_real_peers and not is_given and self.requirements.auth == "off"
+        return (
+            self._dependencies.has_real_peers and not is_given and self.requirements.auth == "off"
+        )
 
-    async def ask_known_nodes(self) -> None:
+    async def query_known_nodes(self) -> None:
         """Fetches the TLS and authentication requirements of the nodes named in the settings and
         the data directory. Raises ConfigurationError if this node cannot meet them.
         """
         members = (self._identity.members or {}).values()
-        await self._ask((*self._settings.other_addresses, *self._identity.peers, *members))
+        await self._query_peers((*self._settings.other_addresses, *self._identity.peers, *members))
 
-    async def ask_new_peers(self, addresses: Iterable[str]) -> None:
+    async def query_new_peers(self, addresses: Iterable[str]) -> None:
         """Fetches the TLS and authentication requirements of a newly joined cluster, retrying until
         one node responds. Raises ConfigurationError if this node cannot meet them.
         """
         addresses = list(addresses)
-        await self._ask(addresses)
-        while self._depends_on_peers and not self._answers:
+        await self._query_peers(addresses)
+        while self._depends_on_peers and not self._peer_requirements:
             await asyncio.sleep(_RETRY_S)
-            await self._ask(addresses)
+            await self._query_peers(addresses)
 
-    def check_unrecorded(self, host: Host) -> None:
+    def check_auth_is_known(self, host: Host) -> None:
         """Raises ConfigurationError if the data contain users but nothing says whether
         authentication was on.
 
         Release 0.2.0 did not record a node's requirements. If no peer responds either, the users in
         the data are the only hint. A node without certificates only logs a warning.
         """
-        is_unknown = not self._identity.requirements.auth and not self._answers
+        is_unknown = not self._identity.requirements.auth and not self._peer_requirements
         if not (is_unknown and self._depends_on_peers and not self._given.auth):
             return
         if not _has_users(host):
@@ -108,7 +112,7 @@ class Inheritance:
             raise ConfigurationError(f"{reason}: start once with --auth on or --auth off")
         _log.warning("anybody may read and write", reason=f"{reason}; no certificate is given")
 
-    async def watch(
+    async def poll_peers(
         self,
         peers: Callable[[], Mapping[ReplicaId, str]],
         me: ReplicaId,
@@ -121,40 +125,48 @@ class Inheritance:
         try:
             while self._depends_on_peers:
                 addresses = [at for replica, at in peers().items() if replica in silent]
-                if self._answers.keys() >= set(addresses):
+                if self._peer_requirements.keys() >= set(addresses):
                     return
                 await asyncio.sleep(_RETRY_S)
-                await self._ask(addresses)
+                await self._query_peers(addresses)
                 if self.requirements.auth == "on":
                     fail(StricterPeer("another node requires users"))
         except ConfigurationError as problem:
             fail(StricterPeer(str(problem)))
 
-    async def _ask(self, addresses: Iterable[str]) -> None:
+    async def _query_peers(self, addresses: Iterable[str]) -> None:
         """Fetches the TLS and authentication requirements of the nodes at `addresses` that have not
         responded yet. Raises ConfigurationError if this node cannot meet them.
         """
-        known = {self._settings.advertised_address, *self._answers}
+        known = {self._settings.advertised_address, *self._peer_requirements}
         if self._depends_on_peers:
-            unasked = sorted(set(addresses) - known)
-            found = await asyncio.gather(*map(self._requirements_at, unasked))
-            self._answers |= {at: each for at, each in zip(unasked, found, strict=True) if each}
-        inherited(self._given, self._identity.requirements, self._answers)
+            pending = sorted(set(addresses) - known)
+            found = await asyncio.gather(*map(self._requirements_at, pending))
+            self._peer_requirements |= {
+                at: each for at, each in zip(pending, found, strict=True) if each
+            }
+        effective_requirements(self._given, self._identity.requirements, self._peer_requirements)
 
-    async def _requirements_at(self, address: str) -> Requirements | None:
+    async def _requirements_at(self, address: str) -> SecurityRequirements | None:
         """Returns the requirements of the node at `address`; None if no cluster member responds."""
         try:
-            channel = self._seams.open_channel(address)
+            channel = self._dependencies.open_channel(address)
             status = await call_once(channel, STATUS, pb.StatusRequest(), _TIMEOUT_S)
         except CallFailed as error:
-            return Requirements(tls="required") if _TLS_ONLY in error.details else None
+            return (
+                SecurityRequirements(tls="required") if _TLS_ONLY_MESSAGE in error.details else None
+            )
         cluster_id = self._identity.cluster_id
         if cluster_id and status.cluster_id not in ("", cluster_id):
             return None
         if status.auth or self._settings.tls_files is None:
-            return Requirements(status.tls, status.auth)
-        answer = await requires_users(self._seams, address)
-        return None if answer is None else Requirements(auth="on" if answer else "off")
+            return SecurityRequirements(status.tls, status.auth)
+        is_required = await requires_auth(self._dependencies, address)
+        return (
+            None
+            if is_required is None
+            else SecurityRequirements(auth="on" if is_required else "off")
+        )
 
 
 def _has_users(host: Host) -> bool:

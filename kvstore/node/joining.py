@@ -6,49 +6,55 @@ from typing import Final
 
 import structlog
 
-from kvstore.client.transport.channel import GET_MAP, OpenChannel, ask_nodes
+from kvstore.client.transport.channel import GET_MAP, OpenChannel, try_call_nodes
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.node.datadir.data_directory import DataDirectory
-from kvstore.node.seams import Seams
+from kvstore.node.seams import NodeDependencies
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.service.admin.joining import Newcomer, ask_to_join
+from kvstore.service.admin.joining import JoiningNode, request_join
 
 _log: Final = structlog.get_logger("kvstore.node")
 
 
-async def join_cluster(settings: NodeSettings, directory: DataDirectory, seams: Seams) -> None:
+async def join_cluster(
+    settings: NodeSettings, directory: DataDirectory, dependencies: NodeDependencies
+) -> None:
     """Asks the cluster to admit this node, unless the node is already a member.
 
     Raises ConfigurationError if the cluster refuses, or if the directory belongs to another
     cluster.
     """
     if directory.cluster_id is not None:
-        await _check_cluster(settings, directory, seams.open_channel)
+        await _check_same_cluster(settings, directory, dependencies.open_channel)
         return
     endpoints, own = settings.other_addresses, settings.advertised_address
     if not endpoints:
         raise ConfigurationError(
             f"join names only {own}, this node's own address: name a node of the cluster"
         )
-    newcomer = Newcomer(
+    newcomer = JoiningNode(
         directory.node_id, directory.incarnation, own, settings.zone, settings.weight
     )
-    place = await ask_to_join(newcomer, endpoints, seams.open_channel, seams.random)
-    directory.begin_incarnation(place.cluster_id, place.replica, place.members, place.level)
-    _log.info("joined the cluster", cluster=place.cluster_id, replica=place.replica)
+    admission = await request_join(
+        newcomer, endpoints, dependencies.open_channel, dependencies.random
+    )
+    directory.begin_incarnation(
+        admission.cluster_id, admission.replica, admission.members, admission.level
+    )
+    _log.info("joined the cluster", cluster=admission.cluster_id, replica=admission.replica)
 
 
-async def _check_cluster(
+async def _check_same_cluster(
     settings: NodeSettings, directory: DataDirectory, open_channel: OpenChannel
 ) -> None:
     """Raises ConfigurationError if a node in the settings belongs to a different cluster."""
     addresses = settings.other_addresses
-    answers = await ask_nodes(open_channel, addresses, GET_MAP, pb.GetMapRequest())
-    for address, answer in zip(addresses, answers, strict=True):
-        if answer is not None and answer.map.cluster_id != directory.cluster_id:
+    responses = await try_call_nodes(open_channel, addresses, GET_MAP, pb.GetMapRequest())
+    for address, response in zip(addresses, responses, strict=True):
+        if response is not None and response.map.cluster_id != directory.cluster_id:
             raise ConfigurationError(
                 f"the data directory {settings.data_dir} belongs to cluster {directory.cluster_id},"
-                f" and {address} to cluster {answer.map.cluster_id}: name an empty directory to"
+                f" and {address} to cluster {response.map.cluster_id}: name an empty directory to"
                 " join that one"
             )

@@ -22,9 +22,9 @@ from kvstore.errors import ConfigurationError, IncarnationEnded
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.datadir.rebuilds import check_rebuilds
 from kvstore.node.joining import join_cluster
-from kvstore.node.seams import Seams
+from kvstore.node.seams import NodeDependencies
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.service.admin.rejoin import RejoinQuery, ask_for_place
+from kvstore.service.admin.rejoin import RejoinQuery, request_rejoin
 
 _log: Final = structlog.get_logger("kvstore.node")
 
@@ -41,7 +41,7 @@ class LocalMember:
     has_data: bool
     """Whether this replica has run before, so that a commit log must exist."""
 
-    def begins_with(
+    def initial_voters(
         self, founders: Collection[ReplicaId], me: MemberId | None = None
     ) -> frozenset[MemberId]:
         """Returns the voters with which this node starts its replica of a Raft group.
@@ -60,7 +60,7 @@ def must_rejoin(settings: NodeSettings, directory: DataDirectory) -> bool:
 
 
 async def find_local_member(
-    settings: NodeSettings, directory: DataDirectory, seams: Seams
+    settings: NodeSettings, directory: DataDirectory, dependencies: NodeDependencies
 ) -> LocalMember:
     """Returns this node's membership, waiting for the cluster if the node must join or rejoin.
 
@@ -68,14 +68,14 @@ async def find_local_member(
     """
     has_data = directory.damage is None and directory.cluster_id is not None
     if directory.damage is not None:
-        await _replace_damaged(settings, directory, seams)
+        await _replace_damaged_data(settings, directory, dependencies)
     elif must_rejoin(settings, directory):
-        query = RejoinQuery(directory.node_id, None, 0, directory.incarnation, seams.level)
-        await _begin_incarnation(settings, directory, seams, query, "its data are lost")
+        query = RejoinQuery(directory.node_id, None, 0, directory.incarnation, dependencies.level)
+        await _rejoin_with_empty_data(settings, directory, dependencies, query, "its data are lost")
     elif settings.rejoin:
         _log.info("rejoin is ignored: this node has its data")
     elif settings.join:
-        await join_cluster(settings, directory, seams)
+        await join_cluster(settings, directory, dependencies)
     names = sorted(map(NodeId, settings.initial_nodes), key=natural_order)
     initial = {
         ReplicaId(number): settings.initial_nodes[name] for number, name in enumerate(names, 1)
@@ -88,13 +88,13 @@ async def find_local_member(
             f"the data directory {settings.data_dir} belongs to one of the cluster's initial nodes:"
             " start it with the initial-nodes that it was first started with, and not with join"
         )
-    named = ReplicaId(names.index(NodeId(settings.node_id)) + 1)
-    me = directory.replica_id or named
-    if me != named:
+    configured_id = ReplicaId(names.index(NodeId(settings.node_id)) + 1)
+    me = directory.replica_id or configured_id
+    if me != configured_id:
         raise ConfigurationError(
             f"the data directory {settings.data_dir} belongs to replica {me}, but initial-nodes"
-            f" makes this node replica {named}: start it with the initial-nodes that it was first"
-            " started with"
+            f" makes this node replica {configured_id}: start it with the initial-nodes that it"
+            " was first started with"
         )
     return LocalMember(me, founders, initial, has_data)
 
@@ -113,7 +113,9 @@ def record_cluster(
     directory.record_cluster(cluster_map.level, peers.difference(settings.other_addresses))
 
 
-def incarnation_ended(reason: str, directory: DataDirectory, folder: Path) -> IncarnationEnded:
+def incarnation_ended_error(
+    reason: str, directory: DataDirectory, folder: Path
+) -> IncarnationEnded:
     """Returns the error, with advice, for a node whose peers have recorded a different random id
     (incarnation) for the data in `folder`.
     """
@@ -126,7 +128,9 @@ def incarnation_ended(reason: str, directory: DataDirectory, folder: Path) -> In
     return IncarnationEnded(f"{reason}: {advice}")
 
 
-async def _replace_damaged(settings: NodeSettings, directory: DataDirectory, seams: Seams) -> None:
+async def _replace_damaged_data(
+    settings: NodeSettings, directory: DataDirectory, dependencies: NodeDependencies
+) -> None:
     """Rejoins the cluster with empty data if the data directory is marked as damaged.
 
     Raises ConfigurationError if the limit of rebuilds is reached, or the cluster refuses.
@@ -146,15 +150,15 @@ async def _replace_damaged(settings: NodeSettings, directory: DataDirectory, sea
         directory.replica_id,
         directory.incarnation,
         damage.next_incarnation,
-        seams.level,
+        dependencies.level,
     )
-    await _begin_incarnation(settings, directory, seams, query, damage.reason)
+    await _rejoin_with_empty_data(settings, directory, dependencies, query, damage.reason)
 
 
-async def _begin_incarnation(
+async def _rejoin_with_empty_data(
     settings: NodeSettings,
     directory: DataDirectory,
-    seams: Seams,
+    dependencies: NodeDependencies,
     query: RejoinQuery,
     reason: str,
 ) -> None:
@@ -166,17 +170,21 @@ async def _begin_incarnation(
     known = dict.fromkeys((*settings.other_addresses, *directory.peers))
     endpoints = [address for address in known if address != settings.advertised_address]
     try:
-        place = await ask_for_place(query, endpoints, seams.open_channel, seams.random)
+        admission = await request_rejoin(
+            query, endpoints, dependencies.open_channel, dependencies.random
+        )
     except ConfigurationError as refusal:
         raise ConfigurationError(
             f"node {settings.node_id} cannot use the data in {settings.data_dir} ({reason}), and"
             f" {refusal}. Look closer with `kvstore inspect {settings.data_dir}`"
         ) from None
-    directory.begin_incarnation(place.cluster_id, place.replica, place.members, place.level)
+    directory.begin_incarnation(
+        admission.cluster_id, admission.replica, admission.members, admission.level
+    )
     _log.warning(
         "a new incarnation begins",
-        cluster=place.cluster_id,
-        replica=place.replica,
+        cluster=admission.cluster_id,
+        replica=admission.replica,
         in_place_of=query.replica,
         rebuilds=directory.rebuilds,
     )

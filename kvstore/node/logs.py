@@ -11,7 +11,7 @@ import structlog
 from kvstore.security.redaction import redacted
 
 
-class Forgiving:
+class BestEffortStream:
     """Wraps a text stream, and ignores the I/O errors of writing to it.
 
     The log may be a file on the very disk that is full, and the node must keep running.
@@ -31,7 +31,7 @@ class Forgiving:
             self._stream.flush()
 
 
-def _safe_line(_logger: object, _level: str, line: Any) -> str:
+def _sanitize_line(_logger: object, _level: str, line: Any) -> str:
     """Redacts tokens and escapes control characters in a log line, which may contain text from
     clients.
     """
@@ -56,9 +56,11 @@ def configure_logging(level: str, *, as_json: bool) -> None:
             structlog.processors.TimeStamper(fmt="iso", utc=True),
             structlog.processors.format_exc_info,
             renderer,
-            _safe_line,
+            _sanitize_line,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(level),
-        logger_factory=structlog.PrintLoggerFactory(file=cast("TextIO", Forgiving(sys.stderr))),
+        logger_factory=structlog.PrintLoggerFactory(
+            file=cast("TextIO", BestEffortStream(sys.stderr))
+        ),
         cache_logger_on_first_use=True,
     )

@@ -7,7 +7,7 @@ from importlib.util import find_spec
 from kvstore.errors import ConfigurationError
 
 
-def check_node_needs() -> None:
+def check_node_platform() -> None:
     """Raises ConfigurationError if this platform cannot run a node or read a node's data."""
     if _is_missing("fcntl"):
         raise ConfigurationError(

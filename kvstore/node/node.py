@@ -1,6 +1,6 @@
 """The composition root: builds, starts and stops the parts of a node.
 
-This module reaches the clock, disk and network only through `Seams`.
+This module reaches the clock, disk and network only through `NodeDependencies`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 import structlog
 
-from kvstore.cluster.errors import REJOINING, MemoryLost
+from kvstore.cluster.errors import REJOINING, AcknowledgedEntriesLost
 from kvstore.cluster.ids import META_GROUP, NodeId, ReplicaId, member_of
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.partition.map import ClusterMap
@@ -22,53 +22,53 @@ from kvstore.control.compactor import Compactor
 from kvstore.control.disk_guard import DiskGuard
 from kvstore.control.leader_balancer import LeaderBalancer
 from kvstore.control.membership import MembershipReconciler
-from kvstore.control.moves import Moves
+from kvstore.control.moves import MoveTracker
 from kvstore.control.node_recorder import NodeRecorder
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.metrics.sources import MetricSources
-from kvstore.node.datadir.rebuilds import RebuildWatch
-from kvstore.node.inheritance import Inheritance
+from kvstore.node.datadir.rebuilds import RebuildResetTimer
+from kvstore.node.inheritance import SecurityInheritance
 from kvstore.node.local_member import (
     LocalMember,
     find_local_member,
-    incarnation_ended,
+    incarnation_ended_error,
     must_rejoin,
     record_cluster,
 )
-from kvstore.node.older_peers import OlderPeers
-from kvstore.node.peers import GroupWatch, KeptIncarnations, Peers
+from kvstore.node.older_peers import LegacyAuthProbe
+from kvstore.node.peers import IncarnationFlusher, NeighborUpdater, Peers
 from kvstore.node.policies import compaction_policy, first_map, raft_config, scrub_policy
 from kvstore.node.recovery.frozen import finish_recovery
 from kvstore.node.replica_manager import ReplicaManager
-from kvstore.node.seams import Seams
+from kvstore.node.seams import NodeDependencies
 from kvstore.node.search import AddressSearch
 from kvstore.node.services import Services
 from kvstore.node.settings.memory import memory_plan
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.settled import check_alone, has_moved, passed_over
-from kvstore.node.storage import Storage
+from kvstore.node.settled import check_not_cloned, has_moved, ignored_settings_warnings
+from kvstore.node.storage import NodeStorage
 from kvstore.replica.admission import AdmissionLimits
 from kvstore.replica.context import HostHooks, Stores
 from kvstore.replica.host import Host
 from kvstore.replica.log.times import TickTimes
-from kvstore.replica.space import SpaceWatch
-from kvstore.replica.traces import Traces
+from kvstore.replica.space import SpaceMonitor
+from kvstore.replica.traces import RequestTracer
 from kvstore.replica.watch.history import HistoryLimits
 from kvstore.service.node_view import NodeView
-from kvstore.service.rpc.refusing import refusing
-from kvstore.storage.apply.meta_machine import MetaMachine
+from kvstore.service.rpc.refusing import refusing_handlers
+from kvstore.storage.apply.meta_machine import MetaStateMachine
 
 _DRAIN_S_MAX: Final = 2.0
 _CALLS_GRACE_S: Final = 0.5
 _READY_CHECK_TICKS: Final = 4
-_RECORD_TICKS: Final = 32
+_IDENTITY_RETRY_TICKS: Final = 32
 """The interval between retries of writes to the identity file that failed on a full disk."""
 _TIMES_WINDOW_MS: Final = 60_000
 
 _log = structlog.get_logger("kvstore.node")
 
 
-class _Job(Protocol):
+class _PeriodicJob(Protocol):
     def tick(self) -> None:
         """Does the job's work for one tick."""
 
@@ -76,13 +76,13 @@ class _Job(Protocol):
 class Node:
     """A running node. Create it with `start`; end it with `stop`, or `abandon` after `failed`."""
 
-    def __init__(self, settings: NodeSettings, seams: Seams) -> None:
+    def __init__(self, settings: NodeSettings, dependencies: NodeDependencies) -> None:
         self._settings = settings
-        self._seams = seams
+        self._dependencies = dependencies
         self._raft = raft_config(settings)
-        self._started_s = seams.clock.monotonic_s()
+        self._started_s = dependencies.clock.monotonic_s()
         self._loop = asyncio.get_running_loop()
-        self._random = seams.random
+        self._random = dependencies.random
         self.failed: asyncio.Future[BaseException] = self._loop.create_future()
         """Completes with the cause when the node cannot continue."""
         self._cleanup = contextlib.ExitStack()
@@ -92,16 +92,16 @@ class Node:
         self._round_times = TickTimes(_TIMES_WINDOW_MS // settings.tick_ms)
         self._serving = False
         self._stopping = False
-        self._has_compared = False
+        self._has_compared_settings = False
         self._health_update: asyncio.Task[None] | None = None
         self._local_member: LocalMember
         self.host: Host
         """Runs the node's replicas."""
-        self.sources: MetricSources
+        self.metric_sources: MetricSources
         """The sources of the node's metrics."""
 
     @classmethod
-    async def start(cls, settings: NodeSettings, seams: Seams) -> Node:
+    async def start(cls, settings: NodeSettings, dependencies: NodeDependencies) -> Node:
         """Starts a node and returns it once it serves.
 
         Raises ConfigurationError or CorruptionError, after closing whatever it had opened. The port
@@ -110,22 +110,22 @@ class Node:
         A CorruptionError marks the data as damaged. The next start asks the cluster for readmission
         with empty data (as a new incarnation), for as long as that takes.
         """
-        node = cls(settings, seams)
-        inheritance = Inheritance(settings, seams)
+        node = cls(settings, dependencies)
+        inheritance = SecurityInheritance(settings, dependencies)
         # Query the peers before binding the port, or nodes that start together would wait for each
         # other.
-        await inheritance.ask_known_nodes()
-        await finish_recovery(settings, seams, inheritance.requirements)
+        await inheritance.query_known_nodes()
+        await finish_recovery(settings, dependencies, inheritance.requirements)
         try:
             node._open_directory()
             node._local_member = await node._find_local_member()
             if not node._local_member.has_data and node._directory.members is not None:
-                await inheritance.ask_new_peers(node._local_member.addresses.values())
+                await inheritance.query_new_peers(node._local_member.addresses.values())
             node._storage.open(node._raft, must_exist=node._local_member.has_data)
-            await node._keep_promises()
-            node._take_part()
-            node._inherit(inheritance)
-            await node._serve()
+            await node._wait_out_old_leases()
+            node._start_host()
+            node._apply_security_requirements(inheritance)
+            await node._start_services()
         except CorruptionError as problem:
             try:
                 node._directory.mark_damaged(str(problem))
@@ -150,11 +150,11 @@ class Node:
     def _open_directory(self) -> None:
         """Binds the port and opens the data directory."""
         self._bind()
-        self._storage = Storage(self._settings, self._seams, self._cleanup)
+        self._storage = NodeStorage(self._settings, self._dependencies, self._cleanup)
         self._directory = self._storage.directory
 
     def _bind(self) -> None:
-        self._server = self._seams.bind(self._settings.listen)
+        self._server = self._dependencies.bind(self._settings.listen)
         # Release the port on close: the node may restart within this process.
         self._async_cleanup.push_async_callback(self._server.stop, None)
 
@@ -164,16 +164,16 @@ class Node:
 
         While it waits to rejoin, the node refuses all RPCs with a message that says so.
         """
-        settings, directory, seams = self._settings, self._directory, self._seams
-        if not (seams.has_real_peers and must_rejoin(settings, directory)):
-            return await find_local_member(settings, directory, seams)
-        await self._server.start(refusing(lambda: REJOINING))
-        member = await find_local_member(settings, directory, seams)
+        settings, directory, dependencies = self._settings, self._directory, self._dependencies
+        if not (dependencies.has_real_peers and must_rejoin(settings, directory)):
+            return await find_local_member(settings, directory, dependencies)
+        await self._server.start(refusing_handlers(lambda: REJOINING))
+        member = await find_local_member(settings, directory, dependencies)
         await self._server.stop(None)
         self._bind()
         return member
 
-    async def _keep_promises(self) -> None:
+    async def _wait_out_old_leases(self) -> None:
         """Waits out the leader leases that this node granted before its restart.
 
         That is needed only if the node now grants shorter leases, or none.
@@ -183,65 +183,67 @@ class Node:
         before_us = self._directory.protection_us
         if own_us < before_us:
             await asyncio.sleep(2 * before_us / 1e6)  # doubled to allow for clock drift
-        self._directory.record_protection(own_us)
+        self._directory.record_lease_duration(own_us)
 
-    def _take_part(self) -> None:
+    def _start_host(self) -> None:
         """Builds the peer links, the host (which runs all replicas) and its background jobs. From
         then on, the node takes part in Raft.
         """
-        self._log_worker = self._seams.start_log_worker()
+        self._log_worker = self._dependencies.start_log_worker()
         self._cleanup.callback(self._log_worker.close)
-        self._flush_worker = self._seams.start_flush_worker()
+        self._flush_worker = self._dependencies.start_flush_worker()
         self._cleanup.callback(self._flush_worker.close)
         contacts = PeerContacts(self._local_member.me, (), self._raft.election_ticks_min)
         self._peers = Peers(
             local_member=self._local_member,
             incarnation=self._directory.incarnation,
-            level=self._seams.level,
+            level=self._dependencies.level,
             initial_nodes=self._settings.initial_nodes,
             cluster_id=lambda: self._directory.cluster_id or "",
             contacts=contacts,
-            open_links=self._seams.open_peer_links,
+            open_links=self._dependencies.open_peer_links,
             random=self._random,
             on_incarnation_ended=self._on_incarnation_ended,
         )
         self._async_cleanup.push_async_callback(self._peers.close)
         self.host = self._make_host(contacts)
         self._replica_manager = ReplicaManager(
-            self.host, self._local_member, self._storage.maker, self._storage.engine
+            self.host, self._local_member, self._storage.replica_factory, self._storage.engine
         )
-        self._kept_incarnations = KeptIncarnations(
+        self._incarnation_flusher = IncarnationFlusher(
             self._storage.engine.flush, self._flush_worker, self.host.fail
         )
         self._leader_balancer = LeaderBalancer(self.host, self._local_member.me, self._first_map)
-        self._moves = Moves(
+        self._moves = MoveTracker(
             self.host,
-            lambda command: self._services.move_ends.tell(command),  # noqa: PLW0108 - made below
+            lambda command: self._services.move_ends.report(command),  # noqa: PLW0108 - made below
         )
-        self._search = AddressSearch(
-            self.host, self._peers, self._settings.other_addresses, self._seams.open_channel
+        self._address_search = AddressSearch(
+            self.host, self._peers, self._settings.other_addresses, self._dependencies.open_channel
         )
-        self._cleanup.callback(self._search.close)
+        self._cleanup.callback(self._address_search.close)
         self._compactor = self._make_compactor()
         self._disk_guard = DiskGuard(
             self.host,
             log=self._storage.log,
             log_worker=self._log_worker,
             free_bytes=self._storage.free_bytes,
-            hasten=self._compactor.hasten,
+            expedite_compaction=self._compactor.expedite,
         )
-        voters = self._local_member.begins_with(self._local_member.founders)
-        self.host.add_replica(self._storage.maker.make(META_GROUP, member_of(self.me, 0), voters))
-        self._peers.follow()
+        voters = self._local_member.initial_voters(self._local_member.founders)
+        self.host.add_replica(
+            self._storage.replica_factory.create(META_GROUP, member_of(self.me, 0), voters)
+        )
+        self._peers.refresh_addresses()
         if self.host.meta.map is not None:
             self._on_map()
 
-    def _inherit(self, inheritance: Inheritance) -> None:
+    def _apply_security_requirements(self, inheritance: SecurityInheritance) -> None:
         """Adopts and records the node's TLS and authentication requirements, and keeps comparing
         them with the peers'. Raises ConfigurationError if they are unknown or cannot be met.
         """
         try:
-            inheritance.check_unrecorded(self.host)
+            inheritance.check_auth_is_known(self.host)
         except ConfigurationError:
             self.host.stop()
             raise
@@ -250,22 +252,22 @@ class Node:
             _log.info("auth is not given: the node inherits --auth on from its cluster")
             self._settings = self._settings.model_copy(update={"auth": "on"})
         self._directory.record_requirements(self._requirements)
-        watch = inheritance.watch(self._peers.addresses, self.me, self.host.fail)
+        watch = inheritance.poll_peers(self._peers.addresses, self.me, self.host.fail)
         self._cleanup.callback(self._loop.create_task(watch).cancel)
-        self._older_peers = OlderPeers(self._seams, self._peers)
-        if self._seams.has_real_peers and self._requirements.auth == "on":
-            self._cleanup.callback(self._loop.create_task(self._older_peers.run()).cancel)
+        self._legacy_auth_probe = LegacyAuthProbe(self._dependencies, self._peers)
+        if self._dependencies.has_real_peers and self._requirements.auth == "on":
+            self._cleanup.callback(self._loop.create_task(self._legacy_auth_probe.run()).cancel)
 
-    async def _serve(self) -> None:
+    async def _start_services(self) -> None:
         """Starts the gRPC services and the tick timer. From then on, the node serves requests."""
-        named = self._settings.model_dump(include={"zone", "weight"}, exclude_unset=True)
+        explicit = self._settings.model_dump(include={"zone", "weight"}, exclude_unset=True)
         self._view = NodeView(
             host=self.host,
             node_id=NodeId(self._settings.node_id),
             me=self._local_member.me,
             version=_version(),
-            level=self._seams.level,
-            uptime_s=lambda: self._seams.clock.monotonic_s() - self._started_s,
+            level=self._dependencies.level,
+            uptime_s=lambda: self._dependencies.clock.monotonic_s() - self._started_s,
             log_bytes=lambda: self._storage.log.bytes_on_disk,
             tick_ms=self._settings.tick_ms,
             loop_lag=self._loop_lag,
@@ -274,12 +276,12 @@ class Node:
             unfit_reason=lambda: self._disk_guard.unfit_reason,
             rebuilds=lambda: self._directory.rebuilds,
             addresses=self._peers.addresses,
-            warnings=lambda: [*self._seams.warnings(), *self._older_peers.warnings()],
-            zone=named.get("zone"),
-            weight=named.get("weight"),
+            warnings=lambda: [*self._dependencies.warnings(), *self._legacy_auth_probe.warnings()],
+            zone=explicit.get("zone"),
+            weight=explicit.get("weight"),
             requirements=self._requirements,
         )
-        self.sources = MetricSources(
+        self.metric_sources = MetricSources(
             view=self._view,
             log=self._storage.log,
             log_times=self._storage.timed_log,
@@ -287,12 +289,12 @@ class Node:
             applies=self._storage.timed_apply,
             reserve_bytes=self._settings.disk_reserve_bytes,
             connections=lambda: self._server.connections,
-            certificate_expiries=self._seams.certificate_expiries,
+            certificate_expiries=self._dependencies.certificate_expiries,
         )
         self._services = Services(
             self._settings,
-            self._seams,
-            self.sources,
+            self._dependencies,
+            self.metric_sources,
             self._peers,
             self._directory,
             self._async_cleanup,
@@ -302,51 +304,51 @@ class Node:
         self._next_tick_s = self._loop.time()
         self._tick()
 
-    def _periodic_jobs(self) -> list[_Job]:
+    def _periodic_jobs(self) -> list[_PeriodicJob]:
         """Returns the jobs that run on every tick, after the host, in order."""
         return [
             self._replica_manager,
-            GroupWatch(self.host, self._peers),
+            NeighborUpdater(self.host, self._peers),
             self._peers,
             self._leader_balancer,
-            MembershipReconciler(self.host, self._moves.may_follow),
+            MembershipReconciler(self.host, self._moves.is_map_fresh),
             self._moves,
-            self._services.open_transactions,
-            NodeRecorder(self.host, self._peers.met),
+            self._services.intent_resolver,
+            NodeRecorder(self.host, self._peers.handshakes),
             self._services.planning,
-            self._search,
+            self._address_search,
             self._compactor,
             self._disk_guard,
-            RebuildWatch(self._directory, self._settings.tick_ms),
+            RebuildResetTimer(self._directory, self._settings.tick_ms),
             self._services.auth_interceptor,
         ]
 
-    async def find_address(self) -> None:
+    async def confirm_address(self) -> None:
         """Checks that the address that peers have for this node still reaches it. If not, announces
         the new address.
 
         The node must already be serving. Raises ConfigurationError if the node must not continue.
         """
         address, known = self._settings.advertised_address, self._peers.own_address
-        me, cluster_map, open_channel = self.me, self.host.meta.map, self._seams.open_channel
+        me, cluster_map, open_channel = self.me, self.host.meta.map, self._dependencies.open_channel
         uptime_s = self._view.uptime_s
         if address == known:
-            self._peers.settle_at(known)
-            await check_alone(self._settings, me, cluster_map, uptime_s, open_channel)
+            self._peers.set_own_address(known)
+            await check_not_cloned(self._settings, me, cluster_map, uptime_s, open_channel)
             return
         level = self._directory.level
         if await has_moved(self._settings, me, cluster_map, level, known, uptime_s, open_channel):
             _log.info("this node has another address than before", before=known, address=address)
             known = address
-        self._peers.settle_at(known)
+        self._peers.set_own_address(known)
 
     def _make_host(self, contacts: PeerContacts) -> Host:
         settings = self._settings
-        storage, spans = self._storage, self._seams.spans
-        monotonic_s = self._seams.clock.monotonic_s
+        storage, spans = self._storage, self._dependencies.spans
+        monotonic_s = self._dependencies.clock.monotonic_s
         traces = None
         if spans is not None:
-            traces = Traces(spans, monotonic_s, lambda: storage.timed_log.last_s)
+            traces = RequestTracer(spans, monotonic_s, lambda: storage.timed_log.last_s)
         where = f"the disk of node {settings.node_id} at {settings.data_dir}"
         return Host(
             me=self._local_member.me,
@@ -360,8 +362,10 @@ class Node:
                 log_worker=self._log_worker,
                 engine=storage.engine,
                 flush_worker=self._flush_worker,
-                apply_round=traces.applying(storage.timed_apply) if traces else storage.timed_apply,
-                meta=MetaMachine(storage.engine),
+                apply_round=traces.wrap_apply(storage.timed_apply)
+                if traces
+                else storage.timed_apply,
+                meta=MetaStateMachine(storage.engine),
                 snapshot_chunk_bytes=settings.snapshot_chunk_bytes,
                 snapshot_bytes_per_tick=settings.snapshot_bytes_per_s * settings.tick_ms // 1000,
             ),
@@ -369,13 +373,13 @@ class Node:
             scrub=scrub_policy(settings),
             history=HistoryLimits(settings.history_s * 1000, settings.history_bytes),
             contacts=contacts,
-            space=SpaceWatch(settings.disk_reserve_bytes, where),
+            space=SpaceMonitor(settings.disk_reserve_bytes, where),
             hooks=HostHooks(
-                self._seams.call_soon,
-                self._seams.clock.monotonic_s,
+                self._dependencies.call_soon,
+                self._dependencies.clock.monotonic_s,
                 self._on_map,
                 self._on_failure,
-                self._seams.clock.boot_us if settings.lease_reads else None,
+                self._dependencies.clock.boot_us if settings.lease_reads else None,
             ),
             traces=traces,
         )
@@ -392,14 +396,16 @@ class Node:
         )
 
     def _first_map(self) -> ClusterMap:
-        incarnations = {replica: said.incarnation for replica, said in self._peers.met.items()}
+        incarnations = {
+            replica: handshake.incarnation for replica, handshake in self._peers.handshakes.items()
+        }
         return first_map(self._settings, self._random, incarnations)
 
     # Callbacks from the host
 
     def _on_incarnation_ended(self, reason: str) -> None:
         """Fails the node, because its peers have recorded another id (incarnation) for its data."""
-        self.host.fail(incarnation_ended(reason, self._directory, self._settings.data_dir))
+        self.host.fail(incarnation_ended_error(reason, self._directory, self._settings.data_dir))
 
     def _on_map(self) -> None:
         """Applies a new cluster map: updates the peers and the IDENTITY file, and opens the
@@ -408,15 +414,15 @@ class Node:
         cluster_map = self.host.meta.map
         if cluster_map is None:
             return
-        wrong = self._peers.follow_map(cluster_map)
-        if wrong is not None:
-            self._on_incarnation_ended(wrong)
+        rejection = self._peers.apply_map(cluster_map)
+        if rejection is not None:
+            self._on_incarnation_ended(rejection)
             return
-        self._compare_settings(cluster_map)
-        self._kept_incarnations.follow_map(cluster_map)
+        self._warn_of_ignored_settings(cluster_map)
+        self._incarnation_flusher.on_map(cluster_map)
         self._directory.record_identity(cluster_map.cluster_id, self._local_member.me)
         record_cluster(self._settings, self._directory, cluster_map)
-        to_replay = self._replica_manager.follow(cluster_map)
+        to_replay = self._replica_manager.open_replicas(cluster_map)
         _log.info(
             "map applied",
             cluster=cluster_map.cluster_id,
@@ -425,25 +431,25 @@ class Node:
             entries_to_replay=to_replay,
         )
 
-    def _compare_settings(self, cluster_map: ClusterMap) -> None:
+    def _warn_of_ignored_settings(self, cluster_map: ClusterMap) -> None:
         """Logs which of this node's settings the cluster overrides. Runs once, for the
         first map."""
-        if not self._has_compared:
-            self._has_compared = True
-            for reason in passed_over(self._settings, cluster_map):
+        if not self._has_compared_settings:
+            self._has_compared_settings = True
+            for reason in ignored_settings_warnings(self._settings, cluster_map):
                 _log.warning("a setting is ignored", reason=reason)
 
     def _on_failure(self, problem: BaseException) -> None:
         """Completes `failed` with the host's fatal error. If the error is corruption, first marks
         the data as damaged.
         """
-        if isinstance(problem, MemoryLost):
+        if isinstance(problem, AcknowledgedEntriesLost):
             problem = CorruptionError(str(problem))
         if isinstance(problem, CorruptionError):
             try:
                 self._directory.mark_damaged(str(problem))
-            except ConfigurationError as unmarked:
-                problem = unmarked
+            except ConfigurationError as mark_error:
+                problem = mark_error
         if not self.failed.done():
             self.failed.set_result(problem)
 
@@ -453,19 +459,19 @@ class Node:
         """Runs one tick. Missed ticks are skipped, so that a pause does not speed up timers."""
         tick_s = self._settings.tick_ms / 1000
         now_s = self._loop.time()
-        self._loop_lag.note(now_s - self._next_tick_s)
+        self._loop_lag.record(now_s - self._next_tick_s)
         self._next_tick_s = max(self._next_tick_s + tick_s, now_s)
         self._ticker = self._loop.call_at(self._next_tick_s, self._tick)
         self.host.tick()
-        self._round_times.note(self.host.take_longest_round_s())
+        self._round_times.record(self.host.take_longest_round_s())
         with self.host.guard:
             for job in self._jobs:
                 job.tick()
-            if self.host.ticks % _RECORD_TICKS == 0 and self.host.meta.map is not None:
+            if self.host.ticks % _IDENTITY_RETRY_TICKS == 0 and self.host.meta.map is not None:
                 record_cluster(self._settings, self._directory, self.host.meta.map)
                 self._directory.record_requirements(self._requirements)
         if self.host.ticks % _READY_CHECK_TICKS == 0:
-            serving = not self._stopping and self._view.serves()
+            serving = not self._stopping and self._view.is_serving()
             if serving != self._serving:
                 self._serving = serving
                 update = self._server.set_serving(serving=serving)
@@ -485,7 +491,7 @@ class Node:
             deadline_s = self._loop.time() + _DRAIN_S_MAX
             while self._leader_balancer.is_handing_over and self._loop.time() < deadline_s:
                 await self._next_tick()
-            await self._services.keys.stop_watching()
+            await self._services.kv_service.stop_watching()
             await self._server.stop(_CALLS_GRACE_S)
             if not self.failed.done():
                 await self._storage.flush()

@@ -10,12 +10,12 @@ from typing import Final
 
 import structlog
 
-from kvstore.net.http2.connecting import addresses_of
+from kvstore.net.http2.connecting import resolve_host
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_fields import ANY_HOST, parse_address
 
 RETRY_S: Final = 1.0
-_TRIES_PER_WARNING: Final = 30
+_ATTEMPTS_PER_WARNING: Final = 30
 
 _log: Final = structlog.get_logger("kvstore.node")
 
@@ -28,7 +28,7 @@ def local_address(settings: NodeSettings) -> str:
     return f"127.0.0.1:{port}" if host in ANY_HOST else settings.listen
 
 
-async def find_own_address(settings: NodeSettings) -> NodeSettings:
+async def with_advertised_address(settings: NodeSettings) -> NodeSettings:
     """Returns `settings` with `advertise` set to this machine's address on the route to the
     cluster.
 
@@ -38,17 +38,17 @@ async def find_own_address(settings: NodeSettings) -> NodeSettings:
     host, port = parse_address(settings.listen)
     if not settings.join or settings.advertise or host not in ANY_HOST:
         return settings
-    tries = count()
+    attempts = count()
     while not (own := await _source_address(settings)):
-        if next(tries) % _TRIES_PER_WARNING == 0:
+        if next(attempts) % _ATTEMPTS_PER_WARNING == 0:
             _log.warning(
                 "waiting for an address in --join to resolve and have a route; check the names, or"
                 " give --advertise",
                 join=",".join(settings.join),
             )
         await asyncio.sleep(RETRY_S)
-    shown = f"[{own}]" if ":" in own else own
-    return settings.model_copy(update={"advertise": f"{shown}:{port}"})
+    url_host = f"[{own}]" if ":" in own else own
+    return settings.model_copy(update={"advertise": f"{url_host}:{port}"})
 
 
 async def _source_address(settings: NodeSettings) -> str:
@@ -56,7 +56,7 @@ async def _source_address(settings: NodeSettings) -> str:
     for address in settings.join:
         host, port = parse_address(address)
         with suppress(OSError, ValueError):
-            for ip in await addresses_of(host):
+            for ip in await resolve_host(host):
                 family = socket.AF_INET6 if ":" in ip else socket.AF_INET
                 with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
                     probe.connect((ip, port))  # UDP: picks the interface, sends nothing

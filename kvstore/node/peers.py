@@ -14,15 +14,15 @@ from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.neighbors import Neighbors
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import ResourceExhausted
-from kvstore.net.wire.peer import Introduction
+from kvstore.net.wire.peer import PeerHandshake
 from kvstore.node.local_member import LocalMember
 from kvstore.node.seams import OpenPeerLinks, PeerLinks
 from kvstore.replica.host import Host
-from kvstore.service.peer.handshake import Introductions
+from kvstore.service.peer.handshake import PeerHandshakes
 from kvstore.service.peer.peer_service import PeerService
 from kvstore.system.environment import GroupMessage, Worker
 
-CALLED_TICKS: Final = 600
+MONITOR_AFTER_CALL_TICKS: Final = 600
 """How long a node keeps monitoring a peer after the last call that it forwarded there."""
 
 _log = structlog.get_logger("kvstore.node")
@@ -51,24 +51,24 @@ class Peers:
         id (incarnation) for this node's data."""
         self._me = local_member.me
         self._contacts = contacts
-        self._book = AddressBook(local_member.me, local_member.addresses, initial_nodes)
-        self._ways: dict[ReplicaId, tuple[str, ...]] = {}
+        self._address_book = AddressBook(local_member.me, local_member.addresses, initial_nodes)
+        self._candidate_addresses: dict[ReplicaId, tuple[str, ...]] = {}
         self._replica_at: dict[str, ReplicaId] = {}
-        self._neighbors = Neighbors(local_member.me, CALLED_TICKS)
+        self._neighbors = Neighbors(local_member.me, MONITOR_AFTER_CALL_TICKS)
         self._linked_observers: list[ReplicaId] = []
-        self._introductions = Introductions(
+        self._introductions = PeerHandshakes(
             me=local_member.me,
             incarnation=incarnation,
             level=level,
             process=random.getrandbits(64),
-            addresses=self._book,
+            addresses=self._address_book,
             initial_nodes=initial_nodes,
             cluster_id=cluster_id,
-            is_heard=contacts.is_heard,
-            on_unknown=on_incarnation_ended,
+            has_recent_contact=contacts.is_alive,
+            on_incarnation_mismatch=on_incarnation_ended,
         )
         self._links = open_links(
-            local_member.me, self._introductions.own, on_incarnation_ended, random
+            local_member.me, self._introductions.handshake_for, on_incarnation_ended, random
         )
 
     @property
@@ -77,13 +77,13 @@ class Peers:
         return self._links
 
     @property
-    def met(self) -> Mapping[ReplicaId, Introduction]:
+    def handshakes(self) -> Mapping[ReplicaId, PeerHandshake]:
         """The latest handshake of each peer that has connected, and this node's own."""
-        return self._introductions.met
+        return self._introductions.by_replica
 
     def service(
         self,
-        on_meet: Callable[[ReplicaId], None],
+        on_handshake: Callable[[ReplicaId], None],
         receive: Callable[[ReplicaId, list[GroupMessage]], None],
     ) -> PeerService:
         """Returns the gRPC service for incoming peer streams.
@@ -92,59 +92,61 @@ class Peers:
         messages to `receive`.
         """
 
-        def meet(peer: ReplicaId, said: Introduction) -> None:
-            self._introductions.meet(peer, said)
-            self.follow()
-            on_meet(peer)
+        def meet(peer: ReplicaId, handshake: PeerHandshake) -> None:
+            self._introductions.record_accepted(peer, handshake)
+            self.refresh_addresses()
+            on_handshake(peer)
 
         return PeerService(self._introductions, meet, receive)
 
-    def note_call(self, address: str) -> ReplicaId | None:
+    def record_forwarded_call(self, address: str) -> ReplicaId | None:
         """Monitors the peer at `address` for a while, because this node forwards RPCs there.
         Returns that peer, or None if there is none."""
         peer = self._replica_at.get(address)
-        if peer is not None and self._neighbors.note_call(peer):
-            self._link()
+        if peer is not None and self._neighbors.record_forwarded_call(peer):
+            self._update_links()
         return peer
 
     @property
     def own_address(self) -> str:
         """The address that the peers have for this node."""
-        return self._book.own
+        return self._address_book.own
 
     def addresses(self) -> dict[ReplicaId, str]:
         """Returns the known addresses of all nodes, including this one."""
-        return self._book.current()
+        return self._address_book.current()
 
-    def tried(self) -> list[str]:
+    def candidate_addresses(self) -> list[str]:
         """Returns every address at which this node tries to reach a peer."""
-        ways = self._book.ways().values()
-        return list(dict.fromkeys(address for each in ways for address in each))
+        candidates = self._address_book.candidates().values()
+        return list(dict.fromkeys(address for each in candidates for address in each))
 
-    def learn(self, addresses: Mapping[ReplicaId, str]) -> None:
+    def learn_addresses(self, addresses: Mapping[ReplicaId, str]) -> None:
         """Adds the peer addresses that another node has reported."""
         for replica, address in addresses.items():
-            self._book.learn(replica, address)
-        self.follow()
+            self._address_book.record_reported(replica, address)
+        self.refresh_addresses()
 
     def learn_voters(self, voters: Iterable[ReplicaId]) -> None:
         """Links to the meta group's voters that another node has reported."""
-        self._neighbors.learn_voters(voters)
-        self._link()
+        self._neighbors.record_reported_voters(voters)
+        self._update_links()
 
-    def settle_at(self, address: str) -> None:
+    def set_own_address(self, address: str) -> None:
         """Sets the address that this node announces for as long as it runs."""
-        self._book.hear(self._me, address)
-        self._introductions.renew()
-        self.follow()
+        self._address_book.record_announced(self._me, address)
+        self._introductions.rebuild_own()
+        self.refresh_addresses()
 
-    def follow(self) -> None:
+    def refresh_addresses(self) -> None:
         """Updates the failure detector and the links after a change to the address book."""
-        self._ways = self._book.ways()
-        self._replica_at = {ways[0]: peer for peer, ways in self._ways.items()}
-        self._link()
+        self._candidate_addresses = self._address_book.candidates()
+        self._replica_at = {
+            candidates[0]: peer for peer, candidates in self._candidate_addresses.items()
+        }
+        self._update_links()
 
-    def follow_groups(self, host: Host) -> None:
+    def update_neighbors(self, host: Host) -> None:
         """Recomputes the peers that this node monitors (its neighbors) from the leaders and members
         of its Raft groups.
         """
@@ -156,60 +158,62 @@ class Peers:
             found.update(map(replica_of, replica.voters if is_meta else replica.members))
             if replica.leader is not None:  # a lagging replica's log may not list its leader
                 found.add(replica.leader)
-        if self._neighbors.follow_groups(frozenset(voters), frozenset(members)):
-            self._link()
+        if self._neighbors.update_groups(frozenset(voters), frozenset(members)):
+            self._update_links()
 
     def tick(self) -> None:
         """Updates the links when a peer starts or stops monitoring this node, or RPCs are no longer
         forwarded to a peer."""
         if self._neighbors.tick() or self._linked_observers != list(self._contacts.observers):
-            self._link()
+            self._update_links()
 
-    def _link(self) -> None:
+    def _update_links(self) -> None:
         """Monitors exactly this node's neighbors (cluster/neighbors.py), and keeps links to them
         and to the peers that monitor this node."""
-        self._contacts.watch(self._neighbors.among(self._ways), self._ways)
+        self._contacts.set_tracked(
+            self._neighbors.select(self._candidate_addresses), self._candidate_addresses
+        )
         self._linked_observers = list(self._contacts.observers)
         linked = (*self._contacts.peers, *self._linked_observers)
-        self._links.follow({peer: self._ways[peer] for peer in linked})
+        self._links.set_peers({peer: self._candidate_addresses[peer] for peer in linked})
 
-    def follow_map(self, cluster_map: ClusterMap) -> str | None:
+    def apply_map(self, cluster_map: ClusterMap) -> str | None:
         """Adopts a new cluster map. Returns why the cluster no longer accepts this node, or None.
 
         Either the map has replaced this node's replica, or it records another random id
         (incarnation) for the node's data, as after a wiped disk.
         """
-        self._book.follow(cluster_map)
-        self._introductions.follow(cluster_map)
-        self._neighbors.follow_map(cluster_map)
-        self.follow()
-        return self._introductions.objection_to_this_node()
+        self._address_book.update_map(cluster_map)
+        self._introductions.update_map(cluster_map)
+        self._neighbors.update_map(cluster_map)
+        self.refresh_addresses()
+        return self._introductions.check_own_incarnation()
 
     async def close(self) -> None:
         """Closes all links."""
         await self._links.close()
 
 
-class GroupWatch:
+class NeighborUpdater:
     """Periodically updates which peers this node monitors, as its Raft groups change members."""
 
     def __init__(self, host: Host, peers: Peers) -> None:
         self._host = host
         self._peers = peers
-        self._rounds = -1
+        self._rounds_seen = -1
 
     def tick(self) -> None:
         """Updates the monitored peers, at most once per election timeout. Call this after the
         host's tick.
         """
         host = self._host
-        is_due = self._rounds < 0 or host.ticks % host.config.election_ticks_min == 0
-        if is_due and host.rounds != self._rounds:  # groups change only during rounds
-            self._rounds = host.rounds
-            self._peers.follow_groups(host)
+        is_due = self._rounds_seen < 0 or host.ticks % host.config.election_ticks_min == 0
+        if is_due and host.rounds != self._rounds_seen:  # groups change only during rounds
+            self._rounds_seen = host.rounds
+            self._peers.update_neighbors(host)
 
 
-class KeptIncarnations:
+class IncarnationFlusher:
     """Makes the incarnations in the cluster map durable as soon as they change.
 
     An incarnation is the random id of a node's data. After a crash, and until this node reaches a
@@ -225,7 +229,7 @@ class KeptIncarnations:
         self._fail = fail
         self._incarnations: dict[ReplicaId, int] = {}
 
-    def follow_map(self, cluster_map: ClusterMap) -> None:
+    def on_map(self, cluster_map: ClusterMap) -> None:
         """Flushes the engine, which stores the cluster map, if any node's data has a new id."""
         incarnations = {node.replica: node.incarnation for node in cluster_map.nodes}
         if incarnations != self._incarnations:

@@ -21,7 +21,7 @@ from kvstore.replica.scrub.scrubber import ScrubPolicy
 
 _SCRUB_FULL_BYTES_PER_S: Final = 8 << 20
 """The read rate of a scrub that an operator has requested."""
-_SCRUB_HURRY_S: Final = 1800
+_SCRUB_DOUBLING_S: Final = 1800
 """The read rate doubles at this interval while a partition's scrub is unfinished."""
 _SNAPSHOT_TICKS_MAX: Final = 1 << 40
 """In effect no limit: a large snapshot may take hours, and the sender reports one that stalls."""
@@ -59,7 +59,7 @@ def scrub_policy(settings: NodeSettings) -> ScrubPolicy:
         interval_ticks=max(1, round(settings.scrub_interval_s * ticks_per_s)),
         bytes_per_tick=math.ceil(settings.scrub_bytes_per_s / ticks_per_s),
         full_bytes_per_tick=math.ceil(_SCRUB_FULL_BYTES_PER_S / ticks_per_s),
-        hurry_ticks=round(_SCRUB_HURRY_S * ticks_per_s),
+        speedup_ticks=round(_SCRUB_DOUBLING_S * ticks_per_s),
     )
 
 

@@ -16,22 +16,22 @@ import structlog
 
 from kvstore.client.transport.channel import DirectChannel
 from kvstore.errors import ConfigurationError, CorruptionError
-from kvstore.metrics.endpoint import Endpoint
+from kvstore.metrics.endpoint import MonitoringEndpoint
 from kvstore.metrics.process import memory_bytes
-from kvstore.node.datadir.privacy import keep_private
+from kvstore.node.datadir.privacy import make_private
 from kvstore.node.inheritance import StricterPeer
 from kvstore.node.logs import configure_logging
 from kvstore.node.node import Node
-from kvstore.node.own_address import find_own_address
-from kvstore.node.recovery.service import Frozen
-from kvstore.node.seams import Seams
+from kvstore.node.own_address import with_advertised_address
+from kvstore.node.recovery.service import NodeFrozen
+from kvstore.node.seams import NodeDependencies
 from kvstore.node.settings.memory import fit_memory, memory_plan
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.settled import check_newcomer, has_cluster
+from kvstore.node.settled import check_no_other_cluster, has_cluster
 from kvstore.node.supervised.auto_join import join_if_removed, resolve_auto_join
-from kvstore.node.supervised.systemd import Notifier
-from kvstore.security.login import NO_LOGIN, Login, passed_on_for
-from kvstore.security.tls import Credentials
+from kvstore.node.supervised.systemd import SystemdNotifier
+from kvstore.security.login import NO_LOGIN, Login, forwarding_login
+from kvstore.security.tls import TlsCredentials
 from kvstore.service.catch_up import STARTING, watch_catch_up
 from kvstore.service.peer.peer_transport import PeerTransport
 from kvstore.service.server import REQUESTS_BYTES_MAX, NodeServer
@@ -39,14 +39,14 @@ from kvstore.spelling.misspelt import unknown_variables
 from kvstore.storage.engine.engine import Engine, EngineStopped
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.system.cgroup import memory_limit_bytes
-from kvstore.system.collector import limit_pauses, tune_for_serving
+from kvstore.system.collector import limit_gc_pauses, tune_for_serving
 from kvstore.system.environment import Clock
 from kvstore.system.machine import new_event_loop
 from kvstore.system.real import SystemClock, SystemFileSystem, ThreadWorker
 
 if TYPE_CHECKING:
-    from kvstore.node.certificate_watch import CertificateWatch
-    from kvstore.node.spans import ExportedSpans
+    from kvstore.node.certificate_watch import CertificateMonitor
+    from kvstore.node.spans import OtelSpanExporter
 
 EXIT_STOPPED: Final = 0
 EXIT_FAILED: Final = 70
@@ -57,17 +57,17 @@ _CLOCK: Final = SystemClock()
 _log = structlog.get_logger("kvstore.node")
 
 
-def real_seams(
+def real_dependencies(
     loop: asyncio.AbstractEventLoop,
     clock: Clock,
     peer_routes: Mapping[str, str],
-    tls: Credentials | None = None,
+    tls: TlsCredentials | None = None,
     warnings: Callable[[], Sequence[str]] = tuple,
-    spans: ExportedSpans | None = None,
+    spans: OtelSpanExporter | None = None,
     certificate_expiries: Callable[[], Mapping[str, float]] = dict,
     open_engine: Callable[[str], Engine] = RocksEngine,
     requests_bytes: int = REQUESTS_BYTES_MAX,
-) -> Seams:
+) -> NodeDependencies:
     """Returns the real clock, disk and network for a node on `loop`.
 
     `peer_routes` maps a node's address to the address to dial instead. Without `tls`,
@@ -82,7 +82,7 @@ def real_seams(
     def open_channel(address: str, login: Login = NO_LOGIN) -> DirectChannel:
         return DirectChannel(peer_routes.get(address, address), tls, login)
 
-    return Seams(
+    return NodeDependencies(
         clock=clock,
         files=SystemFileSystem(),
         random=Random(SystemRandom().getrandbits(256)),
@@ -93,7 +93,7 @@ def real_seams(
         start_flush_worker=lambda: ThreadWorker(loop, name="kvstore-flush"),
         open_peer_links=partial(PeerTransport, peer_routes=peer_routes, tls=tls),
         open_channel=open_channel,
-        open_channel_for=lambda user: partial(open_channel, login=passed_on_for(user)),
+        open_channel_for=lambda user: partial(open_channel, login=forwarding_login(user)),
         call_soon=loop.call_soon,
         warnings=lambda: [*warnings(), *(each for server in servers for each in server.warnings())],
         spans=spans,
@@ -105,18 +105,18 @@ def real_seams(
 async def serve(
     settings: NodeSettings,
     clock: Clock,
-    watch: CertificateWatch | None = None,
-    spans: ExportedSpans | None = None,
+    certificates: CertificateMonitor | None = None,
+    spans: OtelSpanExporter | None = None,
 ) -> int:
     """Runs a node until SIGTERM, SIGINT or a fatal error, and returns the exit code.
 
     Without `certificates`, connections are not encrypted. Without `spans`, tracing is off.
     """
     loop = asyncio.get_running_loop()
-    asked = asyncio.Event()
+    stop_requested = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, asked.set)
-    waiting = loop.create_task(asked.wait())
+        loop.add_signal_handler(number, stop_requested.set)
+    stop_task = loop.create_task(stop_requested.wait())
     settings = fit_memory(settings, memory_limit_bytes())
     memory = memory_plan(settings)
     open_engine = partial(
@@ -125,8 +125,8 @@ async def serve(
         block_cache_bytes=memory.block_cache_bytes,
         memtables_bytes=memory.memtables_bytes,
     )
-    seams = partial(
-        real_seams,
+    dependencies = partial(
+        real_dependencies,
         loop,
         clock,
         settings.peer_routes,
@@ -135,51 +135,59 @@ async def serve(
         requests_bytes=memory.requests_bytes,
     )
     async with AsyncExitStack() as cleanup:
-        cleanup.callback(waiting.cancel)
-        if watch is not None:
-            seams = partial(
-                seams, watch.credentials, watch.warnings, certificate_expiries=watch.expiries
+        cleanup.callback(stop_task.cancel)
+        if certificates is not None:
+            dependencies = partial(
+                dependencies,
+                certificates.credentials,
+                certificates.warnings,
+                certificate_expiries=certificates.expiries,
             )
-            cleanup.callback(loop.create_task(watch.run()).cancel)
+            cleanup.callback(loop.create_task(certificates.run()).cancel)
         endpoint = None
         if settings.metrics_listen:
-            endpoint = await cleanup.enter_async_context(Endpoint(settings.metrics_listen))
+            endpoint = await cleanup.enter_async_context(
+                MonitoringEndpoint(settings.metrics_listen)
+            )
         while True:
-            code = await _live(settings, seams(), waiting, endpoint)
+            code = await _run_node_once(settings, dependencies(), stop_task, endpoint)
             if code is not None:
                 return code
 
 
-async def _start(settings: NodeSettings, seams: Seams) -> Node:
+async def _start_node(settings: NodeSettings, dependencies: NodeDependencies) -> Node:
     """Starts a node, after deciding whether it founds, joins or rejoins its cluster. Then makes its
     data directory private, and confirms its address.
     """
     if settings.auto_join:
-        settings = await resolve_auto_join(settings, seams)
-    elif not settings.rejoin and not has_cluster(settings, seams.files):
-        await check_newcomer(settings, seams.open_channel)
-    settings = await find_own_address(settings)
+        settings = await resolve_auto_join(settings, dependencies)
+    elif not settings.rejoin and not has_cluster(settings, dependencies.files):
+        await check_no_other_cluster(settings, dependencies.open_channel)
+    settings = await with_advertised_address(settings)
     try:
-        node = await Node.start(settings, seams)
+        node = await Node.start(settings, dependencies)
     except ConfigurationError:
-        if not settings.auto_join or (joining := await join_if_removed(settings, seams)) is None:
+        if (
+            not settings.auto_join
+            or (joining := await join_if_removed(settings, dependencies)) is None
+        ):
             raise
-        node = await Node.start(joining, seams)
-    if closed := keep_private(settings.data_dir):
-        _log.info("the data directory is closed to other users from now on", files=closed)
+        node = await Node.start(joining, dependencies)
+    if changed := make_private(settings.data_dir):
+        _log.info("the data directory is closed to other users from now on", files=changed)
     try:
-        await node.find_address()
+        await node.confirm_address()
     except BaseException:
         await node.abandon()
         raise
     return node
 
 
-async def _live(
+async def _run_node_once(
     settings: NodeSettings,
-    seams: Seams,
-    asked: asyncio.Task[Literal[True]],
-    endpoint: Endpoint | None,
+    dependencies: NodeDependencies,
+    stop_requested: asyncio.Task[Literal[True]],
+    endpoint: MonitoringEndpoint | None,
 ) -> int | None:
     """Runs the node until it fails or `stop_requested` completes, and returns the exit code.
 
@@ -187,8 +195,8 @@ async def _live(
     reopened, it must adopt stricter TLS or authentication requirements, or a recovery has frozen
     it.
     """
-    starting = asyncio.ensure_future(_start(settings, seams))
-    await asyncio.wait((asked, starting), return_when=asyncio.FIRST_COMPLETED)
+    starting = asyncio.ensure_future(_start_node(settings, dependencies))
+    await asyncio.wait((stop_requested, starting), return_when=asyncio.FIRST_COMPLETED)
     if not starting.done():
         # The start may be waiting for the cluster to admit the node.
         starting.cancel()
@@ -203,32 +211,37 @@ async def _live(
         "serving", node=settings.node_id, listen=settings.listen, memory_bytes=settings.memory_bytes
     )
     tune_for_serving()
-    notifier = Notifier(os.environ.get("NOTIFY_SOCKET", ""))
-    collecting = asyncio.create_task(limit_pauses(node.sources.connections, memory_bytes))
+    notifier = SystemdNotifier(os.environ.get("NOTIFY_SOCKET", ""))
+    gc_task = asyncio.create_task(limit_gc_pauses(node.metric_sources.connections, memory_bytes))
     try:
-        with _reporting(node, seams, endpoint, notifier):
-            await asyncio.wait((asked, node.failed), return_when=asyncio.FIRST_COMPLETED)
+        with _report_readiness(node, dependencies, endpoint, notifier):
+            await asyncio.wait((stop_requested, node.failed), return_when=asyncio.FIRST_COMPLETED)
     finally:
-        collecting.cancel()
+        gc_task.cancel()
     if node.failed.done():
         failure = node.failed.result()
-        if isinstance(failure, (StricterPeer, Frozen)):
+        if isinstance(failure, (StricterPeer, NodeFrozen)):
             _log.warning("the node starts again", reason=str(failure))
         else:
             _log.critical("the node stops itself", reason=str(failure), exc_info=failure)
         await node.abandon()
-        starts_again = isinstance(failure, (CorruptionError, EngineStopped, StricterPeer, Frozen))
-        return None if starts_again else EXIT_FAILED
+        should_restart = isinstance(
+            failure, (CorruptionError, EngineStopped, StricterPeer, NodeFrozen)
+        )
+        return None if should_restart else EXIT_FAILED
     _log.info("stopping", node=settings.node_id)
-    notifier.stopping()
+    notifier.report_stopping()
     await node.stop()
     _log.info("stopped", node=settings.node_id)
     return EXIT_STOPPED
 
 
 @contextmanager
-def _reporting(
-    node: Node, seams: Seams, endpoint: Endpoint | None, notifier: Notifier
+def _report_readiness(
+    node: Node,
+    dependencies: NodeDependencies,
+    endpoint: MonitoringEndpoint | None,
+    notifier: SystemdNotifier,
 ) -> Iterator[None]:
     """Reports whether `node` has caught up, on the monitoring `endpoint` and to systemd, for the
     duration of the `with` block. Either may be absent.
@@ -241,10 +254,10 @@ def _reporting(
 
     with ExitStack() as cleanup:
         if endpoint is not None:
-            endpoint.node, endpoint.lag_reason = node.sources, STARTING
+            endpoint.node, endpoint.lag_reason = node.metric_sources, STARTING
             cleanup.callback(setattr, endpoint, "node", None)
         if endpoint is not None or notifier.is_enabled:
-            watch = watch_catch_up(node.sources.view, seams.open_channel, report)
+            watch = watch_catch_up(node.metric_sources.view, dependencies.open_channel, report)
             cleanup.callback(asyncio.create_task(watch).cancel)
         yield
 
@@ -262,11 +275,11 @@ def run(
     configure_logging(settings.log_level, as_json=settings.log_json)
     for reason in unknown_variables(os.environ, NodeSettings.model_fields):
         _log.warning("a variable is not known", reason=reason)
-    watch = _watch(settings)
-    spans = _spans(settings, clock)
+    certificates = _open_certificate_monitor(settings)
+    spans = _open_span_exporter(settings, clock)
     try:
         with asyncio.Runner(loop_factory=new_loop) as runner:
-            return runner.run(serve(settings, clock, watch, spans))
+            return runner.run(serve(settings, clock, certificates, spans))
     except OSError as problem:
         _log.critical("the node cannot start", reason=str(problem))
         return EXIT_FAILED
@@ -275,25 +288,25 @@ def run(
             spans.close()
 
 
-def _spans(settings: NodeSettings, clock: Clock) -> ExportedSpans | None:
+def _open_span_exporter(settings: NodeSettings, clock: Clock) -> OtelSpanExporter | None:
     """Returns the span exporter, or None if tracing is off. Raises ConfigurationError."""
     if settings.traces == "off":
         return None
-    from kvstore.node.spans import open_spans  # noqa: PLC0415 - an extra
+    from kvstore.node.spans import open_span_exporter  # noqa: PLC0415 - an extra
 
-    return open_spans(settings.node_id, clock.monotonic_s)
+    return open_span_exporter(settings.node_id, clock.monotonic_s)
 
 
-def _watch(settings: NodeSettings) -> CertificateWatch | None:
+def _open_certificate_monitor(settings: NodeSettings) -> CertificateMonitor | None:
     """Loads the node's certificates and returns their monitor, or None without TLS.
 
     Raises ConfigurationError if the files are not usable.
     """
     files = settings.tls_files
     if files is not None:
-        from kvstore.node.certificate_watch import CertificateWatch  # noqa: PLC0415 - loads much
+        from kvstore.node.certificate_watch import CertificateMonitor  # noqa: PLC0415 - loads much
 
-        return CertificateWatch(files, settings.tls_version_min, settings.node_id)
+        return CertificateMonitor(files, settings.tls_version_min, settings.node_id)
     if not _LOOPBACK.match(settings.listen):
         _log.warning(
             "connections are not encrypted, and other machines can reach the node: run it"

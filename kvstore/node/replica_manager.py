@@ -26,7 +26,7 @@ from kvstore.control.replica_gc import ReplicaGC, has_state
 from kvstore.node.local_member import LocalMember
 from kvstore.replica.host import Host
 from kvstore.replica.log.log_records import MemberEpoch, member_epoch_records
-from kvstore.replica.recovery import RecoveredLogs, ReplicaMaker
+from kvstore.replica.recovery import RecoveredLogs, ReplicaFactory
 from kvstore.storage.engine.engine import Engine
 
 
@@ -34,17 +34,17 @@ class ReplicaManager:
     """Opens and closes this node's partition replicas to match the cluster map."""
 
     def __init__(
-        self, host: Host, local_member: LocalMember, maker: ReplicaMaker, engine: Engine
+        self, host: Host, local_member: LocalMember, factory: ReplicaFactory, engine: Engine
     ) -> None:
         self._host = host
         self._local_member = local_member
-        self._maker = maker
-        self._recovered: RecoveredLogs = maker.recovered
+        self._factory = factory
+        self._recovered: RecoveredLogs = factory.recovered
         self._engine = engine
-        self._replica_gc = ReplicaGC(host, engine, self._on_gone)
-        self._clean: set[GroupId] = set()
+        self._replica_gc = ReplicaGC(host, engine, self._on_data_deleted)
+        self._deleted_groups: set[GroupId] = set()
         """The groups that this node has left and whose data are known to be deleted."""
-        self._followed = 0
+        self._reconciled_epoch = 0
         """The epoch of the latest map for which all removed replicas have been closed."""
 
     @property
@@ -54,22 +54,22 @@ class ReplicaManager:
         firsts = (self._recovered.first_segment, self._replica_gc.first_segment)
         return min((first for first in firsts if first is not None), default=None)
 
-    def follow(self, cluster_map: ClusterMap) -> int:
+    def open_replicas(self, cluster_map: ClusterMap) -> int:
         """Opens the replicas that the cluster map assigns to this node.
 
         Returns how many log entries, committed or not, the new replicas have yet to apply.
         """
         to_replay = 0
-        for group, member in list(self._to_open(cluster_map)):
-            if group in self._host.replicas or self._replica_gc.is_under_way(group):
+        for group, member in list(self._replicas_to_open(cluster_map)):
+            if group in self._host.replicas or self._replica_gc.is_deleting(group):
                 continue
             founders = cluster_map.partitions[partition_of(group)].founders
-            begun = self._recovered.member_epoch(group, self._local_member.me)
-            replica = self._maker.make(
-                group, member, self._local_member.begins_with(founders, member)
+            logged_epoch = self._recovered.member_epoch(group, self._local_member.me)
+            replica = self._factory.create(
+                group, member, self._local_member.initial_voters(founders, member)
             )
             to_replay += replica.core.last_index - replica.core.applied
-            if member_epoch_of(member) and begun != MemberEpoch(member):
+            if member_epoch_of(member) and logged_epoch != MemberEpoch(member):
                 # The log is ordered, so this precedes everything that the replica will write.
                 records = member_epoch_records(group, MemberEpoch(member))
                 self._host.pipeline.add_records(records, lambda: None)
@@ -82,7 +82,7 @@ class ReplicaManager:
         Call this only between rounds (iterations of the host's main loop).
         """
         cluster_map = self._host.meta.map
-        if cluster_map is None or cluster_map.epoch == self._followed:
+        if cluster_map is None or cluster_map.epoch == self._reconciled_epoch:
             return
         is_done = True
         for group, replica in list(self._host.replicas.items()):
@@ -95,9 +95,9 @@ class ReplicaManager:
             else:
                 self._replica_gc.begin(replica)
         if is_done:
-            self._followed = cluster_map.epoch
+            self._reconciled_epoch = cluster_map.epoch
 
-    def _to_open(self, cluster_map: ClusterMap) -> Iterator[tuple[GroupId, MemberId]]:
+    def _replicas_to_open(self, cluster_map: ClusterMap) -> Iterator[tuple[GroupId, MemberId]]:
         """Yields the replicas that must be open: the replicas assigned to this node, and removed
         replicas that are still on disk, so that `tick` closes them in the usual way."""
         me = self._local_member.me
@@ -117,21 +117,21 @@ class ReplicaManager:
                 # current or removed.
                 if member_epoch_of(last.member) <= cluster_map.epoch:
                     yield group, last.member
-            elif self._is_clean(group) and member is not None and member > last.member:
+            elif self._ensure_deleted(group) and member is not None and member > last.member:
                 yield group, member
 
-    def _is_clean(self, group: GroupId) -> bool:
+    def _ensure_deleted(self, group: GroupId) -> bool:
         """Returns whether the data from this node's earlier membership in `group` are deleted. If
         not, resumes deleting them.
         """
-        if group not in self._clean and not self._replica_gc.is_under_way(group):
+        if group not in self._deleted_groups and not self._replica_gc.is_deleting(group):
             if has_state(self._engine, group):
-                self._replica_gc.go_on(group)
+                self._replica_gc.delete_data(group)
             else:
-                self._clean.add(group)
-        return group in self._clean
+                self._deleted_groups.add(group)
+        return group in self._deleted_groups
 
-    def _on_gone(self, group: GroupId) -> None:
-        self._clean.add(group)
+    def _on_data_deleted(self, group: GroupId) -> None:
+        self._deleted_groups.add(group)
         if self._host.meta.map is not None:
-            self.follow(self._host.meta.map)
+            self.open_replicas(self._host.meta.map)

@@ -15,8 +15,8 @@ from kvstore.client.transport.channel import OpenChannel
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.net.http2.handler import Handler
-from kvstore.net.wire.peer import Introduction
-from kvstore.replica.traces import Spans
+from kvstore.net.wire.peer import PeerHandshake
+from kvstore.replica.traces import SpanFactory
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.state.sessions import SESSIONS_MAX
 from kvstore.system.environment import Clock, FileSystem, GroupMessage, Worker
@@ -50,7 +50,7 @@ class PeerLinks(Protocol):
         """Implements `Transport.send`: sends `messages` to the peer `to`, best effort."""
         ...
 
-    def follow(self, ways: Mapping[ReplicaId, Sequence[str]]) -> None:
+    def set_peers(self, peers: Mapping[ReplicaId, Sequence[str]]) -> None:
         """Keeps links to exactly these peers from now on, each at the first of its addresses that
         works. A link whose first address is unchanged is left alone.
         """
@@ -67,7 +67,7 @@ class OpenPeerLinks(Protocol):
     def __call__(
         self,
         me: ReplicaId,
-        introduce: Callable[[ReplicaId], Introduction],
+        introduce: Callable[[ReplicaId], PeerHandshake],
         on_refused: Callable[[str], None],
         random: Random,
     ) -> PeerLinks:
@@ -80,7 +80,7 @@ class OpenPeerLinks(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Seams:
+class NodeDependencies:
     """A node's access to clock, disk, threads and network, all used on the node's event loop."""
 
     clock: Clock
@@ -112,7 +112,7 @@ class Seams:
     """Given a user name (empty: anonymous), opens channels that forward that user's calls. If None,
     `open_channel` serves all users.
     """
-    spans: Spans | None = None
+    spans: SpanFactory | None = None
     """Receives the node's trace spans; None turns tracing off."""
     has_real_peers: bool = False
     """Whether peers have their own settings, so that the node must ask what they require."""

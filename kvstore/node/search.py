@@ -16,7 +16,7 @@ from typing import Final
 
 import structlog
 
-from kvstore.client.transport.channel import GET_MAP, OpenChannel, ask_nodes
+from kvstore.client.transport.channel import GET_MAP, OpenChannel, try_call_nodes
 from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.partition.map import ClusterMap
@@ -24,9 +24,9 @@ from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.node.peers import Peers
 from kvstore.replica.host import Host
 
-_REMIND_ROUNDS: Final = 20
+_SEARCHES_PER_WARNING: Final = 20
 """The warning that no node responds is repeated after this many failed searches."""
-_SILENT_ROUNDS: Final = 4
+_SILENT_SEARCH_TIMEOUTS: Final = 4
 """The election timeouts between the leader's searches for silent nodes, most of which are simply
 down."""
 
@@ -37,12 +37,16 @@ class AddressSearch:
     """Periodically asks other nodes for the current addresses of unreachable peers."""
 
     def __init__(
-        self, host: Host, peers: Peers, named: Sequence[str], open_channel: OpenChannel
+        self,
+        host: Host,
+        peers: Peers,
+        configured_addresses: Sequence[str],
+        open_channel: OpenChannel,
     ) -> None:
         """`configured_addresses` are the addresses of other nodes that the settings name."""
         self._host = host
         self._peers = peers
-        self._named = named
+        self._configured_addresses = configured_addresses
         self._open_channel = open_channel
         self._task: asyncio.Task[None] | None = None
         self._failures = 0
@@ -54,67 +58,73 @@ class AddressSearch:
             return
         if cluster_map.level < ELASTIC or (self._task is not None and not self._task.done()):
             return
-        heard = sum(map(self._host.contacts.is_heard, cluster_map.voters))
-        if 2 * heard > len(cluster_map.voters):
+        reachable = sum(map(self._host.contacts.is_alive, cluster_map.voters))
+        if 2 * reachable > len(cluster_map.voters):
             self._failures = 0
-            silent = self._silent_if_leading(cluster_map)
+            silent = self._silent_nodes_to_search(cluster_map)
             if not silent:
                 return
-            asking = self._ask_for_silent(cluster_map.cluster_id, silent)
+            search = self._search_silent_nodes(cluster_map.cluster_id, silent)
         else:
-            asking = self._ask_for_all(cluster_map.cluster_id)
-        self._task = asyncio.get_running_loop().create_task(asking)
+            search = self._search_all_nodes(cluster_map.cluster_id)
+        self._task = asyncio.get_running_loop().create_task(search)
 
     def close(self) -> None:
         """Cancels the search in progress."""
         if self._task is not None:
             self._task.cancel()
 
-    def _silent_if_leading(self, cluster_map: ClusterMap) -> dict[ReplicaId, str]:
+    def _silent_nodes_to_search(self, cluster_map: ClusterMap) -> dict[ReplicaId, str]:
         """Returns the nodes that have gone silent, with their addresses in the cluster map, if
         this node leads the meta group and a search for them is due."""
         host = self._host
-        is_time = host.ticks % (_SILENT_ROUNDS * host.config.election_ticks_max) == 0
+        is_time = host.ticks % (_SILENT_SEARCH_TIMEOUTS * host.config.election_ticks_max) == 0
         if not is_time or not host.replicas[META_GROUP].is_leader:
             return {}
-        is_heard = host.contacts.is_heard
+        is_heard = host.contacts.is_alive
         return {
             node.replica: node.address for node in cluster_map.nodes if not is_heard(node.replica)
         }
 
-    async def _ask_for_silent(self, cluster_id: str, silent: Mapping[ReplicaId, str]) -> None:
+    async def _search_silent_nodes(self, cluster_id: str, silent: Mapping[ReplicaId, str]) -> None:
         """Asks the reachable peers whether they know newer addresses for the `silent` nodes."""
         others = [
             address
             for replica, address in self._peers.addresses().items()
             if replica not in silent and address != self._peers.own_address
         ]
-        for each in await self._maps(cluster_id, others):
-            said = _addresses_in(each)
+        for each in await self._fetch_maps(cluster_id, others):
+            reported = _addresses_in(each)
             # Most responses only repeat the map, and must not overwrite a newer address.
-            self._peers.learn({key: at for key, at in said.items() if silent.get(key, at) != at})
+            self._peers.learn_addresses(
+                {key: at for key, at in reported.items() if silent.get(key, at) != at}
+            )
 
-    async def _maps(self, cluster_id: str, addresses: list[str]) -> list[admin_pb2.GetMapResponse]:
+    async def _fetch_maps(
+        self, cluster_id: str, addresses: list[str]
+    ) -> list[admin_pb2.GetMapResponse]:
         """Fetches the cluster map from each of `addresses`, with the addresses now in use."""
         request = admin_pb2.GetMapRequest(with_current_addresses=True)
-        answers = await ask_nodes(self._open_channel, addresses, GET_MAP, request)
-        return [each for each in answers if each and each.map.cluster_id == cluster_id]
+        responses = await try_call_nodes(self._open_channel, addresses, GET_MAP, request)
+        return [each for each in responses if each and each.map.cluster_id == cluster_id]
 
-    async def _ask_for_all(self, cluster_id: str) -> None:
+    async def _search_all_nodes(self, cluster_id: str) -> None:
         """Asks every known address for the nodes' current addresses and the meta group's voters.
         Warns periodically if no node responds.
         """
-        known_at = dict.fromkeys((*self._peers.tried(), *self._named))
-        tried = [address for address in known_at if address != self._peers.own_address]
-        known = await self._maps(cluster_id, tried)
-        for each in known:
-            self._peers.learn(_addresses_in(each))
-        if known:
-            newest = max(known, key=lambda each: each.map.epoch)
+        candidates = dict.fromkeys(
+            (*self._peers.candidate_addresses(), *self._configured_addresses)
+        )
+        tried = [address for address in candidates if address != self._peers.own_address]
+        responses = await self._fetch_maps(cluster_id, tried)
+        for each in responses:
+            self._peers.learn_addresses(_addresses_in(each))
+        if responses:
+            newest = max(responses, key=lambda each: each.map.epoch)
             self._peers.learn_voters(map(ReplicaId, newest.meta_voter_ids))
             self._failures = 0
             return
-        if self._failures % _REMIND_ROUNDS == 1:
+        if self._failures % _SEARCHES_PER_WARNING == 1:
             _log.warning(
                 "no other node of the cluster answers: if they have new addresses, name one in"
                 " initial-nodes",

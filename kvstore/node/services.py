@@ -12,22 +12,22 @@ from kvstore.client.transport.channel import OpenChannel
 from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.cluster.partition.outlook import PlannerSettings
 from kvstore.control.intent_resolver import IntentResolver
-from kvstore.control.rebalancer import Planning
+from kvstore.control.rebalancer import Rebalancer
 from kvstore.metrics.calls import MetricsCalls
 from kvstore.metrics.sources import MetricSources
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.own_address import local_address
 from kvstore.node.peers import Peers
-from kvstore.node.recovery.logged_meta import LoggedMeta
-from kvstore.node.recovery.service import Frozen, RecoveryService
-from kvstore.node.seams import Seams
+from kvstore.node.recovery.logged_meta import LoggedMetaState
+from kvstore.node.recovery.service import NodeFrozen, RecoveryService
+from kvstore.node.seams import NodeDependencies
 from kvstore.node.settings.memory import memory_plan
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.service.admin.access_service import AccessService
 from kvstore.service.admin.admin_service import AdminService
 from kvstore.service.admin.backup_service import BackupService
 from kvstore.service.admin.joining import JoinService
-from kvstore.service.admin.move_ends import MoveEnds
+from kvstore.service.admin.move_ends import MoveEndReporter
 from kvstore.service.admin.reports import StatusReports
 from kvstore.service.admin.reshaping import ReshapeService
 from kvstore.service.admin.revision_service import RevisionService
@@ -44,7 +44,7 @@ class Services:
     def __init__(
         self,
         settings: NodeSettings,
-        seams: Seams,
+        dependencies: NodeDependencies,
         sources: MetricSources,
         peers: Peers,
         directory: DataDirectory,
@@ -52,8 +52,8 @@ class Services:
     ) -> None:
         """Builds the services, and registers everything that needs closing with `cleanup`."""
         self._settings = settings
-        self._seams = seams
-        self._open_channel = self._with_local_way(seams.open_channel)
+        self._dependencies = dependencies
+        self._open_channel = self._with_local_address(dependencies.open_channel)
         self._view = view = sources.view
         self._sources = sources
         self._peers = peers
@@ -62,47 +62,52 @@ class Services:
         anonymous = self._client_for("")
         user_clients = UserClients(anonymous, self._client_for)
         cleanup.push_async_callback(user_clients.close)
-        is_on = settings.auth == "on"
+        is_auth_on = settings.auth == "on"
         own = anonymous
-        if is_on:  # the node resolves abandoned transactions under its own identity
-            own = self._client_by(self._open_channel)
+        if is_auth_on:  # the node resolves abandoned transactions under its own identity
+            own = self._new_client(self._open_channel)
             cleanup.push_async_callback(own.aclose)
-        self.open_transactions: Final = IntentResolver(host, own, settings.tick_ms)
-        cleanup.push_async_callback(self.open_transactions.close)
+        self.intent_resolver: Final = IntentResolver(host, own, settings.tick_ms)
+        cleanup.push_async_callback(self.intent_resolver.close)
         backups = BackupService(view)
         cleanup.callback(backups.close)
-        self.keys: Final = KVService(
+        self.kv_service: Final = KVService(
             view, user_clients.for_caller, settings.tick_ms, memory_plan(settings).responses_bytes
         )
         self.auth_interceptor: Final = AuthInterceptor(
-            host.meta, seams.clock.monotonic_s, host.follower_reads.has_map_of, is_on=is_on
+            host.meta,
+            dependencies.clock.monotonic_s,
+            host.follower_reads.has_map_as_of,
+            is_on=is_auth_on,
         )
         recovery = RecoveryService(
             directory,
-            seams.files,
+            dependencies.files,
             settings.advertised_address,
-            LoggedMeta(host.meta, host.replicas[META_GROUP].log),
+            LoggedMetaState(host.meta, host.replicas[META_GROUP].log),
             host.replicas,
-            lambda _mark: host.fail(Frozen("`kvstore recover` has frozen it")),
+            lambda _mark: host.fail(NodeFrozen("`kvstore recover` has frozen it")),
         )
         methods = [
-            self.keys.handler(SnapshotCalls(view, self.open_transactions, seams.random)),
-            self._open_admin(),
+            self.kv_service.handler(SnapshotCalls(view, self.intent_resolver, dependencies.random)),
+            self._build_admin_service(),
             backups.handler(),
-            peers.service(host.meet, host.receive).handler(),
+            peers.service(host.on_peer_connected, host.receive).handler(),
         ]
-        leaderless = recovery.interceptor(seams.clock.monotonic_s, is_on=is_on)
-        guarded = [*map(self.auth_interceptor.guarded, methods)]
-        guarded.append(leaderless.guarded(recovery.handler()))
-        self.methods: Final = [self._signed(each) for each in guarded]
+        recovery_interceptor = recovery.interceptor(
+            dependencies.clock.monotonic_s, is_on=is_auth_on
+        )
+        guarded = [*map(self.auth_interceptor.wrap_methods, methods)]
+        guarded.append(recovery_interceptor.wrap_methods(recovery.handler()))
+        self.methods: Final = [self._with_node_id(each) for each in guarded]
         """The handlers of all services, for the server."""
 
-    def _signed(self, methods: Methods) -> Methods:
+    def _with_node_id(self, methods: Methods) -> Methods:
         """Tags `methods` with this node's id, so that RPCs meant for another node are refused."""
         node_id = self._settings.node_id
         return {path: replace(each, node_id=node_id) for path, each in methods.items()}
 
-    def _open_admin(self) -> Methods:
+    def _build_admin_service(self) -> Methods:
         """Builds the admin service and the planner behind it, and returns its handlers."""
         settings, view, open_channel = self._settings, self._view, self._open_channel
         admin = AdminService(
@@ -110,48 +115,50 @@ class Services:
             open_channel,
             settings.tick_ms / 1000,
             self._sources.engine.approximate_bytes,
-            self._open_for,
+            self._channel_opener_for,
         )
         reports = StatusReports(view, admin.own_status, open_channel)
         self._cleanup.push_async_callback(reports.close)
         planner = PlannerSettings(settings.replace_after, settings.disk_reserve_bytes)
-        self.planning = Planning(view.host, reports, planner, 1000 / settings.tick_ms)
-        reshaping = ReshapeService(view, admin.calls, self.planning, reports, self._levels)
-        admin.show(reshaping.shape)
-        self.move_ends = MoveEnds(admin.calls)
+        self.planning = Rebalancer(view.host, reports, planner, 1000 / settings.tick_ms)
+        reshaping = ReshapeService(
+            view, admin.meta_calls, self.planning, reports, self._feature_levels
+        )
+        admin.set_shape_source(reshaping.shape)
+        self.move_ends = MoveEndReporter(admin.meta_calls)
         self._cleanup.push_async_callback(self.move_ends.close)
-        joining = JoinService(view, admin.calls, self._levels, self._peers.met)
-        access = AccessService(view, admin.calls, self._levels)
-        revisions = RevisionService(view, self._seams.clock.wall_ms)
+        joining = JoinService(view, admin.meta_calls, self._feature_levels, self._peers.handshakes)
+        access = AccessService(view, admin.meta_calls, self._feature_levels)
+        revisions = RevisionService(view, self._dependencies.clock.wall_ms)
         metrics = MetricsCalls(self._sources)
         return admin.handler(joining, reshaping, self.move_ends, access, revisions, metrics)
 
-    def _levels(self) -> dict[ReplicaId, int]:
+    def _feature_levels(self) -> dict[ReplicaId, int]:
         """Returns the feature levels that nodes have announced."""
-        return {replica: said.level for replica, said in self._peers.met.items()}
+        return {replica: handshake.level for replica, handshake in self._peers.handshakes.items()}
 
     # The node's own clients
 
-    def _open_for(self, user: str) -> OpenChannel:
+    def _channel_opener_for(self, user: str) -> OpenChannel:
         """Returns a function that opens channels to forward the calls of `user`."""
-        open_for = self._seams.open_channel_for
-        return self._open_channel if open_for is None else self._with_local_way(open_for(user))
+        open_for = self._dependencies.open_channel_for
+        return self._open_channel if open_for is None else self._with_local_address(open_for(user))
 
-    def _with_local_way(self, open_channel: OpenChannel) -> OpenChannel:
+    def _with_local_address(self, open_channel: OpenChannel) -> OpenChannel:
         """Wraps `open_channel` so that calls to this node use its local address."""
         advertised, local = self._settings.advertised_address, local_address(self._settings)
         return lambda address: open_channel(local if address == advertised else address)
 
     def _client_for(self, user: str) -> AsyncClient:
         """Returns a client that forwards the calls of `user` (empty: an anonymous caller)."""
-        return self._client_by(self._open_for(user))
+        return self._new_client(self._channel_opener_for(user))
 
-    def _client_by(self, open_channel: OpenChannel) -> AsyncClient:
+    def _new_client(self, open_channel: OpenChannel) -> AsyncClient:
         settings = self._settings
         addresses = dict.fromkeys([settings.advertised_address, *settings.other_addresses])
         return AsyncClient(
             list(addresses)[:ENDPOINTS_MAX],
-            random=self._seams.random,
+            random=self._dependencies.random,
             suspects=self._is_silent,
             open_channel=open_channel,
         )
@@ -163,5 +170,5 @@ class Services:
         A forwarded write would have an unknown outcome, whereas a write kept here can be refused as
         definitely not applied.
         """
-        peer = self._peers.note_call(address)
+        peer = self._peers.record_forwarded_call(address)
         return peer is not None and self._view.host.admission.is_silent(peer)

@@ -12,7 +12,13 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
-from kvstore.client.transport.channel import GET_MAP, STATUS, OpenChannel, ask_node, ask_nodes
+from kvstore.client.transport.channel import (
+    GET_MAP,
+    STATUS,
+    OpenChannel,
+    try_call_node,
+    try_call_nodes,
+)
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.partition.map import ClusterMap
@@ -20,7 +26,7 @@ from kvstore.errors import ConfigurationError, KVStoreError
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.node.datadir.identity import read_identity
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.settings.settings_fields import too_many_replicas
+from kvstore.node.settings.settings_fields import too_many_replicas_warning
 from kvstore.system.environment import FileSystem
 
 _PAUSES_S: Final = (0.0, 0.5, 1.0)
@@ -28,25 +34,27 @@ _PAUSES_S: Final = (0.0, 0.5, 1.0)
 node is slow."""
 
 
-def passed_over(settings: NodeSettings, cluster_map: ClusterMap) -> Iterator[str]:
+def ignored_settings_warnings(settings: NodeSettings, cluster_map: ClusterMap) -> Iterator[str]:
     """Yields a warning for each explicit setting that is ignored because the cluster map has
     another value.
     """
-    settled = cluster_map.settings
+    cluster_settings = cluster_map.settings
     for name, value in (
-        ("partitions", settled.partitions),
-        ("replicas", settled.replication_factor),
-        ("value_bytes_max", settled.value_bytes_max),
+        ("partitions", cluster_settings.partitions),
+        ("replicas", cluster_settings.replication_factor),
+        ("value_bytes_max", cluster_settings.value_bytes_max),
     ):
-        asked = getattr(settings, name)
-        if name in settings.model_fields_set and asked != value:
+        configured = getattr(settings, name)
+        if name in settings.model_fields_set and configured != value:
             yield (
-                f"{name.replace('_', '-')} is {asked}, and the cluster keeps the {value} of its"
-                " first start"
+                f"{name.replace('_', '-')} is {configured}, and the cluster keeps the {value} of"
+                " its first start"
             )
     count = len(cluster_map.nodes)
-    if "replicas" in settings.model_fields_set and too_many_replicas(settings.replicas, count):
-        yield too_many_replicas(settings.replicas, count)
+    if "replicas" in settings.model_fields_set and too_many_replicas_warning(
+        settings.replicas, count
+    ):
+        yield too_many_replicas_warning(settings.replicas, count)
     for name, address in settings.initial_nodes.items():
         node = cluster_map.node(NodeId(name))
         if node is None:
@@ -67,7 +75,7 @@ async def has_moved(
     me: ReplicaId,
     cluster_map: ClusterMap | None,
     level: int,
-    known: str,
+    known_address: str,
     uptime_s: Callable[[], float],
     open_channel: OpenChannel,
 ) -> bool:
@@ -81,29 +89,31 @@ async def has_moved(
     if cluster_map is not None and len(cluster_map.nodes) == 1:
         return True
     earliest_s = uptime_s()
-    found: admin_pb2.StatusResponse | None = None
+    status: admin_pb2.StatusResponse | None = None
     for pause_s in _PAUSES_S:
-        if found is None:
+        if status is None:
             await asyncio.sleep(pause_s)
-            found = await ask_node(open_channel(known), STATUS, admin_pb2.StatusRequest())
-    if found is not None and _is_of(found, me, cluster_map):
-        _check_process(settings, known, found, earliest_s, uptime_s())
+            status = await try_call_node(
+                open_channel(known_address), STATUS, admin_pb2.StatusRequest()
+            )
+    if status is not None and _is_from_replica(status, me, cluster_map):
+        _check_same_process(settings, known_address, status, earliest_s, uptime_s())
         return False
     if cluster_map is not None:
         # On a full disk, the map's level may not have been recorded in IDENTITY.
         level = max(level, cluster_map.level)
-    if level >= ELASTIC or await _has_risen(settings, cluster_map, open_channel):
+    if level >= ELASTIC or await _peers_allow_address_changes(settings, cluster_map, open_channel):
         return True
-    there = "nobody answers" if found is None else f"node {found.node_id} answers"
+    responder = "nobody answers" if status is None else f"node {status.node_id} answers"
     raise ConfigurationError(
         f"initial-nodes gives this node the address {settings.advertised_address}, and the cluster"
-        f" reaches it at {known}, where {there}. Nodes can change their addresses once all run this"
-        f" release: until then let {known} lead to this node, and name it in initial-nodes"
-        " (--listen may differ)"
+        f" reaches it at {known_address}, where {responder}. Nodes can change their addresses once"
+        f" all run this release: until then let {known_address} lead to this node, and name it in"
+        " initial-nodes (--listen may differ)"
     )
 
 
-async def _has_risen(
+async def _peers_allow_address_changes(
     settings: NodeSettings, cluster_map: ClusterMap | None, open_channel: OpenChannel
 ) -> bool:
     """Returns whether a peer has a feature level that allows address changes. The level may have
@@ -112,12 +122,12 @@ async def _has_risen(
     if cluster_map is None:
         return False
     others, request = settings.other_addresses, admin_pb2.GetMapRequest()
-    answers = await ask_nodes(open_channel, others, GET_MAP, request)
-    maps = [answer.map for answer in answers if answer is not None]
+    responses = await try_call_nodes(open_channel, others, GET_MAP, request)
+    maps = [response.map for response in responses if response is not None]
     return any(each.cluster_id == cluster_map.cluster_id and each.level >= ELASTIC for each in maps)
 
 
-async def check_alone(
+async def check_not_cloned(
     settings: NodeSettings,
     me: ReplicaId,
     cluster_map: ClusterMap | None,
@@ -128,31 +138,33 @@ async def check_alone(
     data, as on a machine that was cloned with its settings.
     """
     earliest_s, address = uptime_s(), settings.advertised_address
-    found = await ask_node(open_channel(address), STATUS, admin_pb2.StatusRequest())
-    if found is not None and _is_of(found, me, cluster_map):
-        _check_process(settings, address, found, earliest_s, uptime_s())
+    status = await try_call_node(open_channel(address), STATUS, admin_pb2.StatusRequest())
+    if status is not None and _is_from_replica(status, me, cluster_map):
+        _check_same_process(settings, address, status, earliest_s, uptime_s())
 
 
-def _is_of(found: admin_pb2.StatusResponse, me: ReplicaId, cluster_map: ClusterMap | None) -> bool:
+def _is_from_replica(
+    status: admin_pb2.StatusResponse, me: ReplicaId, cluster_map: ClusterMap | None
+) -> bool:
     """Returns whether `status` comes from replica `me` of this cluster."""
-    is_known = cluster_map is not None and found.cluster_id == cluster_map.cluster_id
-    return is_known and found.replica_id == me
+    is_known = cluster_map is not None and status.cluster_id == cluster_map.cluster_id
+    return is_known and status.replica_id == me
 
 
-def _check_process(
+def _check_same_process(
     settings: NodeSettings,
     address: str,
-    found: admin_pb2.StatusResponse,
+    status: admin_pb2.StatusResponse,
     earliest_s: float,
     latest_s: float,
 ) -> None:
     """Raises ConfigurationError unless `status` comes from this process, whose uptime was
     between `earliest_s` and `latest_s` during the call.
     """
-    if not earliest_s <= found.uptime_s <= latest_s:
+    if not earliest_s <= status.uptime_s <= latest_s:
         raise ConfigurationError(
             f"another process uses a copy of the data in {settings.data_dir}: node"
-            f" {found.node_id} answers at {address}, and this is not it. Stop one of them, and"
+            f" {status.node_id} answers at {address}, and this is not it. Stop one of them, and"
             " never start it with these data again"
         )
 
@@ -167,7 +179,7 @@ def has_cluster(settings: NodeSettings, files: FileSystem) -> bool:
     return True
 
 
-async def check_newcomer(settings: NodeSettings, open_channel: OpenChannel) -> None:
+async def check_no_other_cluster(settings: NodeSettings, open_channel: OpenChannel) -> None:
     """Raises ConfigurationError if another initial node belongs to a cluster that does not list
     this new node.
 
@@ -177,9 +189,9 @@ async def check_newcomer(settings: NodeSettings, open_channel: OpenChannel) -> N
     """
     others = [name for name in settings.initial_nodes if name != settings.node_id]
     addresses = [settings.initial_nodes[name] for name in others]
-    answers = await ask_nodes(open_channel, addresses, GET_MAP, admin_pb2.GetMapRequest())
-    for name, answer in zip(others, answers, strict=True):
-        known = [] if answer is None else [node.node_id for node in answer.map.nodes]
+    responses = await try_call_nodes(open_channel, addresses, GET_MAP, admin_pb2.GetMapRequest())
+    for name, response in zip(others, responses, strict=True):
+        known = [] if response is None else [node.node_id for node in response.map.nodes]
         if known and settings.node_id not in known:
             raise ConfigurationError(
                 f"initial-nodes names {name}, whose cluster was founded without"

@@ -22,16 +22,16 @@ from kvstore.replica.traces import OpenSpan
 
 _CLOSE_S_MAX: Final = 2.0
 """How long a stopping node waits for its last spans to be exported."""
-_SAY_AGAIN_S: Final = 60.0
+_WARNING_INTERVAL_S: Final = 60.0
 _DRIFT_NS_MAX: Final = 1_000_000
-_TRACE_BYTES: Final = 16
+_TRACE_ID_BYTES: Final = 16
 _PROTOCOL: Final = "http/protobuf"
 _TIMEOUT_MS_DEFAULT: Final = 10_000
 
 _log = structlog.get_logger("kvstore.node")
 
 
-class ExportedSpans:
+class OtelSpanExporter:
     """Exports a node's trace spans through OpenTelemetry. Implements `Spans`
     (replica/traces.py).
     """
@@ -48,31 +48,31 @@ class ExportedSpans:
         self._monotonic_s = monotonic_s
         self._offset_ns = 0
 
-    def begin(self, under: bytes, name: str, began_s: float, group: GroupId) -> OpenSpan | None:
+    def begin(self, parent: bytes, name: str, began_s: float, group: GroupId) -> OpenSpan | None:
         """Starts a span for a request to `group`, as a child of the given trace context (trace id
         and span id). Returns None if the span is not recorded.
         """
         kind = self._api.SpanKind.SERVER if name != "commit" else self._api.SpanKind.INTERNAL
-        span = self._start(under, name, began_s, kind)
+        span = self._start(parent, name, began_s, kind)
         if not span.is_recording():
             return None
         span.set_attribute("kvstore.partition", partition_of(group))
-        return _Open(span, self._ns)
+        return _OtelSpan(span, self._unix_ns)
 
-    def add(self, under: bytes, name: str, began_s: float, ended_s: float) -> None:
+    def add(self, parent: bytes, name: str, began_s: float, ended_s: float) -> None:
         """Records a finished span as a child of the given trace context (trace id and span id)."""
-        span = self._start(under, name, began_s, self._api.SpanKind.INTERNAL)
-        span.end(self._ns(ended_s))
+        span = self._start(parent, name, began_s, self._api.SpanKind.INTERNAL)
+        span.end(self._unix_ns(ended_s))
 
-    def add_write(self, under: bytes, began_s: float, ended_s: float) -> None:
+    def add_write(self, parent: bytes, began_s: float, ended_s: float) -> None:
         """Records a finished span for a write to this node's commit log."""
-        self.add(under, self._write_name, began_s, ended_s)
+        self.add(parent, self._write_name, began_s, ended_s)
 
     def _start(self, under: bytes, name: str, began_s: float, kind: Any) -> Any:
         api = self._api
         parent = api.SpanContext(
-            int.from_bytes(under[:_TRACE_BYTES]),
-            int.from_bytes(under[_TRACE_BYTES:]),
+            int.from_bytes(under[:_TRACE_ID_BYTES]),
+            int.from_bytes(under[_TRACE_ID_BYTES:]),
             is_remote=True,
             trace_flags=api.TraceFlags(api.TraceFlags.SAMPLED),
         )
@@ -81,10 +81,10 @@ class ExportedSpans:
             api.set_span_in_context(api.NonRecordingSpan(parent)),
             kind=kind,
             attributes=self._node,
-            start_time=self._ns(began_s),
+            start_time=self._unix_ns(began_s),
         )
 
-    def _ns(self, monotonic_s: float) -> int:
+    def _unix_ns(self, monotonic_s: float) -> int:
         """Converts a monotonic time to Unix nanoseconds. The offset changes only if the wall clock
         jumps."""
         offset_ns = time.time_ns() - int(self._monotonic_s() * 1e9)
@@ -99,14 +99,16 @@ class ExportedSpans:
         closing.join(_CLOSE_S_MAX)
 
 
-class _Open:
+class _OtelSpan:
     """An OpenTelemetry span that has started and not yet ended. Implements `OpenSpan`."""
 
-    def __init__(self, span: Any, ns: Callable[[float], int]) -> None:
+    def __init__(self, span: Any, unix_ns: Callable[[float], int]) -> None:
         self._span = span
-        self._ns = ns
-        said = span.get_span_context()
-        self.context: bytes = said.trace_id.to_bytes(_TRACE_BYTES) + said.span_id.to_bytes(8)
+        self._unix_ns = unix_ns
+        span_context = span.get_span_context()
+        self.context: bytes = span_context.trace_id.to_bytes(
+            _TRACE_ID_BYTES
+        ) + span_context.span_id.to_bytes(8)
 
     def end(self, ended_s: float, problem: str = "") -> None:
         """Ends the span, as an error if `problem` is given."""
@@ -115,10 +117,10 @@ class _Open:
 
             self._span.set_status(StatusCode.ERROR)
             self._span.set_attribute("error.type", problem)
-        self._span.end(self._ns(ended_s))
+        self._span.end(self._unix_ns(ended_s))
 
 
-class _Seldom(logging.Handler):
+class _RateLimitedHandler(logging.Handler):
     """Forwards OpenTelemetry's warnings to the node's log, at most one a minute, since the export
     of every batch may fail.
     """
@@ -131,7 +133,7 @@ class _Seldom(logging.Handler):
         """Logs `record` as a warning, unless one was logged within the last minute."""
         now_s = time.monotonic()
         if now_s >= self._next_s:
-            self._next_s = now_s + _SAY_AGAIN_S
+            self._next_s = now_s + _WARNING_INTERVAL_S
             _log.warning("traces are lost", reason=record.getMessage())
 
 
@@ -144,11 +146,11 @@ def _otlp_variable(environ: Mapping[str, str], setting: str) -> tuple[str, str]:
     return name, environ.get(name, "").strip().lower()
 
 
-def _ignore(name: str, value: str, reason: str) -> None:
+def _warn_variable_ignored(name: str, value: str, reason: str) -> None:
     _log.warning("a variable is ignored", name=name, value=value, reason=reason)
 
 
-def wants_export(environ: Mapping[str, str]) -> bool:
+def is_export_enabled(environ: Mapping[str, str]) -> bool:
     """Returns whether the OTEL_* variables allow an export. Warns if they ask for an unsupported
     exporter or protocol.
     """
@@ -157,10 +159,10 @@ def wants_export(environ: Mapping[str, str]) -> bool:
     if "none" in exporters or environ.get("OTEL_SDK_DISABLED", "").strip().lower() == "true":
         return False
     if exporters != {"otlp"}:
-        _ignore(name, environ[name], "nodes export by OTLP only")
+        _warn_variable_ignored(name, environ[name], "nodes export by OTLP only")
     name, protocol = _otlp_variable(environ, "PROTOCOL")
     if protocol not in ("", _PROTOCOL):
-        _ignore(
+        _warn_variable_ignored(
             name, protocol, f"nodes export by {_PROTOCOL}: name the collector's HTTP port, 4318"
         )
     return True
@@ -173,15 +175,15 @@ def export_timeout_s(environ: Mapping[str, str]) -> float:
     if re.fullmatch(r"[1-9][0-9]{0,9}", value):
         return int(value) / 1000
     if value:
-        _ignore(name, value, "it must be a positive number of milliseconds")
+        _warn_variable_ignored(name, value, "it must be a positive number of milliseconds")
     return _TIMEOUT_MS_DEFAULT / 1000
 
 
-def open_spans(node_id: str, monotonic_s: Callable[[], float]) -> ExportedSpans | None:
+def open_span_exporter(node_id: str, monotonic_s: Callable[[], float]) -> OtelSpanExporter | None:
     """Returns an exporter for OTLP over HTTP, or None if the OTEL_* variables turn exports off.
     Raises ConfigurationError.
     """
-    if not wants_export(os.environ):
+    if not is_export_enabled(os.environ):
         return None
     try:
         from opentelemetry.exporter.otlp.proto.http.trace_exporter import (  # noqa: PLC0415
@@ -196,14 +198,14 @@ def open_spans(node_id: str, monotonic_s: Callable[[], float]) -> ExportedSpans 
             " pip install opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
         ) from problem
     logger = logging.getLogger("opentelemetry")
-    logger.addHandler(_Seldom())
+    logger.addHandler(_RateLimitedHandler())
     logger.propagate = False
-    named = {"service.name": "kvstore", "service.instance.id": node_id}
-    named.update(OTELResourceDetector().detect().attributes)
+    attributes = {"service.name": "kvstore", "service.instance.id": node_id}
+    attributes.update(OTELResourceDetector().detect().attributes)
     try:
-        provider = TracerProvider(resource=Resource.create(named), shutdown_on_exit=False)
+        provider = TracerProvider(resource=Resource.create(attributes), shutdown_on_exit=False)
         exporter = BatchSpanProcessor(OTLPSpanExporter(timeout=export_timeout_s(os.environ)))
     except ValueError as problem:
         raise ConfigurationError(f"an OTEL_* variable is invalid: {problem}") from problem
     provider.add_span_processor(exporter)
-    return ExportedSpans(provider, node_id, monotonic_s)
+    return OtelSpanExporter(provider, node_id, monotonic_s)

@@ -17,49 +17,53 @@ from kvstore.commitlog.options import CommitLogOptions
 from kvstore.errors import CorruptionError, ResourceExhausted
 from kvstore.node.datadir.ballast import Ballast
 from kvstore.node.datadir.data_directory import DataDirectory
-from kvstore.node.seams import Seams
+from kvstore.node.seams import NodeDependencies
 from kvstore.node.settings.memory import memory_plan
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_rules import LOG_BATCH_BYTES_MAX
 from kvstore.replica.log.log_records import STICKY_KINDS
 from kvstore.replica.log.times import TimedApply, TimedLog
-from kvstore.replica.recovery import RecoveredLogs, ReplicaMaker
+from kvstore.replica.recovery import RecoveredLogs, ReplicaFactory
 from kvstore.storage.apply.applier import apply_round
-from kvstore.storage.apply.header_cache import HeadCache
+from kvstore.storage.apply.header_cache import HeaderCache
 
 _BALLAST_BYTES_MAX: Final = 8 << 20
 
 _log = structlog.get_logger("kvstore.node")
 
 
-class Storage:
+class NodeStorage:
     """Opens a node's data directory, commit log and engine.
 
     Opening takes two steps, because the directory's identity decides what the node may do with the
     data: the constructor opens the directory, and `open` the rest.
     """
 
-    def __init__(self, settings: NodeSettings, seams: Seams, cleanup: ExitStack) -> None:
+    def __init__(
+        self, settings: NodeSettings, dependencies: NodeDependencies, cleanup: ExitStack
+    ) -> None:
         """Opens the data directory. Registers everything that it opens with `cleanup`."""
         self._settings = settings
-        self._seams = seams
+        self._dependencies = dependencies
         self._cleanup = cleanup
         directory = DataDirectory.open(
             str(settings.data_dir),
             NodeId(settings.node_id),
-            seams.files,
-            seams.process_id,
-            seams.random,
+            dependencies.files,
+            dependencies.process_id,
+            dependencies.random,
         )
         self.directory: Final = cleanup.enter_context(contextlib.closing(directory))
         reserve = settings.disk_reserve_bytes
-        self._ballast = Ballast(seams.files, directory.path, min(_BALLAST_BYTES_MAX, reserve // 16))
-        self._ballast.give_up()
+        self._ballast = Ballast(
+            dependencies.files, directory.path, min(_BALLAST_BYTES_MAX, reserve // 16)
+        )
+        self._ballast.release()
 
     def open(self, raft: RaftConfig, *, must_exist: bool) -> None:
         """Opens the commit log and the engine. Raises CorruptionError if data are damaged, or are
         missing and `must_exist` is set."""
-        seams, settings = self._seams, self._settings
+        dependencies, settings = self._dependencies, self._settings
         memory = memory_plan(settings)
         recovered = RecoveredLogs(memory.log_cache_bytes)
         options = CommitLogOptions(
@@ -67,34 +71,34 @@ class Storage:
             batch_bytes_max=LOG_BATCH_BYTES_MAX,
             disk_bytes_max=settings.commit_log_bytes_max or None,
             sticky_kinds=STICKY_KINDS,
-            salt=seams.random.getrandbits(64),
+            salt=dependencies.random.getrandbits(64),
         )
         self.log = CommitLog.open(
-            seams.files,
+            dependencies.files,
             self.directory.log_folder,
             options,
             recovered.visit,
             must_exist=must_exist,
         )
         self._cleanup.callback(self.log.close)
-        self.engine = seams.open_engine(self.directory.engine_folder)
+        self.engine = dependencies.open_engine(self.directory.engine_folder)
         self._cleanup.callback(self.engine.close)
         self._ballast.restore()
-        self._tell_of_recovery()
-        self.maker = ReplicaMaker(
+        self._log_recovery_report()
+        self.replica_factory = ReplicaFactory(
             config=raft,
             engine=self.engine,
             reader=self.log,
             recovered=recovered,
-            random=seams.random,
-            sessions_max=seams.sessions_max,
+            random=dependencies.random,
+            sessions_max=dependencies.sessions_max,
         )
-        monotonic_s = seams.clock.monotonic_s
+        monotonic_s = dependencies.clock.monotonic_s
         self.timed_log = TimedLog(self.log, monotonic_s)
-        heads = HeadCache(memory.header_cache_bytes)
-        self.timed_apply = TimedApply(partial(apply_round, self.engine, heads=heads), monotonic_s)
+        heads = HeaderCache(memory.header_cache_bytes)
+        self.timed_apply = TimedApply(partial(apply_round, self.engine, headers=heads), monotonic_s)
 
-    def _tell_of_recovery(self) -> None:
+    def _log_recovery_report(self) -> None:
         report = self.log.recovery
         _log.info("commit log read", segments=report.segments, records=report.records)
         if report.cut is not None:
@@ -108,9 +112,9 @@ class Storage:
     def free_bytes(self) -> int:
         """Returns the free disk space, and recreates the ballast file if it fits. Runs on the log
         worker."""
-        files, path = self._seams.files, self.directory.path
+        files, path = self._dependencies.files, self.directory.path
         free = files.free_bytes(path)
-        if not self._ballast.is_whole and free > self._settings.disk_reserve_bytes:
+        if not self._ballast.is_fully_reserved and free > self._settings.disk_reserve_bytes:
             self._ballast.restore()
             free = files.free_bytes(path)
         return free

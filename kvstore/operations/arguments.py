@@ -43,18 +43,20 @@ def checked_flag(name: str, value: object) -> bool:
     return value
 
 
-def checked_whole(name: str, value: object, least: int, most: int) -> int:
+def checked_int(name: str, value: object, minimum: int, maximum: int) -> int:
     """Returns `value` as an int from `minimum` to `maximum`. Otherwise raises an InvalidArgument
     that calls the argument `name`."""
-    number = as_whole(value)
+    number = as_int(value)
     if number is None:
         raise InvalidArgument(f"{name} must be an int, not {type(value).__name__}")
-    if not least <= number <= most:
-        raise InvalidArgument(f"{name} is {_short(number)}; it must be {least} to {most}")
+    if not minimum <= number <= maximum:
+        raise InvalidArgument(
+            f"{name} is {_format_number(number)}; it must be {minimum} to {maximum}"
+        )
     return number
 
 
-def as_whole(value: object) -> int | None:
+def as_int(value: object) -> int | None:
     """Returns `value` as an int, or None if it is not an integer."""
     if isinstance(value, bool) or not isinstance(value, SupportsIndex):
         return None
@@ -76,7 +78,7 @@ def as_number(value: object) -> int | float | None:
         return None
 
 
-def _short(value: object) -> str:
+def _format_number(value: object) -> str:
     """Formats `value` for a message. Python refuses to print integers with thousands of digits."""
     if isinstance(value, int) and abs(value) >= 1 << 128:
         return f"a number of {value.bit_length()} bits"
@@ -85,7 +87,7 @@ def _short(value: object) -> str:
 
 def checked_revision(name: str, value: object) -> int:
     """Returns `value` as a revision or version, or raises InvalidArgument."""
-    return checked_whole(name, value, 0, REVISION_MAX)
+    return checked_int(name, value, 0, REVISION_MAX)
 
 
 def optional_revision(name: str, value: object) -> int | None:
@@ -100,7 +102,7 @@ def checked_limit(value: object) -> int | None:
     """
     if value is None:
         return None
-    limit = as_whole(value)
+    limit = as_int(value)
     if limit is None:
         raise InvalidArgument(f"limit must be an int or None, not {type(value).__name__}")
     if limit < 0:
@@ -115,7 +117,8 @@ def checked_timeout_s(value: object) -> float:
         raise InvalidArgument(f"timeout_s must be a number, not {type(value).__name__}")
     if not 0 < seconds <= TIMEOUT_S_MAX:
         raise InvalidArgument(
-            f"timeout_s is {_short(seconds)}; it must be above 0 and at most {TIMEOUT_S_MAX:g}"
+            f"timeout_s is {_format_number(seconds)}; it must be above 0 and at most"
+            f" {TIMEOUT_S_MAX:g}"
         )
     return float(seconds)
 
@@ -129,7 +132,7 @@ def checked_ttl_ms(ttl: object) -> int | None:
         raise InvalidArgument(f"ttl must be seconds or a timedelta, not {type(ttl).__name__}")
     if not 0 < seconds <= TTL_MS_MAX / 1000:
         raise InvalidArgument(
-            f"ttl is {_short(ttl)}; it must be above 0 and at most {TTL_MS_MAX // 1000} s"
+            f"ttl is {_format_number(ttl)}; it must be above 0 and at most {TTL_MS_MAX // 1000} s"
         )
     return min(max(1, round(seconds * 1000)), TTL_MS_MAX)
 
@@ -141,4 +144,4 @@ def checked_fence(fence: object) -> Fence | None:
     if not isinstance(fence, Fence):
         raise InvalidArgument(f"fence must be a Fence, not {type(fence).__name__}")
     name = as_bytes("fence's lock", fence.lock)
-    return Fence(name, checked_whole("fence's token", fence.token, 1, INTEGER_MAX))
+    return Fence(name, checked_int("fence's token", fence.token, 1, INTEGER_MAX))

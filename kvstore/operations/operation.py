@@ -15,15 +15,15 @@ from kvstore.codec.change import (
     INTEGER_MAX,
     INTEGER_MIN,
     Action,
-    ChangeAnswer,
+    ChangeResult,
     ChangeStatus,
     Fence,
     Mutation,
-    append_of,
     append_operand,
-    decode_answer,
+    decode_change_result,
     encode_change,
     increment_operand,
+    unpack_append,
 )
 from kvstore.codec.command import OperationKind
 from kvstore.codec.limits import Limits
@@ -43,15 +43,15 @@ from kvstore.operations.arguments import (
     as_bytes,
     checked_fence,
     checked_flag,
+    checked_int,
     checked_ttl_ms,
-    checked_whole,
     optional_bytes,
     optional_revision,
 )
 
 R = TypeVar("R")
 
-_LEFT_FOR_FRAMING: Final = 512
+_FRAMING_BYTES: Final = 512
 """The bytes of a batch that are reserved for headers and lengths, with some to spare."""
 _SHORT_FORMS: Final = {Action.PUT: OperationKind.PUT, Action.DELETE: OperationKind.DELETE}
 """The compact operation kinds for changes without conditions or options."""
@@ -88,7 +88,7 @@ class Write(ABC, Generic[R]):
         """Returns the change to send. Raises InvalidArgument; does not check cluster limits."""
 
     @abstractmethod
-    def _result(self, revision: int, answer: ChangeAnswer | None) -> R:
+    def _result(self, revision: int, result: ChangeResult | None) -> R:
         """Converts the partition's `result` to the value that the caller gets. `result` is None
         for a put or delete without options."""
 
@@ -132,10 +132,10 @@ class Put(Write[int | PutResult]):
             checked_flag("keep_ttl", self.keep_ttl),
         )
 
-    def _result(self, revision: int, answer: ChangeAnswer | None) -> int | PutResult:
-        if answer is None or not self.return_previous:
+    def _result(self, revision: int, result: ChangeResult | None) -> int | PutResult:
+        if result is None or not self.return_previous:
             return revision
-        return PutResult(revision, _previous(answer))
+        return PutResult(revision, _previous(result))
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,11 +156,11 @@ class Delete(Write[bool | DeleteResult]):
             fence=fence,
         )
 
-    def _result(self, revision: int, answer: ChangeAnswer | None) -> bool | DeleteResult:
-        if answer is None:
+    def _result(self, revision: int, result: ChangeResult | None) -> bool | DeleteResult:
+        if result is None:
             return revision != 0
-        deleted = answer.status is ChangeStatus.DONE
-        return DeleteResult(deleted, _previous(answer)) if self.return_previous else deleted
+        deleted = result.status is ChangeStatus.DONE
+        return DeleteResult(deleted, _previous(result)) if self.return_previous else deleted
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,8 +176,8 @@ class Increment(Write[int]):
     """Whether an existing key keeps its expiry, so that `ttl` applies only to a new key."""
 
     def _change(self, fence: Fence | None) -> Mutation:
-        by = checked_whole("by", self.by, INTEGER_MIN, INTEGER_MAX)
-        initial = checked_whole("initial", self.initial, INTEGER_MIN, INTEGER_MAX)
+        by = checked_int("by", self.by, INTEGER_MIN, INTEGER_MAX)
+        initial = checked_int("initial", self.initial, INTEGER_MIN, INTEGER_MAX)
         return Mutation(
             Action.INCREMENT,
             increment_operand(by, initial),
@@ -186,8 +186,8 @@ class Increment(Write[int]):
             keeps_ttl=checked_flag("keep_ttl", self.keep_ttl),
         )
 
-    def _result(self, revision: int, answer: ChangeAnswer | None) -> int:
-        return revision if answer is None else answer.number
+    def _result(self, revision: int, result: ChangeResult | None) -> int:
+        return revision if result is None else result.number
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,8 +204,8 @@ class Append(Write[int]):
         operand = append_operand(0, as_bytes("suffix", self.suffix))
         return Mutation(Action.APPEND, operand, ttl_ms=checked_ttl_ms(self.ttl), fence=fence)
 
-    def _result(self, revision: int, answer: ChangeAnswer | None) -> int:
-        return revision if answer is None else answer.number
+    def _result(self, revision: int, result: ChangeResult | None) -> int:
+        return revision if result is None else result.number
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,14 +226,14 @@ class Touch(Write[bool]):
             fence=fence,
         )
 
-    def _result(self, revision: int, answer: ChangeAnswer | None) -> bool:
-        return revision != 0 if answer is None else answer.status is ChangeStatus.DONE
+    def _result(self, revision: int, result: ChangeResult | None) -> bool:
+        return revision != 0 if result is None else result.status is ChangeStatus.DONE
 
 
 Operation = Put | Delete | Get | Increment | Append | Touch
 
 
-def checked(operation: Write[Any], fence: object = None) -> Mutation:
+def to_mutation(operation: Write[Any], fence: object = None) -> Mutation:
     """Validates `operation` and converts it to a Mutation. Raises InvalidArgument.
 
     Does not check the cluster's size limits.
@@ -241,7 +241,7 @@ def checked(operation: Write[Any], fence: object = None) -> Mutation:
     return operation._change(checked_fence(fence))
 
 
-def encoded(key: bytes, change: Mutation, limits: Limits) -> tuple[OperationKind, bytes]:
+def encode_mutation(key: bytes, change: Mutation, limits: Limits) -> tuple[OperationKind, bytes]:
     """Encodes `change` of `key`, and returns the operation kind and argument to send. Raises
     InvalidArgument if one of the size `limits` is exceeded."""
     limits.check_key(key)
@@ -249,7 +249,7 @@ def encoded(key: bytes, change: Mutation, limits: Limits) -> tuple[OperationKind
     if change.action is Action.PUT:
         limits.check_value(operand)
     elif change.action is Action.APPEND:
-        suffix = append_of(operand)[1]
+        suffix = unpack_append(operand)[1]
         _check_size("suffix", suffix, 0, limits.value_bytes_max)
         change = replace(change, operand=append_operand(limits.value_bytes_max, suffix))
     if change.if_value is not None:
@@ -268,14 +268,14 @@ def check_fence(fence: Fence | None, limits: Limits) -> None:
         _check_size("fence's lock", fence.lock, 1, limits.key_bytes_max)
 
 
-def _check_size(name: str, data: bytes, least: int, most: int) -> None:
-    if not least <= len(data) <= most:
-        raise InvalidArgument(f"{name} has {len(data)} bytes; the limit is {least} to {most}")
+def _check_size(name: str, data: bytes, minimum: int, maximum: int) -> None:
+    if not minimum <= len(data) <= maximum:
+        raise InvalidArgument(f"{name} has {len(data)} bytes; the limit is {minimum} to {maximum}")
 
 
 def operation_bytes_max(limits: Limits) -> int:
     """Returns the maximum size of one operation with its key, so that it fits in a batch."""
-    return limits.batch_bytes_max - _LEFT_FOR_FRAMING
+    return limits.batch_bytes_max - _FRAMING_BYTES
 
 
 def check_operation_bytes(key: bytes, argument: bytes, limits: Limits) -> None:
@@ -296,30 +296,30 @@ def result_of(operation: Write[R], revision: int, extra: bytes | None) -> R:
     if extra is None:
         return operation._result(revision, None)
     try:
-        answer = decode_answer(extra)
-        if answer.status not in (ChangeStatus.DONE, ChangeStatus.ABSENT):
-            raise refusal(f"key {as_bytes('key', operation.key)!r}", answer)
-        return operation._result(revision, answer)
+        result = decode_change_result(extra)
+        if result.status not in (ChangeStatus.DONE, ChangeStatus.ABSENT):
+            raise rejection_error(f"key {as_bytes('key', operation.key)!r}", result)
+        return operation._result(revision, result)
     except CodecError as problem:
-        raise unreadable(as_bytes("key", operation.key), problem) from problem
+        raise undecodable_error(as_bytes("key", operation.key), problem) from problem
 
 
-def _previous(answer: ChangeAnswer) -> Record | None:
-    return None if answer.record is None else decode_record(answer.record)
+def _previous(result: ChangeResult) -> Record | None:
+    return None if result.record is None else decode_record(result.record)
 
 
-def unreadable(key: bytes, problem: CodecError) -> OutcomeUnknown:
+def undecodable_error(key: bytes, problem: CodecError) -> OutcomeUnknown:
     """Returns the OutcomeUnknown error for a write to `key` whose response cannot be decoded."""
     return OutcomeUnknown(
         f"the response for key {key!r} cannot be read; the write may have been applied: {problem}"
     )
 
 
-def refusal(what: str, answer: ChangeAnswer) -> KVStoreError:
+def rejection_error(what: str, result: ChangeResult) -> KVStoreError:
     """Returns the exception for a write that its partition rejected with `result`. `what` names
     the key or operation in the message."""
-    number = answer.number
-    match answer.status:
+    number = result.number
+    match result.status:
         case ChangeStatus.CONDITION_FAILED | ChangeStatus.ABSENT:
             return condition_failed(what, number)
         case ChangeStatus.NOT_A_NUMBER:

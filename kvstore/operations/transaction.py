@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, TypeVar, cast
 
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.change import Fence, decode_answer
+from kvstore.codec.change import Fence, decode_change_result
 from kvstore.codec.command import OperationKind
 from kvstore.codec.limits import Limits
 from kvstore.codec.record import Record, decode_record
@@ -20,7 +20,7 @@ from kvstore.codec.transaction import (
     Relation,
     Subject,
     Transaction,
-    decode_transaction_answer,
+    decode_branch_result,
     number_operand,
 )
 from kvstore.errors import InvalidArgument
@@ -31,11 +31,11 @@ from kvstore.operations.operation import (
     Put,
     Write,
     check_fence,
-    checked,
-    encoded,
-    refusal,
+    encode_mutation,
+    rejection_error,
     result_of,
-    unreadable,
+    to_mutation,
+    undecodable_error,
 )
 
 P = TypeVar("P")
@@ -117,20 +117,22 @@ def checked_transaction(
     check_fence(fence, limits)
 
     def branch(name: str, operations: Sequence[Operation]) -> Operations:
-        triples = _each(
-            name, operations, lambda each: encoded_operation(prefix, each, fence, limits)
+        triples = _encode_each(
+            name, operations, lambda each: encode_operation(prefix, each, fence, limits)
         )
         kinds = bytes(kind for kind, _key, _argument in triples)
         return Operations(kinds, [each[1] for each in triples], [each[2] for each in triples])
 
-    comparisons = _each("compare", compare, lambda each: _comparison(prefix, each, limits))
+    comparisons = _encode_each(
+        "compare", compare, lambda each: _encode_comparison(prefix, each, limits)
+    )
     transaction = Transaction(comparisons, branch("then", then), branch("otherwise", otherwise))
     if next(transaction.keys(), None) is None:
         raise InvalidArgument("the transaction names no key; give it an operation or a comparison")
     return transaction
 
 
-def _each(name: str, parts: Sequence[P], encode: Callable[[P], E]) -> list[E]:
+def _encode_each(name: str, parts: Sequence[P], encode: Callable[[P], E]) -> list[E]:
     """Encodes all `parts`. Raises InvalidArgument with the position of an invalid part."""
     if not isinstance(parts, Sequence) or isinstance(parts, str | bytes):
         raise InvalidArgument(f"{name} must be a sequence, not {type(parts).__name__}")
@@ -145,7 +147,7 @@ def _each(name: str, parts: Sequence[P], encode: Callable[[P], E]) -> list[E]:
     return done
 
 
-def _comparison(prefix: bytes, compare: Compare, limits: Limits) -> Comparison:
+def _encode_comparison(prefix: bytes, compare: Compare, limits: Limits) -> Comparison:
     if not isinstance(compare, Compare):
         raise InvalidArgument(f"must be a Compare, not {type(compare).__name__}")
     key = prefix + as_bytes("key", compare.key)
@@ -162,7 +164,7 @@ def _comparison(prefix: bytes, compare: Compare, limits: Limits) -> Comparison:
     return Comparison(key, compare.subject, relation, operand)
 
 
-def encoded_operation(
+def encode_operation(
     prefix: bytes, operation: Operation, fence: Fence | None, limits: Limits
 ) -> tuple[OperationKind, bytes, bytes]:
     """Returns the wire kind, key and argument of `operation`. Raises InvalidArgument."""
@@ -175,12 +177,12 @@ def encoded_operation(
     if isinstance(operation, Get):
         limits.check_key(key)
         return OperationKind.GET, key, b""
-    change = checked(operation, fence)
+    change = to_mutation(operation, fence)
     if change.returns_previous:
         raise InvalidArgument(
             "return_previous is not supported in a transaction: put a Get before the write"
         )
-    kind, argument = encoded(key, change, limits)
+    kind, argument = encode_mutation(key, change, limits)
     return kind, key, argument
 
 
@@ -189,25 +191,26 @@ def transaction_result(
 ) -> TransactionResult:
     """Decodes a transaction's result. Raises the error of an operation that was rejected."""
     try:
-        answer = decode_transaction_answer(encoded)
-        if answer.branch is Branch.FAILED:
-            raise refusal(
-                f"operation {answer.position} of the transaction", decode_answer(answer.body)
+        outcome = decode_branch_result(encoded)
+        if outcome.branch is Branch.FAILED:
+            raise rejection_error(
+                f"operation {outcome.position} of the transaction",
+                decode_change_result(outcome.body),
             )
-        succeeded = answer.branch is Branch.THEN
+        succeeded = outcome.branch is Branch.THEN
         operations = then if succeeded else otherwise
-        results = decode_results(answer.body)
+        results = decode_results(outcome.body)
         if not isinstance(results, Results) or len(results.revisions) != len(operations):
             raise CodecError(f"the results do not match the {len(operations)} operations")
         extras = results.extras or [None] * len(operations)
         triples = zip(operations, results.revisions, extras, strict=True)
         return TransactionResult(succeeded, [_result(*each) for each in triples])
     except CodecError as problem:
-        raise unreadable(key, problem) from problem
+        raise undecodable_error(key, problem) from problem
 
 
-def results_by_place(
-    operations: Sequence[Operation], answers: Iterable[tuple[Sequence[int], bytes, int | None]]
+def merge_results(
+    operations: Sequence[Operation], responses: Iterable[tuple[Sequence[int], bytes, int | None]]
 ) -> list[OperationResult]:
     """Merges the results from several partitions into the order of `operations`. Puts give None.
 
@@ -216,23 +219,23 @@ def results_by_place(
     if the results are already final.
     """
     found: list[OperationResult] = [None] * len(operations)
-    for places, body, last_revision in answers:
+    for positions, body, last_revision in responses:
         results = decode_results(body)
-        if not isinstance(results, Results) or len(results.revisions) != len(places):
-            raise CodecError(f"the results do not match the {len(places)} operations")
-        extras = results.extras or [None] * len(places)
+        if not isinstance(results, Results) or len(results.revisions) != len(positions):
+            raise CodecError(f"the results do not match the {len(positions)} operations")
+        extras = results.extras or [None] * len(positions)
         written = [each for each in results.revisions if each]
-        for place, revision, extra in zip(places, results.revisions, extras, strict=True):
-            if isinstance(operations[place], Put):
+        for position, revision, extra in zip(positions, results.revisions, extras, strict=True):
+            if isinstance(operations[position], Put):
                 continue
-            result = _result(operations[place], revision, extra)
+            result = _result(operations[position], revision, extra)
             if isinstance(result, Record) and written and last_revision is not None:
-                result = _renumbered(result, written, last_revision)
-            found[place] = result
+                result = _with_final_revisions(result, written, last_revision)
+            found[position] = result
     return found
 
 
-def _renumbered(record: Record, provisional: Sequence[int], last_revision: int) -> Record:
+def _with_final_revisions(record: Record, provisional: Sequence[int], last_revision: int) -> Record:
     """Returns `record` with its `provisional` revisions replaced by the final ones.
 
     A prepare assigns provisional revisions, because other keys of the partition may be written

@@ -6,10 +6,10 @@ from typing import Final
 
 from kvstore.redis.collections.groups import COLLECTION_GROUPS
 from kvstore.redis.commands import bits, database, expiry, keyless, keys, lcs, strings
-from kvstore.redis.commands.missing import MISSING
-from kvstore.redis.core.command import Table
+from kvstore.redis.commands.missing import UNSUPPORTED
+from kvstore.redis.core.command import CommandTable
 
-GROUPS: Final = (
+COMMAND_GROUPS: Final = (
     strings.group,
     lcs.group,
     bits.group,
@@ -17,8 +17,8 @@ GROUPS: Final = (
     expiry.group,
     database.group,
     *COLLECTION_GROUPS,
-    keyless.publishing,
+    keyless.pubsub_group,
     keyless.group,
 )
 
-TABLE: Final = Table(GROUPS, MISSING)
+COMMAND_TABLE: Final = CommandTable(COMMAND_GROUPS, UNSUPPORTED)

@@ -19,14 +19,14 @@ from kvstore.cluster.ids import META_GROUP, ReplicaId, replica_of
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.quorum import is_majority
-from kvstore.replica.replica import GONE, UNSETTLED, Replica
+from kvstore.replica.replica import NO_REPLICA, OUTCOME_UNKNOWN, Replica
 from kvstore.replica.requests import Request, SectionResult, Status, WriteRequest
 
 DRAIN_TICKS_MAX: Final = 20
 """The longest retry delay that a refused caller is given."""
 PARTITION_REQUESTS_MIN: Final = 64
 """A partition with fewer requests in flight is never refused for exceeding its share."""
-_PACE_SHARE: Final = 1 / 8
+_RATE_WEIGHT: Final = 1 / 8
 """The weight of the last tick in the moving average of the completion rate."""
 
 STOPPED: Final = SectionResult(Status.UNAVAILABLE, detail="this node has stopped participating")
@@ -41,7 +41,7 @@ class AdmissionLimits:
 
 
 @dataclass(slots=True)
-class _Share:
+class _ConnectionUsage:
     """The requests and bytes that one connection has in flight."""
 
     requests: int = 0
@@ -69,64 +69,64 @@ class Admission:
         self.bytes = 0
         """The total size of the requests in flight."""
         # Only connections with requests in flight have an entry.
-        self._shares: dict[str, _Share] = {}
-        self._left = 0
+        self._usage: dict[str, _ConnectionUsage] = {}
+        self._completed = 0
         """The number of requests completed since the last tick."""
-        self._pace = 0.0
+        self._completion_rate = 0.0
         """The moving average of requests completed per tick."""
         self._ticks = 0
         # By the tick at which they expire; settled requests hold no payload while they stay here.
         self._expiring: dict[int, list[Request]] = {}
 
-    def enter(self, peer: str, requests: int, size: int) -> str | None:
+    def admit(self, peer: str, requests: int, size: int) -> str | None:
         """Admits a batch of requests from the connection `peer`, or returns why it is refused.
 
         Returns None on success. `requests` is the number of requests, and `size` their total bytes.
         A batch is always admitted if nothing else is in flight.
         """
         limits = self.limits
-        share = self._shares.get(peer)
+        usage = self._usage.get(peer)
         if self.requests and self.requests + requests > limits.requests_max:
             return f"{self.requests} requests are under way; the limit is {limits.requests_max}"
         if self.requests and self.bytes + size > limits.bytes_max:
             return f"{self.bytes} bytes are under way; the limit is {limits.bytes_max}"
-        if share is None:
-            share = self._shares[peer] = _Share()
+        if usage is None:
+            usage = self._usage[peer] = _ConnectionUsage()
         elif (
-            share.requests + requests > limits.requests_max - self.requests
-            or share.bytes + size > limits.bytes_max - self.bytes
+            usage.requests + requests > limits.requests_max - self.requests
+            or usage.bytes + size > limits.bytes_max - self.bytes
         ):
             return (
-                f"{share.requests} requests, {share.bytes} bytes, of this connection are under way,"
+                f"{usage.requests} requests, {usage.bytes} bytes, of this connection are under way,"
                 f" and with this batch it would have more than is left for others, of"
                 f" {limits.requests_max} requests and {limits.bytes_max} bytes in all"
             )
-        share.requests += requests
-        share.bytes += size
+        usage.requests += requests
+        usage.bytes += size
         self.requests += requests
         self.bytes += size
         return None
 
-    def leave(self, peer: str, requests: int, size: int) -> None:
+    def release(self, peer: str, requests: int, size: int) -> None:
         """Releases the capacity that `admit` reserved for a batch."""
-        share = self._shares[peer]
-        share.requests -= requests
-        share.bytes -= size
-        if not share.requests and not share.bytes:
-            del self._shares[peer]
+        usage = self._usage[peer]
+        usage.requests -= requests
+        usage.bytes -= size
+        if not usage.requests and not usage.bytes:
+            del self._usage[peer]
         self.requests -= requests
         self.bytes -= size
-        self._left += requests
+        self._completed += requests
 
-    def is_greedy(self, replica: Replica) -> bool:
+    def exceeds_share(self, replica: Replica) -> bool:
         """Whether the partition of `replica` exceeds its share of the node's capacity: it has more
         requests in flight than the node has free slots.
 
         This happens when a partition loses its majority, since its requests then wait to expire.
         """
-        under_way = replica.requests
-        return under_way >= PARTITION_REQUESTS_MIN and (
-            under_way > self.limits.requests_max - self.requests
+        in_flight = replica.requests
+        return in_flight >= PARTITION_REQUESTS_MIN and (
+            in_flight > self.limits.requests_max - self.requests
         )
 
     def drains_in_ticks(self) -> int:
@@ -135,9 +135,9 @@ class Admission:
         The result, from 1 to DRAIN_TICKS_MAX, is the retry delay for refused callers.
         """
         half = (self.requests + 1) // 2
-        if half >= self._pace * DRAIN_TICKS_MAX:
+        if half >= self._completion_rate * DRAIN_TICKS_MAX:
             return DRAIN_TICKS_MAX
-        return max(1, round(half / self._pace))
+        return max(1, round(half / self._completion_rate))
 
     def expire_in(self, request: Request, ticks: int) -> None:
         """Fails `request` after `ticks` ticks, unless it has been answered by then."""
@@ -146,33 +146,35 @@ class Admission:
     def tick(self) -> None:
         """Advances time, and fails the requests that expire."""
         self._ticks += 1
-        self._pace += (self._left - self._pace) * _PACE_SHARE
-        self._left = 0
+        self._completion_rate += (self._completed - self._completion_rate) * _RATE_WEIGHT
+        self._completed = 0
         for request in self._expiring.pop(self._ticks, ()):
             if isinstance(request, WriteRequest) and request.is_proposed:
-                request.settle(UNSETTLED)
+                request.settle(OUTCOME_UNKNOWN)
             else:
                 request.settle(
                     SectionResult(Status.UNAVAILABLE, detail="no majority answered in time")
                 )
 
-    def refusal(self, replica: Replica | None) -> SectionResult:
+    def not_leader_result(self, replica: Replica | None) -> SectionResult:
         """Returns the error response for a request that reached a node that is not the leader.
 
         It names the leader if a live one is known. `replica` is None if this node has no replica.
         """
         if replica is None:
-            return GONE
+            return NO_REPLICA
         leader = replica.leader
         if leader is not None and not self.is_silent(leader):
             return SectionResult(Status.NOT_LEADER, leader=leader)
         voters = replica.voters
-        reached = self._contacts.reachable(map(replica_of, voters), self._silence_ticks_max + 1)
+        reached = self._contacts.count_reachable(
+            map(replica_of, voters), self._silence_ticks_max + 1
+        )
         name = "the meta group" if replica.group == META_GROUP else "the partition"
-        said = f"{name} has no leader; {reached} of {len(voters)} replicas answer"
+        detail = f"{name} has no leader; {reached} of {len(voters)} replicas answer"
         if 0 < 2 * reached <= len(voters):
-            said += f": {NO_MAJORITY_ADVICE}"
-        return SectionResult(Status.UNAVAILABLE, detail=said)
+            detail += f": {NO_MAJORITY_ADVICE}"
+        return SectionResult(Status.UNAVAILABLE, detail=detail)
 
     def silence_ticks(self, peer: ReplicaId) -> int:
         """Returns the ticks since `peer` was last heard from; 0 for this node."""
@@ -193,20 +195,20 @@ class Admission:
     def may_all_commit(self) -> bool:
         """Whether every peer is reachable and can store entries, so that every group may commit."""
         within_ticks, contacts = self._majority_within_ticks, self._contacts
-        return all(contacts.may_store(peer, within_ticks) for peer in contacts.peers)
+        return all(contacts.can_store_entries(peer, within_ticks) for peer in contacts.peers)
 
     def may_commit(self, replica: Replica) -> bool:
         """Whether a majority of the voters was heard from recently and can store entries."""
         within_ticks = self._majority_within_ticks
         return is_majority(
             replica.core.configuration,
-            lambda voter: self._contacts.may_store(replica_of(voter), within_ticks),
+            lambda voter: self._contacts.can_store_entries(replica_of(voter), within_ticks),
         )
 
-    def out_of_space(self, replica: Replica) -> SectionResult:
+    def out_of_space_result(self, replica: Replica) -> SectionResult:
         """Returns the error response for a write that no majority has the disk space to store."""
         voters = replica.voters
-        full = sum(not self._contacts.takes_entries(replica_of(voter)) for voter in voters)
+        full = sum(not self._contacts.accepts_entries(replica_of(voter)) for voter in voters)
         return SectionResult(
             Status.OVERLOADED,
             detail=f"this partition is short of space: {full} of its {len(voters)} replicas are on"

@@ -27,14 +27,14 @@ from kvstore.errors import ResourceExhausted
 from kvstore.replica.replica import Replica
 from kvstore.replica.turn_budget import TurnBudget
 from kvstore.storage.apply.applier import RoundWork
-from kvstore.storage.apply.meta_machine import MetaMachine
+from kvstore.storage.apply.meta_machine import MetaStateMachine
 
-BUNDLE_BYTES_AIM: Final = 64 << 10
+BUNDLE_BYTES_TARGET: Final = 64 << 10
 """The target size of a bundle: the commands of one group that are applied together."""
-LEFT_BYTES_MAX: Final = 256 << 10
+DELAYED_BYTES_MAX: Final = 256 << 10
 """The limit on delayed command bytes, over all groups."""
-LEFT_TICKS: Final = 4
-"""How long entries are delayed, unless they exceed LEFT_BYTES_MAX."""
+DELAY_TICKS: Final = 4
+"""How long entries are delayed, unless they exceed DELAYED_BYTES_MAX."""
 TURN_BYTES_MAX: Final = 256 << 10
 """After this many command bytes, no further bundle is applied in the same turn."""
 
@@ -59,8 +59,8 @@ class ApplyQueue:
         self,
         replicas: Mapping[GroupId, Replica],
         apply_round: Callable[[RoundWork], list[list[bytes]]],
-        meta: MetaMachine,
-        applied: Callable[[Replica, Entry], None],
+        meta: MetaStateMachine,
+        on_applied: Callable[[Replica, Entry], None],
         on_map: Callable[[], None],
         schedule_round: Callable[[], None],
     ) -> None:
@@ -69,7 +69,7 @@ class ApplyQueue:
         self._replicas = replicas
         self._apply_round = apply_round
         self._meta = meta
-        self._applied = applied
+        self._on_applied = on_applied
         self._on_map = on_map
         self._budget = TurnBudget(TURN_BYTES_MAX, schedule_round)
         self.is_behind = False
@@ -80,7 +80,7 @@ class ApplyQueue:
         # The groups that received entries since the last run.
         self._new: dict[GroupId, None] = {}
         # The log write that was in progress when the delay limit was exceeded, if any.
-        self._left_at: int | None = None
+        self._awaited_write: int | None = None
         self._ticks = 0
         self.refused_ticks = 0
         """The number of ticks for which the engine has refused entries; 0 if it accepts them."""
@@ -94,9 +94,9 @@ class ApplyQueue:
 
     @property
     def has_surplus(self) -> bool:
-        """Whether so many committed entries wait (LEFT_BYTES_MAX) that they must be applied even
+        """Whether so many committed entries wait (DELAYED_BYTES_MAX) that they must be applied even
         though no request needs them."""
-        return self._bytes >= LEFT_BYTES_MAX
+        return self._bytes >= DELAYED_BYTES_MAX
 
     def has_backlog(self, group: GroupId) -> bool:
         """Whether `group` has entries waiting for a later turn of the event loop. If so, newly
@@ -119,7 +119,7 @@ class ApplyQueue:
                 size += len(entry.data)
             self._bytes += size
             last = bundles[-1] if bundles else None
-            if last is None or last.size + size > BUNDLE_BYTES_AIM or is_mark(last.entries[-1]):
+            if last is None or last.size + size > BUNDLE_BYTES_TARGET or is_mark(last.entries[-1]):
                 bundles.append(_Bundle(list(part), size, self._ticks))
             else:
                 last.entries.extend(part)
@@ -138,16 +138,16 @@ class ApplyQueue:
         self._ticks += 1
         if self.refused_ticks:
             self.refused_ticks += 1
-            self._run(self._all)
+            self._run(self._all_groups)
         else:
-            self._run(self._overdue)
+            self._run(self._overdue_groups)
 
-    def run(self, write_under_way: int | None = None) -> None:
+    def run(self, write_in_flight: int | None = None) -> None:
         """Applies the committed entries that requests are waiting for.
 
         A follower postpones its other committed entries. Once too many have accumulated, this call
         also applies some of them. Call it once per round (iteration of the host's main loop). After
-        the engine has refused a write, it does nothing until a retry succeeds. `write_under_way` is
+        the engine has refused a write, it does nothing until a retry succeeds. `write_in_flight` is
         the sequence number of the log write in progress, if any.
         """
         self._budget.begin_round()
@@ -155,14 +155,14 @@ class ApplyQueue:
             return
         if self.is_behind:
             self.is_behind = False
-            self._run(self._all)
+            self._run(self._all_groups)
         if self._new:
-            self._run(self._awaited)
+            self._run(self._awaited_groups)
             self._new.clear()
         if not self.has_surplus:
-            self._left_at = None
-        elif self._is_time(write_under_way):
-            self._run(self._surplus)
+            self._awaited_write = None
+        elif self._may_apply_surplus(write_in_flight):
+            self._run(self._surplus_groups)
 
     def catch_up(self, group: GroupId) -> None:
         """Applies the committed entries of `group` without further delay, for a read.
@@ -174,35 +174,35 @@ class ApplyQueue:
 
     # Which groups are applied next
 
-    def _all(self) -> list[GroupId]:
+    def _all_groups(self) -> list[GroupId]:
         return list(self._waiting)
 
-    def _awaited(self) -> list[GroupId]:
+    def _awaited_groups(self) -> list[GroupId]:
         waiting, replicas = self._waiting, self._replicas
         return [each for each in self._new if each in waiting and replicas[each].is_awaited]
 
-    def _overdue(self) -> list[GroupId]:
-        before = self._ticks - LEFT_TICKS
+    def _overdue_groups(self) -> list[GroupId]:
+        before = self._ticks - DELAY_TICKS
         return [group for group, bundles in self._waiting.items() if bundles[0].tick <= before]
 
-    def _surplus(self) -> list[GroupId]:
+    def _surplus_groups(self) -> list[GroupId]:
         groups: list[GroupId] = []
         left = self._bytes
         for group, bundles in self._waiting.items():
-            if left <= LEFT_BYTES_MAX - BUNDLE_BYTES_AIM:
+            if left <= DELAYED_BYTES_MAX - BUNDLE_BYTES_TARGET:
                 break
             groups.append(group)
             left -= bundles[0].size
         return groups
 
-    def _is_time(self, write_under_way: int | None) -> bool:
+    def _may_apply_surplus(self, write_in_flight: int | None) -> bool:
         """Whether to apply the entries that a follower has delayed, now that they exceed the limit.
 
         Applying would slow down the log write in progress, so the entries wait for that one write.
         """
-        if self._left_at is None:
-            self._left_at = write_under_way
-        return write_under_way is None or write_under_way != self._left_at
+        if self._awaited_write is None:
+            self._awaited_write = write_in_flight
+        return write_in_flight is None or write_in_flight != self._awaited_write
 
     # Applying
 
@@ -243,14 +243,14 @@ class ApplyQueue:
         except ResourceExhausted as problem:
             raise EngineRefused from problem
         # Fewer results than entries: the first entries cost more than their commands' size.
-        is_whole = len(results) == len(work) and len(results[-1]) == len(work[-1][1])
-        self._budget.spend(size if is_whole else TURN_BYTES_MAX)
-        for place, (replica, entries) in enumerate(work[: len(results)]):
-            of_replica = results[place]
-            self.entries_applied += len(of_replica)
-            for position, result in enumerate(of_replica):
+        is_complete = len(results) == len(work) and len(results[-1]) == len(work[-1][1])
+        self._budget.spend(size if is_complete else TURN_BYTES_MAX)
+        for offset, (replica, entries) in enumerate(work[: len(results)]):
+            replica_results = results[offset]
+            self.entries_applied += len(replica_results)
+            for position, result in enumerate(replica_results):
                 replica.settle_applied(entries[position], result)
-            self._have_applied(replica, len(of_replica))
+            self._remove_applied(replica, len(replica_results))
 
     def _apply_meta(self) -> None:
         entries = self._waiting[META_GROUP][0].entries
@@ -258,11 +258,11 @@ class ApplyQueue:
             changed = self._meta.apply(entries)
         except ResourceExhausted as problem:
             raise EngineRefused from problem
-        self._have_applied(self._replicas[META_GROUP], len(entries))
+        self._remove_applied(self._replicas[META_GROUP], len(entries))
         if changed:
             self._on_map()
 
-    def _have_applied(self, replica: Replica, count: int) -> None:
+    def _remove_applied(self, replica: Replica, count: int) -> None:
         """Removes the replica's first `count` entries, which were just applied, from the queue."""
         bundles = self._waiting[replica.group]
         bundle = bundles.popleft()
@@ -273,7 +273,7 @@ class ApplyQueue:
             self._bytes += bundles[0].size
         if not bundles:
             del self._waiting[replica.group]
-        self._applied(replica, last)
+        self._on_applied(replica, last)
 
 
 class EngineRefused(Exception):

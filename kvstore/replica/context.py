@@ -1,6 +1,6 @@
 """The context that all parts of a host share: replicas, stores and common helpers.
 
-- `Participation` tracks whether the host is running. An exception in its `with` block stops it.
+- `HostGuard` tracks whether the host is running. An exception in its `with` block stops it.
 - `Scheduler` tracks which replicas have work, and schedules the host's main loop to do it.
 - `PeerOutbox` batches the node's messages to its peers.
 """
@@ -22,14 +22,14 @@ from kvstore.errors import ResourceExhausted
 from kvstore.replica.admission import Admission
 from kvstore.replica.log.log_pipeline import AppendLog
 from kvstore.replica.replica import Replica
-from kvstore.replica.space import SpaceWatch
-from kvstore.replica.traces import Traces
+from kvstore.replica.space import SpaceMonitor
+from kvstore.replica.traces import RequestTracer
 from kvstore.storage.apply.applier import RoundWork
-from kvstore.storage.apply.meta_machine import MetaMachine
+from kvstore.storage.apply.meta_machine import MetaStateMachine
 from kvstore.storage.engine.engine import Engine
 from kvstore.system.environment import GroupMessage, PeerMessage, Transport, Worker
 
-LEAVING_TICKS: Final = 10
+EXIT_DELAY_TICKS: Final = 10
 """The delay between `fail_after_delay` and the exit, so that the last messages reach the peers and
 operators can query the reason.
 """
@@ -44,7 +44,7 @@ class Stores:
     engine: Engine
     flush_worker: Worker
     apply_round: Callable[[RoundWork], list[list[bytes]]]
-    meta: MetaMachine
+    meta: MetaStateMachine
     snapshot_chunk_bytes: int
     snapshot_bytes_per_tick: int = 1 << 40
     """The rate limit for all snapshots that this node sends, taken together."""
@@ -66,7 +66,7 @@ class HostHooks:
     """The clock for leader leases (cluster/raft/lease.py); None if leases are off."""
 
 
-class Participation:
+class HostGuard:
     """Tracks whether the host is running. A stopped host never resumes: the node must restart.
 
     All work on the host runs in a `with` block of this object. An exception there stops the node.
@@ -78,8 +78,8 @@ class Participation:
         """On a failure, `on_stop` is called first, and then `on_failure`, once."""
         self._on_stop = on_stop
         self._on_failure = on_failure
-        self._leaving: tuple[int, BaseException] | None = None
-        self.is_over = False
+        self._delayed_failure: tuple[int, BaseException] | None = None
+        self.is_stopped = False
 
     def __enter__(self) -> None:
         pass
@@ -97,62 +97,62 @@ class Participation:
 
     def stop(self) -> None:
         """Stops the host. Work in progress ends as if the node had crashed."""
-        self.is_over = True
+        self.is_stopped = True
         self._on_stop()
 
     def fail(self, problem: BaseException) -> None:
         """Stops the host and reports `problem`, unless the host has already stopped."""
-        if not self.is_over:
+        if not self.is_stopped:
             self.stop()
             self._on_failure(problem)
 
-    def leave(self, problem: BaseException) -> None:
+    def fail_after_delay(self, problem: BaseException) -> None:
         """Stops the host at once because its data must not be used.
 
-        Reports `problem` LEAVING_TICKS later, so that the last messages still go out.
+        Reports `problem` EXIT_DELAY_TICKS later, so that the last messages still go out.
         """
-        if not self.is_over:
+        if not self.is_stopped:
             self.stop()
-            self._leaving = (LEAVING_TICKS, problem)
+            self._delayed_failure = (EXIT_DELAY_TICKS, problem)
 
     def tick(self) -> None:
         """Counts down the delay of `fail_after_delay`, and reports the failure when it is over."""
-        if self._leaving is None:
+        if self._delayed_failure is None:
             return
-        ticks, problem = self._leaving
+        ticks, problem = self._delayed_failure
         if ticks > 1:
-            self._leaving = (ticks - 1, problem)
+            self._delayed_failure = (ticks - 1, problem)
         else:
-            self._leaving = None
+            self._delayed_failure = None
             self._on_failure(problem)
 
 
-class EngineSteps:
+class EngineRetries:
     """Runs callbacks that write to the engine, and retries them while it is full or stalled.
 
     Any other failure of a callback stops the node.
     """
 
-    def __init__(self, stores: Stores, participation: Participation) -> None:
+    def __init__(self, stores: Stores, guard: HostGuard) -> None:
         self._stores = stores
-        self._participation = participation
+        self._guard = guard
         self._refused: list[Callable[[], None]] = []
 
     def tick(self) -> None:
         """Retries the writes that the engine refused because it was full or stalled."""
         refused, self._refused = self._refused, []
-        for step in refused:
-            self.take(step)
+        for action in refused:
+            self.run_or_defer(action)
 
-    def take(self, step: Callable[[], None]) -> None:
-        """Runs `step` now, or on a later tick if the engine refuses it."""
-        if self._participation.is_over:
+    def run_or_defer(self, action: Callable[[], None]) -> None:
+        """Runs `action` now, or on a later tick if the engine refuses it."""
+        if self._guard.is_stopped:
             return
-        with self._participation:
+        with self._guard:
             try:
-                step()
+                action()
             except ResourceExhausted:
-                self._refused.append(step)
+                self._refused.append(action)
 
     def flush(self, then: Callable[[], None]) -> None:
         """Flushes the engine, and afterwards runs the callback `then`."""
@@ -161,9 +161,9 @@ class EngineSteps:
             if isinstance(outcome, ResourceExhausted):
                 self._refused.append(partial(self.flush, then))
             elif isinstance(outcome, BaseException):
-                self._participation.fail(outcome)
+                self._guard.fail(outcome)
             else:
-                self.take(then)
+                self.run_or_defer(then)
 
         self._stores.flush_worker.submit(self._stores.engine.flush, flushed)
 
@@ -182,12 +182,12 @@ class Scheduler:
     def __init__(
         self,
         replicas: dict[GroupId, Replica],
-        participation: Participation,
+        guard: HostGuard,
         call_soon: Callable[[Callable[[], None]], object],
         run_round: Callable[[], None],
     ) -> None:
         self._replicas = replicas
-        self._participation = participation
+        self._guard = guard
         self._call_soon = call_soon
         self._run_round = run_round
         self._is_scheduled = False
@@ -196,7 +196,7 @@ class Scheduler:
         self.awake: Final[dict[GroupId, Replica]] = {}
         """The replicas that get ticks, because their groups are not quiescent."""
 
-    def touch(self, replica: Replica) -> None:
+    def mark_dirty(self, replica: Replica) -> None:
         """Marks `replica` as having work, and schedules an iteration of the host's main loop."""
         self._dirty[replica.group] = replica
         if not self._is_scheduled:
@@ -204,16 +204,16 @@ class Scheduler:
 
     def schedule(self) -> None:
         """Schedules an iteration of the host's main loop, for work that belongs to no group."""
-        if not self._is_scheduled and not self._participation.is_over:
+        if not self._is_scheduled and not self._guard.is_stopped:
             self._is_scheduled = True
             self._call_soon(self._run)
 
     @property
-    def is_due(self) -> bool:
+    def is_scheduled(self) -> bool:
         """Whether the next iteration of the host's main loop is already scheduled."""
         return self._is_scheduled
 
-    def take(self) -> dict[GroupId, Replica]:
+    def take_dirty(self) -> dict[GroupId, Replica]:
         """Returns and clears the set of replicas that have pending work.
 
         A later `mark_dirty` applies to the next iteration of the host's main loop.
@@ -228,11 +228,11 @@ class Scheduler:
 
     def _run(self) -> None:
         self._is_scheduled = False
-        if not self._participation.is_over:
-            with self._participation:
+        if not self._guard.is_stopped:
+            with self._guard:
                 self._run_round()
 
-    def on_met(self, peer: ReplicaId) -> None:
+    def on_peer_connected(self, peer: ReplicaId) -> None:
         """Wakes the groups that this node leads and shares with `peer`, which has just connected.
 
         After a restart or a network partition, the peer may not know the leaders of the quiescent
@@ -243,7 +243,7 @@ class Scheduler:
                 replica.core.wake()
                 self.awake[replica.group] = replica
 
-    def on_silent(self, peer: ReplicaId, silent_ticks: int) -> None:
+    def on_peer_silent(self, peer: ReplicaId, silent_ticks: int) -> None:
         """Wakes all groups shared with `peer`, which has fallen silent and may be down."""
         for replica in self._replicas.values():
             if replica.member_of(peer) is not None:
@@ -259,7 +259,7 @@ class Scheduler:
         for group, replica in list(self.awake.items()):
             replica.core.tick(now_us)
             if replica.core.has_ready:
-                self.touch(replica)
+                self.mark_dirty(replica)
             elif replica.core.is_quiet:
                 del self.awake[group]
 
@@ -272,7 +272,7 @@ class PeerOutbox:
         self._contacts = contacts
         self._scheduler = scheduler
         self._outgoing: dict[ReplicaId, list[GroupMessage]] = {}
-        self._spoke_to: set[ReplicaId] = set()
+        self._sent_to: set[ReplicaId] = set()
         self.messages_sent = 0
         """The number of messages sent, excluding keep-alives."""
 
@@ -288,7 +288,7 @@ class PeerOutbox:
         else:
             outgoing.append((group, message))
 
-    def say(self, group: GroupId, message: PeerMessage) -> None:
+    def post(self, group: GroupId, message: PeerMessage) -> None:
         """Queues a message for a peer, and wakes the host's main loop to send it."""
         self.add(group, message)
         self._scheduler.schedule()
@@ -299,7 +299,7 @@ class PeerOutbox:
         In that case the response goes out together with them.
         """
         self.add(group, message)
-        if not self._scheduler.is_due:
+        if not self._scheduler.is_scheduled:
             self.send()
 
     def send(self) -> None:
@@ -308,26 +308,26 @@ class PeerOutbox:
             return
         outgoing, self._outgoing = self._outgoing, {}
         for peer, messages in outgoing.items():
-            if not self._contacts.takes_entries(peer):
+            if not self._contacts.accepts_entries(peer):
                 # The peer would only throw entries away.
                 messages = [each for each in messages if not has_payload(each[1])]  # noqa: PLW2901
                 if not messages:
                     continue
             self.messages_sent += len(messages)
-            self._spoke_to.add(peer)
+            self._sent_to.add(peer)
             self._transport.send(peer, messages)
 
-    def greet(self, me: ReplicaId) -> None:
+    def send_keep_alives(self, me: ReplicaId) -> None:
         """Sends a keep-alive to each peer that this node monitors or is monitored by, unless that
         peer was sent a message since the last call."""
         for peer in self._contacts.peers:
-            if peer not in self._spoke_to:
+            if peer not in self._sent_to:
                 self._transport.send(peer, ())
         for peer in self._contacts.observers:
-            if peer not in self._spoke_to:
+            if peer not in self._sent_to:
                 reply = KeepAliveReply(member_of(me, 0), member_of(peer, 0))
                 self._transport.send(peer, [(META_GROUP, reply)])
-        self._spoke_to.clear()
+        self._sent_to.clear()
 
 
 def has_payload(message: PeerMessage) -> bool:
@@ -336,21 +336,21 @@ def has_payload(message: PeerMessage) -> bool:
 
 
 @dataclass(slots=True)
-class Shared:
+class HostContext:
     """The state and helpers that all parts of a host share. Only the host adds replicas."""
 
     me: ReplicaId
     """The id of this node's replicas."""
     config: RaftConfig
     stores: Stores
-    space: SpaceWatch
+    space: SpaceMonitor
     contacts: PeerContacts
     monotonic_s: Callable[[], float]
     on_map: Callable[[], None]
     replicas: dict[GroupId, Replica]
-    participation: Participation
+    guard: HostGuard
     scheduler: Scheduler
     outbox: PeerOutbox
     admission: Admission
-    traces: Traces | None = None
+    traces: RequestTracer | None = None
     """None if tracing is off."""

@@ -26,23 +26,23 @@ from kvstore.codec.command import (
     decode_command,
     encode_command,
     is_timed,
-    looks_at_keys,
+    reads_keys,
     with_clock,
 )
-from kvstore.codec.record import HEADER_BYTES, is_over, record_expiry_ms, with_time_left
+from kvstore.codec.record import HEADER_BYTES, is_expired, record_expiry_ms, with_time_left
 from kvstore.codec.steps import keys_of
-from kvstore.replica.context import Shared
-from kvstore.replica.part import Part
+from kvstore.replica.context import HostContext
+from kvstore.replica.part import HostPart
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest
 from kvstore.replica.reservations import Reservations
 from kvstore.replica.space import Space
-from kvstore.storage.state.expiry import living_records
+from kvstore.storage.state.expiry import unexpired_records
 
-Due = tuple[bytes, int]
+KeyExpiry = tuple[bytes, int]
 """A key and its expiry time."""
 
-ENDED_PER_TICK_MAX: Final = 256
+EXPIRED_PER_TICK_MAX: Final = 256
 """The number of keys that a node expires per tick. Partitions take turns, each with one expiry
 entry in flight, so client requests are served no matter how many keys expire at once."""
 
@@ -55,34 +55,34 @@ _LATE_MAX: Final = 15
 CLOCK_BEHIND_MS_MAX: Final = 5000
 """How far the time in the Raft log may lag behind the leader's clock while any key has a TTL."""
 
-_LOOKED_UP_AT_ONCE: Final = 64
+_KEYS_PER_READ: Final = 64
 """Records per engine read; kept small because records may be large."""
 
 _EXPIRY: Final = Struct("<Q")
 
 
 @dataclass(slots=True)
-class _Reign:
+class _TermExpiries:
     """A partition's clock and proposed expiries during one term in which this node leads it."""
 
     term: Term
     clock_ms: int
     """The partition's clock when the node's clock was at `since_ms`."""
     since_ms: int
-    places: dict[Due, Index] = field(default_factory=dict)
+    proposed_at: dict[KeyExpiry, Index] = field(default_factory=dict)
     """The log index of each proposed expiry that is not yet applied, to avoid proposing
     it twice."""
-    entries: deque[tuple[Index, Sequence[Due]]] = field(default_factory=deque)
+    entries: deque[tuple[Index, Sequence[KeyExpiry]]] = field(default_factory=deque)
     """The contents of `proposed_at`, grouped by entry, in log order."""
     last_of_tick: Index = Index(0)
     """The index of the last entry that `tick` proposed."""
 
 
-class KeyExpirer(Part):
+class KeyExpirer(HostPart):
     """Advances the clocks of the partitions led here, and proposes the expiry of their keys."""
 
     def __init__(
-        self, shared: Shared, reservations: Reservations, keeps_up: Callable[[], bool]
+        self, shared: HostContext, reservations: Reservations, keeps_up: Callable[[], bool]
     ) -> None:
         """`keeps_up` returns whether the log and the engine can take more writes."""
         self._keeps_up = keeps_up
@@ -92,51 +92,57 @@ class KeyExpirer(Part):
         self._monotonic_s = shared.monotonic_s
         self._scheduler = shared.scheduler
         self._admission = shared.admission
-        self._reigns: dict[GroupId, _Reign] = {}
+        self._leader_terms: dict[GroupId, _TermExpiries] = {}
         self._late_ms = 0
         """How long the most overdue key of the last tick had waited for removal."""
         self._may_propose = True
         self._turn = 0
         """The position of the replica that goes first in the next tick, modulo their number."""
 
-    def _reign(self, replica: Replica) -> _Reign:
+    def _leader_term(self, replica: Replica) -> _TermExpiries:
         """Returns the expiry state of the leader `replica` for its current Raft term, with the
         partition's clock advanced to now."""
-        stands_at_ms = 0 if replica.state is None else replica.state.clock_ms
+        applied_clock_ms = 0 if replica.state is None else replica.state.clock_ms
         now_ms, term = int(self._monotonic_s() * 1000), replica.core.term
-        reign = self._reigns.get(replica.group)
-        if reign is None or reign.term != term:
-            reign = self._reigns[replica.group] = _Reign(term, stands_at_ms, now_ms)
+        leader_term = self._leader_terms.get(replica.group)
+        if leader_term is None or leader_term.term != term:
+            leader_term = self._leader_terms[replica.group] = _TermExpiries(
+                term, applied_clock_ms, now_ms
+            )
         # The replica may since have applied a later time that an earlier leader logged.
-        reign.clock_ms = max(stands_at_ms, reign.clock_ms + now_ms - reign.since_ms)
-        reign.since_ms = now_ms
-        return reign
+        leader_term.clock_ms = max(
+            applied_clock_ms, leader_term.clock_ms + now_ms - leader_term.since_ms
+        )
+        leader_term.since_ms = now_ms
+        return leader_term
 
     def clock_ms(self, replica: Replica) -> int:
         """Returns the time by which the partition measures TTLs. `replica` must be the leader."""
-        return self._reign(replica).clock_ms
+        return self._leader_term(replica).clock_ms
 
-    def _end(self, replica: Replica, due: Sequence[Due], clock_ms: int) -> Index:
+    def _propose_expiry(self, replica: Replica, due: Sequence[KeyExpiry], clock_ms: int) -> Index:
         """Proposes the expiry of the keys in `due`, except where it is already proposed.
 
         Returns the log index by which all these keys are removed. If `due` is empty, the entry only
         advances the partition's clock to `clock_ms`. Raises ProposalRefused.
         """
-        core, reign = replica.core, self._reign(replica)
-        places, entries = reign.places, reign.entries
+        core, leader_term = replica.core, self._leader_term(replica)
+        proposed_at, entries = leader_term.proposed_at, leader_term.entries
         while entries and entries[0][0] <= core.applied:
-            applied, ended = entries.popleft()
-            for each in ended:
-                if places.get(each) == applied:
-                    del places[each]
-        held: Container[bytes] = ()
+            applied, expired = entries.popleft()
+            for each in expired:
+                if proposed_at.get(each) == applied:
+                    del proposed_at[each]
+        locked: Container[bytes] = ()
         if replica.state is not None:
-            held = replica.state.intents
-            self._reservations.note_expiries(replica.state, [key for key, _ in due])
+            locked = replica.state.intents
+            self._reservations.reserve_for_expiry(replica.state, [key for key, _ in due])
         # An entry in flight does not expire a locked key, and the lock may be released right after.
-        fresh = [each for each in dict.fromkeys(due) if each not in places or each[0] in held]
+        fresh = [
+            each for each in dict.fromkeys(due) if each not in proposed_at or each[0] in locked
+        ]
         if due and not fresh:
-            return max([places[each] for each in due])
+            return max([proposed_at[each] for each in due])
         command = encode_command(
             bytes([OperationKind.EXPIRE]) * len(fresh),
             [key for key, _ in fresh],
@@ -144,18 +150,18 @@ class KeyExpirer(Part):
             timed=True,
         )
         index = core.propose(with_clock(command, clock_ms))
-        places.update(dict.fromkeys(fresh, index))
+        proposed_at.update(dict.fromkeys(fresh, index))
         entries.append((index, fresh))
-        self._scheduler.touch(replica)
+        self._scheduler.mark_dirty(replica)
         return index
 
     def drop(self, group: GroupId) -> None:
         """Forgets `group`, whose replica has closed."""
-        self._reigns.pop(group, None)
+        self._leader_terms.pop(group, None)
 
     # Client requests
 
-    def prepared(self, replica: Replica, command: bytes) -> bytes:
+    def prepare_command(self, replica: Replica, command: bytes) -> bytes:
         """Returns `command` ready to be proposed: stamped with the partition's clock if it needs
         the time.
 
@@ -163,30 +169,34 @@ class KeyExpirer(Part):
         ProposalRefused.
         """
         state = replica.state
-        if state is not None and not state.expiries.is_empty and looks_at_keys(command):
-            self._end_before(replica, command)
-        return with_clock(command, self._reign(replica).clock_ms) if is_timed(command) else command
+        if state is not None and not state.expiries.is_empty and reads_keys(command):
+            self._expire_before(replica, command)
+        return (
+            with_clock(command, self._leader_term(replica).clock_ms)
+            if is_timed(command)
+            else command
+        )
 
-    def _end_before(self, replica: Replica, command: bytes) -> None:
+    def _expire_before(self, replica: Replica, command: bytes) -> None:
         state = replica.state
         if state is None:
             return
         if state.term != replica.core.term:
             # Earlier leaders may have committed later times, at which more keys have expired.
             raise ProposalRefused("the leader has not yet applied an entry of its own term")
-        clock_ms = self._reign(replica).clock_ms
+        clock_ms = self._leader_term(replica).clock_ms
         if not state.expiries.may_be_due(clock_ms):
             return
         keys = keys_of(decode_command(command))
-        due: list[Due] = []
-        for start in range(0, len(keys), _LOOKED_UP_AT_ONCE):
-            some = keys[start : start + _LOOKED_UP_AT_ONCE]
+        due: list[KeyExpiry] = []
+        for start in range(0, len(keys), _KEYS_PER_READ):
+            batch = keys[start : start + _KEYS_PER_READ]
             # Include locked keys: an entry in flight may release their intent before this command.
-            due += _due(some, state.get_many(some), clock_ms, ())
+            due += _expired_keys(batch, state.get_many(batch), clock_ms, ())
         if due:
-            self._end(replica, due, clock_ms)
+            self._propose_expiry(replica, due, clock_ms)
 
-    def over_ms(self, replica: Replica) -> int:
+    def expiry_clock_ms(self, replica: Replica) -> int:
         """Returns the partition's clock, against which reads check TTLs.
 
         Returns 0 if no key has expired, so that reads can skip the check.
@@ -194,14 +204,16 @@ class KeyExpirer(Part):
         state = replica.state
         if state is None or state.expiries.is_empty:
             return 0
-        clock_ms = self._reign(replica).clock_ms if replica.is_leader else state.clock_ms
+        clock_ms = self._leader_term(replica).clock_ms if replica.is_leader else state.clock_ms
         return clock_ms if state.expiries.may_be_due(clock_ms) else 0
 
-    def left(self, replica: Replica, records: Sequence[bytes | None]) -> list[bytes | None]:
+    def remaining_ttls(
+        self, replica: Replica, records: Sequence[bytes | None]
+    ) -> list[bytes | None]:
         """Returns the headers of `records`, each with its expiry time replaced by the remaining
         TTL."""
         if replica.is_leader:
-            clock_ms = self._reign(replica).clock_ms
+            clock_ms = self._leader_term(replica).clock_ms
         else:
             clock_ms = 0 if replica.state is None else replica.state.clock_ms
         return [
@@ -209,12 +221,12 @@ class KeyExpirer(Part):
             for each in records
         ]
 
-    def living(
+    def filter_expired(
         self,
         replica: Replica,
         request: ReadRequest,
         records: list[bytes | None],
-        over_ms: int,
+        expiry_clock_ms: int,
     ) -> list[bytes | None] | None:
         """Returns the `records` that `request` has read, with None for each that has expired by the
         partition time `expiry_clock_ms`.
@@ -223,18 +235,18 @@ class KeyExpirer(Part):
         instead. The request then waits until that entry is applied, and reads again.
         """
         state = replica.state
-        held: Container[bytes] = () if state is None else state.intents
-        due = _due(request.keys, records, over_ms, held)
+        locked: Container[bytes] = () if state is None else state.intents
+        due = _expired_keys(request.keys, records, expiry_clock_ms, locked)
         if not due:
             return records
         may_propose = self._may_propose and not replica.snapshot_pauses
         if replica.is_leader and may_propose and self._admission.may_commit(replica):
             with contextlib.suppress(ProposalRefused):
-                replica.wait_for(self._end(replica, due, over_ms), request)
+                replica.defer_read(self._propose_expiry(replica, due, expiry_clock_ms), request)
                 return None
         # The expiry cannot be logged now, but the time already in the log is still valid.
         clock_ms = 0 if state is None else state.clock_ms
-        return living_records(request.keys, records, clock_ms, held)
+        return unexpired_records(request.keys, records, clock_ms, locked)
 
     # Background expiry
 
@@ -243,36 +255,36 @@ class KeyExpirer(Part):
         may_propose = self._may_propose = self._keeps_up() and self._space.space is not Space.NONE
         replicas = list(self._replicas.values())
         first = self._turn % max(1, len(replicas))
-        room = ENDED_PER_TICK_MAX * (1 + min(self._late_ms // LATE_MS, _LATE_MAX))
+        budget = EXPIRED_PER_TICK_MAX * (1 + min(self._late_ms // LATE_MS, _LATE_MAX))
         self._late_ms = 0
-        for place, replica in enumerate(replicas[first:] + replicas[:first], first):
+        for position, replica in enumerate(replicas[first:] + replicas[:first], first):
             state = replica.state
             if state is None or state.expiries.is_empty or not replica.is_leader:
                 continue
-            reign = self._reign(replica)
-            clock_ms = reign.clock_ms
-            is_ending = reign.last_of_tick > replica.core.applied
-            if is_ending or replica.is_paused or replica.snapshot_pauses:
+            leader_term = self._leader_term(replica)
+            clock_ms = leader_term.clock_ms
+            is_expiring = leader_term.last_of_tick > replica.core.applied
+            if is_expiring or replica.is_paused or replica.snapshot_pauses:
                 continue
             if not may_propose or not self._admission.may_commit(replica):
                 continue
-            due = state.expiries.due(clock_ms, room) if room else []
+            due = state.expiries.due(clock_ms, budget) if budget else []
             is_behind = clock_ms - state.clock_ms >= CLOCK_BEHIND_MS_MAX
             # If other partitions have used up the budget, logging the time still hides expired keys
             # from readers.
-            if due or is_behind or (not room and state.expiries.may_be_due(clock_ms)):
+            if due or is_behind or (not budget and state.expiries.may_be_due(clock_ms)):
                 with contextlib.suppress(ProposalRefused):
-                    reign.last_of_tick = self._end(replica, due, clock_ms)
+                    leader_term.last_of_tick = self._propose_expiry(replica, due, clock_ms)
             if due:
                 self._late_ms = max(self._late_ms, clock_ms - due[0][1])
-            if due and len(due) == room:
-                self._turn = place + 1
-            room -= len(due)
+            if due and len(due) == budget:
+                self._turn = position + 1
+            budget -= len(due)
 
 
-def _due(
-    keys: Sequence[bytes], records: Sequence[bytes | None], clock_ms: int, held: Container[bytes]
-) -> list[Due]:
+def _expired_keys(
+    keys: Sequence[bytes], records: Sequence[bytes | None], clock_ms: int, locked: Container[bytes]
+) -> list[KeyExpiry]:
     """Returns the keys whose records have expired at `clock_ms`, each with its expiry time.
 
     Skips keys that a transaction has locked (`locked`). `records` may be shorter than `keys`.
@@ -280,5 +292,5 @@ def _due(
     return [
         (keys[at], record_expiry_ms(record))
         for at, record in enumerate(records)
-        if record is not None and is_over(record, clock_ms) and keys[at] not in held
+        if record is not None and is_expired(record, clock_ms) and keys[at] not in locked
     ]

@@ -38,27 +38,27 @@ from kvstore.codec.peer.host_messages import (
     ReadIndexResponse,
     ScrubHash,
     ScrubReply,
-    StateAck,
-    StateChunk,
+    SnapshotAck,
+    SnapshotChunk,
     TracedEntry,
     UnfitToLead,
 )
 from kvstore.replica.admission import STOPPED, Admission, AdmissionLimits
 from kvstore.replica.context import (
+    HostContext,
+    HostGuard,
     HostHooks,
-    Participation,
     PeerOutbox,
     Scheduler,
-    Shared,
     Stores,
     has_payload,
 )
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import LevelRead, ReadRequest, SnapshotRead, WriteRequest
+from kvstore.replica.requests import FollowerRead, ReadRequest, SnapshotRead, WriteRequest
 from kvstore.replica.rounds import Rounds
 from kvstore.replica.scrub.scrubber import ScrubPolicy
-from kvstore.replica.space import Space, SpaceWatch
-from kvstore.replica.traces import Traces
+from kvstore.replica.space import Space, SpaceMonitor
+from kvstore.replica.traces import RequestTracer
 from kvstore.replica.watch.history import HistoryLimits
 from kvstore.security.access import AccessChange
 from kvstore.security.access_format import encode_access_change
@@ -82,10 +82,10 @@ class Host:
         random: Random,
         scrub: ScrubPolicy,
         contacts: PeerContacts,
-        space: SpaceWatch,
+        space: SpaceMonitor,
         hooks: HostHooks,
         history: HistoryLimits | None = None,
-        traces: Traces | None = None,
+        traces: RequestTracer | None = None,
     ) -> None:
         history = history or HistoryLimits()
         self.keeps_history: Final = history.age_ms > 0
@@ -101,11 +101,11 @@ class Host:
         """None if tracing is off."""
         self.replicas: Final[dict[GroupId, Replica]] = {}
         self.admission: Final = Admission(me, contacts, limits, config)
-        self.guard: Final = Participation(self._close, hooks.on_failure)
+        self.guard: Final = HostGuard(self._close, hooks.on_failure)
         """A context manager for outside code that works on the host. An exception stops
         the node."""
         self._lease_us = hooks.lease_us
-        shared = self._share(transport, stores, hooks)
+        shared = self._build_context(transport, stores, hooks)
         self._scheduler, self._outbox = shared.scheduler, shared.outbox
         rounds = Rounds(shared, random, scrub, history, hooks, self.read, self.propose)
         self._rounds, self._proposer = rounds, rounds.proposer
@@ -123,10 +123,10 @@ class Host:
         self.receiver: Final = rounds.receiver
         self.installer: Final = rounds.installer
 
-    def _share(self, transport: Transport, stores: Stores, hooks: HostHooks) -> Shared:
+    def _build_context(self, transport: Transport, stores: Stores, hooks: HostHooks) -> HostContext:
         """Builds the state and helpers that all parts of this host share."""
         scheduler = Scheduler(self.replicas, self.guard, hooks.call_soon, self._run_round)
-        return Shared(
+        return HostContext(
             me=self.admission.me,
             config=self.config,
             stores=stores,
@@ -135,7 +135,7 @@ class Host:
             monotonic_s=hooks.monotonic_s,
             on_map=hooks.on_map,
             replicas=self.replicas,
-            participation=self.guard,
+            guard=self.guard,
             scheduler=scheduler,
             outbox=PeerOutbox(transport, self.contacts, scheduler),
             admission=self.admission,
@@ -170,7 +170,7 @@ class Host:
             # The node crashed during a snapshot install, before the log's bounds were persisted.
             self.pipeline.add_bounds([(replica.group, replica.log.bounds)], lambda: None)
             self.pipeline.flush()
-        self._scheduler.touch(replica)
+        self._scheduler.mark_dirty(replica)
 
     def remove_replica(self, replica: Replica) -> None:
         """Closes `replica` after this node has left its group, and answers its waiting requests.
@@ -192,66 +192,68 @@ class Host:
         """
         if self.is_stopped:
             return
-        self.contacts.heard(sender)
+        self.contacts.record_contact(sender)
         # A node with a full disk drops entries and tells their leader, which resends them later.
         # Empty entries, such as a new leader's first, are always accepted.
-        is_full, is_turned_away = self.space.space is Space.NONE, False
+        is_full, has_dropped_entries = self.space.space is Space.NONE, False
         with self.guard:
             for group, message in messages:
                 # Test for the two most frequent types first, which is fastest.
                 if not isinstance(message, (AppendRequest, AppendResponse)) and isinstance(
                     message, HostMessage
                 ):
-                    self._receive_own(sender, group, message)
+                    self._receive_host_message(sender, group, message)
                     continue
                 replica = self.replicas.get(group)
                 if replica is None:
                     continue
                 if is_full and has_payload(message):
-                    is_turned_away = True
+                    has_dropped_entries = True
                     continue
                 replica.core.step(message)
                 if replica.core.has_ready or group not in self._scheduler.awake:
-                    self._scheduler.touch(replica)
-            if is_turned_away:
-                self._say_unfit(sender)
+                    self._scheduler.mark_dirty(replica)
+            if has_dropped_entries:
+                self._send_unfit(sender)
 
-    def _receive_own(self, sender: ReplicaId, group: GroupId, message: HostMessage) -> None:
+    def _receive_host_message(
+        self, sender: ReplicaId, group: GroupId, message: HostMessage
+    ) -> None:
         if isinstance(message, (LeadershipRequest, LeadershipResponse)):
             self._rounds.checks.receive(message)
             return
         if isinstance(message, TracedEntry):
             if self.traces is not None:
-                self.traces.on_told(group, message)
+                self.traces.on_traced_entry(group, message)
             return
         replica = self.replicas.get(group)
         if replica is not None and replica.me != message.to:
             return  # addressed to an earlier or later member epoch of this node
-        if isinstance(message, StateChunk):
+        if isinstance(message, SnapshotChunk):
             self.receiver.on_chunk(group, message)
-        elif isinstance(message, StateAck):
+        elif isinstance(message, SnapshotAck):
             self.sender.on_ack(group, message)
         elif isinstance(message, (ScrubHash, ScrubReply)):
             self.scrubber.receive(group, message)
         elif isinstance(message, (ReadIndexRequest, ReadIndexResponse)):
             self.follower_reads.receive(group, message)
         elif isinstance(message, KeepAliveReply):
-            self.contacts.only_replies(sender)
+            self.contacts.remove_observer(sender)
         else:
-            self.contacts.says_unfit(
+            self.contacts.record_unfit(
                 sender,
-                takes_entries=message.takes_entries,
+                accepts_entries=message.accepts_entries,
                 for_ticks=self.config.election_ticks_max,
             )
 
-    def meet(self, peer: ReplicaId) -> None:
+    def on_peer_connected(self, peer: ReplicaId) -> None:
         """Reacts to a new connection from `peer`, which has restarted or was unreachable.
 
         Fails the snapshot transfers to it, and wakes the idle groups that it must hear from.
         """
         with self.guard:
             self.sender.forget_peer(peer)
-            self._scheduler.on_met(peer)
+            self._scheduler.on_peer_connected(peer)
 
     def write(self, group: GroupId, request: WriteRequest, expires_in_ticks: int) -> None:
         """Queues a validated write, which is answered within `expires_in_ticks`."""
@@ -259,16 +261,16 @@ class Host:
 
     def read(self, group: GroupId, request: ReadRequest, expires_in_ticks: int) -> None:
         """Queues a linearizable read, which is answered within `expires_in_ticks`."""
-        if not request.goes_on:
+        if not request.continues_scan:
             self._proposer.read(group, request, expires_in_ticks)
             return
         if not self.is_stopped and request.scan is not None:
             with self.guard:
-                request.settle(self.scan_views.answer(group, request.scan))
+                request.settle(self.scan_views.serve(group, request.scan))
         if not request.is_settled:
             request.settle(STOPPED)
 
-    def read_anywhere(self, group: GroupId, request: LevelRead, expires_in_ticks: int) -> None:
+    def read_anywhere(self, group: GroupId, request: FollowerRead, expires_in_ticks: int) -> None:
         """Serves a session or stale read, at once or within a few ticks."""
         with self.guard:
             self.follower_reads.read(group, request, expires_in_ticks)
@@ -278,7 +280,7 @@ class Host:
     def read_snapshot(self, group: GroupId, request: SnapshotRead) -> None:
         """Immediately serves a read from a cluster-wide snapshot."""
         with self.guard:
-            request.settle(self.cluster_snapshots.answer(group, request))
+            request.settle(self.cluster_snapshots.read(group, request))
         if not request.is_settled:
             request.settle(STOPPED)
 
@@ -296,10 +298,10 @@ class Host:
             return
         with self.guard:
             for peer in self.contacts.tick():
-                self._scheduler.on_silent(peer, self.contacts.silent_ticks(peer))
+                self._scheduler.on_peer_silent(peer, self.contacts.silent_ticks(peer))
             self._scheduler.tick(None if self._lease_us is None else self._lease_us())
             if self.ticks % self.config.heartbeat_ticks == 0:
-                self._outbox.greet(self.admission.me)
+                self._outbox.send_keep_alives(self.admission.me)
             if self._proposer.has_writes:
                 self._scheduler.schedule()
             for part in self._rounds.parts:
@@ -307,7 +309,7 @@ class Host:
 
     # Leadership and members
 
-    def transfer(self, group: GroupId, to: ReplicaId) -> None:
+    def transfer_leadership(self, group: GroupId, to: ReplicaId) -> None:
         """Starts a leadership transfer of `group` to the replica `to`.
 
         Does nothing if this node is not the leader, or is already transferring to another replica.
@@ -318,13 +320,13 @@ class Host:
             return
         with contextlib.suppress(ProposalRefused):
             replica.core.transfer_leadership(member)
-            self._scheduler.touch(replica)
+            self._scheduler.mark_dirty(replica)
 
     def step_down(self, group: GroupId) -> None:
         """Gives up the leadership of `group`."""
         replica = self.replicas[group]
         replica.core.step_down()
-        self._scheduler.touch(replica)
+        self._scheduler.mark_dirty(replica)
 
     def declare_unfit(self, *, takes_entries: bool = True) -> None:
         """Tells the neighboring nodes that this node should not lead for now.
@@ -333,11 +335,11 @@ class Host:
         and the disk is not full.
         """
         for peer in self.contacts.peers:
-            self._say_unfit(peer, takes_entries=takes_entries)
+            self._send_unfit(peer, takes_entries=takes_entries)
 
-    def _say_unfit(self, peer: ReplicaId, *, takes_entries: bool = True) -> None:
+    def _send_unfit(self, peer: ReplicaId, *, takes_entries: bool = True) -> None:
         takes_entries = takes_entries and self.space.space is not Space.NONE
-        self._outbox.say(
+        self._outbox.post(
             META_GROUP,
             UnfitToLead(member_of(self.admission.me, 0), member_of(peer, 0), takes_entries),
         )
@@ -355,7 +357,7 @@ class Host:
     def _propose_to_meta(self, command: bytes) -> None:
         replica = self.replicas[META_GROUP]
         replica.core.propose(command)
-        self._scheduler.touch(replica)
+        self._scheduler.mark_dirty(replica)
 
     def propose(self, replica: Replica, command: bytes) -> Index:
         """Proposes an internal command to a partition, and returns the index of its entry.
@@ -364,8 +366,10 @@ class Host:
         """
         if not self.admission.may_commit(replica):
             raise ProposalRefused("no majority is within reach that can store it")
-        index = replica.core.propose(with_rules(command) if self._proposer.marks_rules else command)
-        self._scheduler.touch(replica)
+        index = replica.core.propose(
+            with_rules(command) if self._proposer.tags_rules_version else command
+        )
+        self._scheduler.mark_dirty(replica)
         return index
 
     def clock_ms(self, replica: Replica) -> int:
@@ -378,21 +382,21 @@ class Host:
         try:
             replica.core.propose_membership(change)
         finally:
-            self._scheduler.touch(replica)  # refused or not, a quiet group was woken
+            self._scheduler.mark_dirty(replica)  # refused or not, a quiet group was woken
 
-    def hasten_election(self, group: GroupId) -> None:
+    def expedite_election(self, group: GroupId) -> None:
         """Skips the election timeout: this node campaigns in `group` at the next tick, provided
         that the other voters would vote for it."""
         replica = self.replicas[group]
         replica.core.wake(self.config.election_ticks_max)
-        self._scheduler.touch(replica)
+        self._scheduler.mark_dirty(replica)
 
     # Stopping
 
     @property
     def is_stopped(self) -> bool:
         """Whether the host has stopped."""
-        return self.guard.is_over
+        return self.guard.is_stopped
 
     def stop(self) -> None:
         """Stops the host. Work in progress ends as if the node had crashed."""

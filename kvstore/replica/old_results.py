@@ -13,8 +13,8 @@ from typing import Final
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import GroupId, Index
 from kvstore.codec.command import OPERATIONS, OperationKind, encode_command
-from kvstore.replica.context import Shared
-from kvstore.replica.part import Part
+from kvstore.replica.context import HostContext
+from kvstore.replica.part import HostPart
 from kvstore.replica.replica import Replica
 from kvstore.replica.space import Space
 
@@ -22,10 +22,10 @@ IDLE_S: Final = 300.0
 """Large results are dropped once their session has been idle for one to two times this long."""
 
 
-class OldResults(Part):
+class IdleResultCleaner(HostPart):
     """Checks each partition for idle large results once per IDLE_S, one partition per tick."""
 
-    def __init__(self, shared: Shared, propose: Callable[[Replica, bytes], Index]) -> None:
+    def __init__(self, shared: HostContext, propose: Callable[[Replica, bytes], Index]) -> None:
         self._propose = propose
         self._shared = shared
         self._marked_s = shared.monotonic_s()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvstore.cluster.ids import GroupId
 
 
-class Part:
+class HostPart:
     """Base class for the components of the host, the object that runs all replicas of a node.
 
     A subclass overrides the lifecycle hooks that it needs. The host calls them in the order of

@@ -11,22 +11,22 @@ from kvstore.cluster.ids import GroupId
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.command import with_rules
 from kvstore.replica.admission import STOPPED
-from kvstore.replica.context import Shared
+from kvstore.replica.context import HostContext
 from kvstore.replica.expiry import KeyExpirer
 from kvstore.replica.heavy_resolves import resolves_ahead
-from kvstore.replica.part import Part
+from kvstore.replica.part import HostPart
 from kvstore.replica.reads.leadership_checks import LeadershipChecks
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, Status, WriteRequest
 from kvstore.replica.reservations import Reservations
 
 
-class Proposer(Part):
+class Proposer(HostPart):
     """Queues writes and linearizable reads, and submits them to the Raft cores in batches."""
 
     def __init__(
         self,
-        shared: Shared,
+        shared: HostContext,
         checks: LeadershipChecks,
         expirer: KeyExpirer,
         reservations: Reservations,
@@ -36,11 +36,11 @@ class Proposer(Part):
         self._meta = shared.stores.meta
         self._admission = shared.admission
         self._scheduler = shared.scheduler
-        self._participation = shared.participation
+        self._guard = shared.guard
         self._checks = checks
         self._space = shared.space
         self._expirer = expirer
-        self._open_write_ticks = shared.config.election_ticks_max
+        self._in_doubt_ticks = shared.config.election_ticks_max
         """How long a proposed write waits for its outcome once leadership is lost."""
         # The groups with waiting writes, in order of arrival.
         self._writers: dict[GroupId, Replica] = {}
@@ -52,14 +52,14 @@ class Proposer(Part):
         return bool(self._writers)
 
     @property
-    def marks_rules(self) -> bool:
+    def tags_rules_version(self) -> bool:
         """Whether all nodes can read commands that are tagged with a version of the apply rules."""
         cluster_map = self._meta.map
         return cluster_map is not None and cluster_map.level >= VERSIONED_RULES
 
     def write(self, group: GroupId, request: WriteRequest, expires_in_ticks: int) -> None:
         """Queues a validated write, which is answered within `expires_in_ticks`."""
-        replica = self._led(group, request)
+        replica = self._leader_replica(group, request)
         if replica is None:
             return
         if not self._space.accepts(request.command):
@@ -72,12 +72,12 @@ class Proposer(Part):
 
     def read(self, group: GroupId, request: ReadRequest, expires_in_ticks: int) -> None:
         """Queues a linearizable read, which is answered within `expires_in_ticks`."""
-        replica = self._led(group, request)
+        replica = self._leader_replica(group, request)
         if replica is None:
             return
         self._admission.expire_in(request, expires_in_ticks)
         replica.waiting_reads.append(request)
-        self._scheduler.touch(replica)
+        self._scheduler.mark_dirty(replica)
 
     def refuse_writes(self) -> None:
         """Refuses all writes that are not yet proposed, for lack of disk space."""
@@ -100,33 +100,33 @@ class Proposer(Part):
         for group, replica in list(self._writers.items()):
             if replica.is_paused or replica.snapshot_pauses:
                 continue
-            if not replica.core.configuration.elects(replica.me):
+            if not replica.core.configuration.is_voter(replica.me):
                 # The leader is removing itself, and would never learn the outcome of later entries.
                 continue
             if may_all_commit or self._admission.may_commit(replica):
-                replica.propose_waiting(self._prepared)
+                replica.propose_waiting(self._prepare_command)
                 if replica.core.has_ready:
-                    self._scheduler.touch(replica)
+                    self._scheduler.mark_dirty(replica)
             elif self._admission.reaches_majority(replica):
-                replica.refuse_writes(self._admission.out_of_space(replica))
+                replica.refuse_writes(self._admission.out_of_space_result(replica))
             if not replica.waiting_writes:
                 del self._writers[group]
 
-    def _prepared(self, replica: Replica, command: bytes) -> bytes:
+    def _prepare_command(self, replica: Replica, command: bytes) -> bytes:
         """Returns `command` in the form that enters the log. Raises ProposalRefused."""
         for resolves in () if replica.state is None else resolves_ahead(replica.state, command):
-            replica.core.propose(with_rules(resolves) if self.marks_rules else resolves)
-        command = self._expirer.prepared(replica, command)
-        if replica.state is None or not self.marks_rules:
+            replica.core.propose(with_rules(resolves) if self.tags_rules_version else resolves)
+        command = self._expirer.prepare_command(replica, command)
+        if replica.state is None or not self.tags_rules_version:
             return command
-        return with_rules(self._reservations.admitted(replica.state, command))
+        return with_rules(self._reservations.enforce(replica.state, command))
 
-    def ask(self, replica: Replica, now_us: int | None) -> None:
+    def request_read_index(self, replica: Replica, now_us: int | None) -> None:
         """Requests one Raft read index for all waiting reads of `replica`.
 
         `now_us` is the time on the clock for leader leases; None if leases are off.
         """
-        replica.ask_waiting_reads(self._next_context, now_us)
+        replica.request_read_index(self._next_context, now_us)
         self._next_context += 1
         self._checks.begin(replica)
 
@@ -136,23 +136,25 @@ class Proposer(Part):
         The writes that are still undecided then time out.
         """
         for request in requests:
-            self._admission.expire_in(request, self._open_write_ticks)
+            self._admission.expire_in(request, self._in_doubt_ticks)
 
-    def _led(self, group: GroupId, request: WriteRequest | ReadRequest) -> Replica | None:
+    def _leader_replica(
+        self, group: GroupId, request: WriteRequest | ReadRequest
+    ) -> Replica | None:
         """Returns the local replica of `group` if it is the leader and has capacity for `request`.
 
         Otherwise refuses the request, and returns None.
         """
         replica = self._replicas.get(group)
-        if self._participation.is_over:
+        if self._guard.is_stopped:
             request.settle(STOPPED)
             return None
         if replica is None or not replica.is_leader:
-            request.settle(self._admission.refusal(replica))
+            request.settle(self._admission.not_leader_result(replica))
             return None
-        if self._admission.is_greedy(replica):
-            said = f"{replica.requests} requests for this partition are under way: try again"
-            request.settle(SectionResult(Status.OVERLOADED, detail=said))
+        if self._admission.exceeds_share(replica):
+            detail = f"{replica.requests} requests for this partition are under way: try again"
+            request.settle(SectionResult(Status.OVERLOADED, detail=detail))
             return None
         return replica
 

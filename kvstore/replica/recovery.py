@@ -122,7 +122,7 @@ class RecoveredLogs:
 
 
 @dataclass(frozen=True, slots=True)
-class ReplicaMaker:
+class ReplicaFactory:
     """Creates this node's replicas from their persisted state."""
 
     config: RaftConfig
@@ -133,7 +133,7 @@ class ReplicaMaker:
     sessions_max: int = SESSIONS_MAX
     """The session limit per partition. It must be the same on all nodes, and never change."""
 
-    def make(self, group: GroupId, me: MemberId, voters: frozenset[MemberId]) -> Replica:
+    def create(self, group: GroupId, me: MemberId, voters: frozenset[MemberId]) -> Replica:
         """Creates this node's replica of `group`, from its persisted log and state if it has any.
 
         `me` is its member id, and `voters` are the group's initial voters. Raises CorruptionError
@@ -151,7 +151,7 @@ class ReplicaMaker:
         drop_other_generations(self.engine, group, generation.number)
         applied = position.applied_index
         installed = Bounds(generation.index, generation.term)
-        completes = log.bounds.index < applied == installed.index and not log.holds(installed)
+        completes = log.bounds.index < applied == installed.index and not log.contains(installed)
         if completes:
             # The node crashed after switching the state to a snapshot, before switching the log.
             log.install(installed)

@@ -11,14 +11,14 @@ from kvstore.cluster.raft.core import Raft
 from kvstore.cluster.raft.messages import Entry
 from kvstore.cluster.raft.ready import ReadState, Ready, Role
 from kvstore.replica.log.log_store import LogStore
-from kvstore.replica.requests import LevelRead, ReadRequest, SectionResult, Status, WriteRequest
+from kvstore.replica.requests import FollowerRead, ReadRequest, SectionResult, Status, WriteRequest
 from kvstore.storage.state.partition_state import PartitionState
 
-UNSETTLED = SectionResult(
+OUTCOME_UNKNOWN = SectionResult(
     Status.UNKNOWN, detail="leadership changed while the write was under way: it may be applied"
 )
 
-GONE = SectionResult(Status.NOT_LEADER, detail="this node has no replica of the partition")
+NO_REPLICA = SectionResult(Status.NOT_LEADER, detail="this node has no replica of the partition")
 
 
 class Replica:
@@ -61,11 +61,11 @@ class Replica:
         (reads/cluster_snapshots.py)."""
         self.waiting_writes: deque[WriteRequest] = deque()
         self.waiting_reads: list[ReadRequest] = []
-        self.level_reads: list[tuple[int, LevelRead]] = []
+        self.follower_reads: list[tuple[int, FollowerRead]] = []
         """Session and stale reads that wait for more entries, each with its deadline tick."""
         self._proposed: dict[Index, tuple[Term, WriteRequest]] = {}
-        self._asked_reads: dict[int, list[ReadRequest]] = {}
-        self._asked_count = 0
+        self._unconfirmed_reads: dict[int, list[ReadRequest]] = {}
+        self._unconfirmed_count = 0
         self.confirmed_reads: deque[tuple[Index, list[ReadRequest]]] = deque()
         """Reads that wait for their read index to be applied, sorted by that index."""
         self._was_leader_in: Term | None = None
@@ -84,7 +84,7 @@ class Replica:
     @property
     def voters(self) -> frozenset[MemberId]:
         """The group's voters, according to the local log."""
-        return self.core.configuration.electors
+        return self.core.configuration.all_voters
 
     @property
     def members(self) -> frozenset[MemberId]:
@@ -100,7 +100,7 @@ class Replica:
         """The number of proposed writes that have not been answered yet."""
         return len(self._proposed)
 
-    def place_of(self, request: WriteRequest) -> tuple[Index, Term] | None:
+    def entry_of(self, request: WriteRequest) -> tuple[Index, Term] | None:
         """Returns the index and term of a write that is proposed but unanswered; otherwise None."""
         if request.is_proposed:
             for index in reversed(self._proposed):  # it was proposed just now
@@ -112,17 +112,17 @@ class Replica:
     @property
     def requests(self) -> int:
         """The number of requests that wait for a majority."""
-        reads = len(self.waiting_reads) + self._asked_count
+        reads = len(self.waiting_reads) + self._unconfirmed_count
         return len(self.waiting_writes) + len(self._proposed) + reads
 
     @property
     def is_awaited(self) -> bool:
         """Whether committed entries must be applied without delay: a client waits for them, or this
         replica is the leader, which expires keys."""
-        is_asked = bool(self._proposed or self.confirmed_reads or self.level_reads)
-        return is_asked or self.is_watched or self.is_leader
+        has_waiters = bool(self._proposed or self.confirmed_reads or self.follower_reads)
+        return has_waiters or self.is_watched or self.is_leader
 
-    def propose_waiting(self, prepared: Callable[[Replica, bytes], bytes]) -> None:
+    def propose_waiting(self, prepare: Callable[[Replica, bytes], bytes]) -> None:
         """Proposes the waiting writes in order, until the core refuses one.
 
         `prepare` returns the final form of a command, and may raise ProposalRefused.
@@ -132,13 +132,13 @@ class Replica:
             request = waiting[0]
             if not request.is_settled:
                 try:
-                    index = self.core.propose(prepared(self, request.command))
+                    index = self.core.propose(prepare(self, request.command))
                 except ProposalRefused:
                     break
-                self._note_proposed(index, request)
+                self._record_proposed(index, request)
             waiting.popleft()
 
-    def ask_waiting_reads(self, context: int, now_us: int | None) -> None:
+    def request_read_index(self, context: int, now_us: int | None) -> None:
         """Requests one read index for all waiting reads, with `context` as the request's id.
 
         `now_us` is the current time, for leases.
@@ -151,12 +151,12 @@ class Replica:
         except ProposalRefused as refusal:
             self._refuse(reads, SectionResult(Status.OVERLOADED, detail=str(refusal)))
         else:
-            self._asked_reads[context] = reads
-            self._asked_count += len(reads)
+            self._unconfirmed_reads[context] = reads
+            self._unconfirmed_count += len(reads)
 
-    def take_confirmed(self) -> None:
+    def collect_confirmed_reads(self) -> None:
         """Moves the reads whose read index the Raft core has confirmed to `confirmed_reads`."""
-        if self._asked_reads:
+        if self._unconfirmed_reads:
             for state in self.core.take_read_states():
                 self._confirm(state)
 
@@ -177,36 +177,36 @@ class Replica:
         self.refuse_waiting(SectionResult(Status.NOT_LEADER, leader=self.leader))
         return [request for _term, request in self._proposed.values()]
 
-    def refuse_writes(self, answer: SectionResult) -> None:
+    def refuse_writes(self, response: SectionResult) -> None:
         """Fails the queued writes, which have not been proposed yet, with `response`."""
         writes = list(self.waiting_writes)
         self.waiting_writes.clear()
-        self._refuse(writes, answer)
+        self._refuse(writes, response)
 
-    def refuse_waiting(self, answer: SectionResult) -> None:
+    def refuse_waiting(self, response: SectionResult) -> None:
         """Fails the unproposed writes and the unconfirmed reads with `response`."""
-        self.refuse_writes(answer)
+        self.refuse_writes(response)
         reads = self.waiting_reads
         self.waiting_reads = []
-        for asked in self._asked_reads.values():
-            reads.extend(asked)
-        self._asked_reads.clear()
-        self._asked_count = 0
+        for unconfirmed in self._unconfirmed_reads.values():
+            reads.extend(unconfirmed)
+        self._unconfirmed_reads.clear()
+        self._unconfirmed_count = 0
         while self.confirmed_reads and self.confirmed_reads[-1][0] > self.core.commit:
             reads.extend(self.confirmed_reads.pop()[1])  # their index may never be applied
-        self._refuse(reads, answer)
+        self._refuse(reads, response)
 
     def close(self) -> None:
         """Fails all requests because the node has left the group. Proposed writes get status
         UNKNOWN."""
-        self.refuse_waiting(GONE)
+        self.refuse_waiting(NO_REPLICA)
         for _index, reads in self.confirmed_reads:
-            self._refuse(reads, GONE)
-        gone = SectionResult(Status.UNAVAILABLE, detail=GONE.detail)
-        self._refuse([request for _tick, request in self.level_reads], gone)
-        self._refuse([request for _term, request in self._proposed.values()], UNSETTLED)
+            self._refuse(reads, NO_REPLICA)
+        gone = SectionResult(Status.UNAVAILABLE, detail=NO_REPLICA.detail)
+        self._refuse([request for _tick, request in self.follower_reads], gone)
+        self._refuse([request for _term, request in self._proposed.values()], OUTCOME_UNKNOWN)
         self.confirmed_reads.clear()
-        self.level_reads.clear()
+        self.follower_reads.clear()
         self._proposed.clear()
 
     def settle_applied(self, entry: Entry, result: bytes) -> None:
@@ -222,15 +222,15 @@ class Replica:
             # Another leader's entry committed at this index, so ours never will.
             request.settle(SectionResult(Status.NOT_LEADER, leader=self.leader))
 
-    def on_state_replaced(self, index: Index) -> None:
+    def on_snapshot_installed(self, index: Index) -> None:
         """Reloads the state after a snapshot at `index`. Proposed writes that the snapshot covers
         get status UNKNOWN."""
         if self.state is not None:
             self.state.reload()
         for covered in [each for each in self._proposed if each <= index]:
-            self._proposed.pop(covered)[1].settle(UNSETTLED)
+            self._proposed.pop(covered)[1].settle(OUTCOME_UNKNOWN)
 
-    def take_readable(self) -> list[ReadRequest]:
+    def take_ready_reads(self) -> list[ReadRequest]:
         """Removes and returns the confirmed reads whose read index is applied."""
         readable: list[ReadRequest] = []
         confirmed = self.confirmed_reads
@@ -240,36 +240,36 @@ class Replica:
             readable.extend([request for request in requests if not request.is_settled])
         return readable
 
-    def wait_for(self, index: Index, request: ReadRequest) -> None:
+    def defer_read(self, index: Index, request: ReadRequest) -> None:
         """Defers a read for which leadership is already confirmed until `index` is applied."""
         self.confirmed_reads.append((index, [request]))
 
     @property
-    def has_readable(self) -> bool:
+    def has_ready_reads(self) -> bool:
         """Whether a linearizable read can be served now, because its read index is applied."""
         confirmed = self.confirmed_reads
         return bool(confirmed) and confirmed[0][0] <= self.core.applied
 
-    def _note_proposed(self, index: Index, request: WriteRequest) -> None:
+    def _record_proposed(self, index: Index, request: WriteRequest) -> None:
         request.is_proposed = True
         earlier = self._proposed.get(index)
         if earlier is not None:
             # Proposed in an earlier term and no longer in our log. Another replica may still have
             # the entry, and commit it if elected.
-            earlier[1].settle(UNSETTLED)
+            earlier[1].settle(OUTCOME_UNKNOWN)
         self._proposed[index] = (self.core.term, request)
 
     def _confirm(self, state: ReadState) -> None:
-        requests = self._asked_reads.pop(state.context, None)
+        requests = self._unconfirmed_reads.pop(state.context, None)
         if requests is not None:
-            self._asked_count -= len(requests)
+            self._unconfirmed_count -= len(requests)
             confirmed = self.confirmed_reads
-            place = len(confirmed)
-            while place and confirmed[place - 1][0] > state.index:
-                place -= 1  # these reads wait for an index that is not committed yet
-            confirmed.insert(place, (state.index, requests))
+            position = len(confirmed)
+            while position and confirmed[position - 1][0] > state.index:
+                position -= 1  # these reads wait for an index that is not committed yet
+            confirmed.insert(position, (state.index, requests))
 
     @staticmethod
-    def _refuse(requests: Sequence[WriteRequest | ReadRequest], answer: SectionResult) -> None:
+    def _refuse(requests: Sequence[WriteRequest | ReadRequest], response: SectionResult) -> None:
         for request in requests:
-            request.settle(answer)
+            request.settle(response)

@@ -74,10 +74,10 @@ class SectionResult:
         self.revision = revision
 
 
-class Reply(Protocol):
+class ResponseSink(Protocol):
     """Collects the responses to the requests of one batch."""
 
-    def settle(self, slot: int, answer: SectionResult) -> None:
+    def settle(self, slot: int, result: SectionResult) -> None:
         """Receives the response to the request in `slot`. Called once per slot."""
 
 
@@ -87,8 +87,8 @@ class Request:
 
     __slots__ = ("_reply", "_slot")
 
-    def __init__(self, reply: Reply, slot: int) -> None:
-        self._reply: Reply | None = reply
+    def __init__(self, reply: ResponseSink, slot: int) -> None:
+        self._reply: ResponseSink | None = reply
         self._slot = slot
 
     @property
@@ -101,12 +101,12 @@ class Request:
         """Whether the request was answered or abandoned."""
         return self._reply is None
 
-    def settle(self, answer: SectionResult) -> None:
-        """Responds with `answer`, unless the request is already settled."""
+    def settle(self, result: SectionResult) -> None:
+        """Responds with `result`, unless the request is already settled."""
         reply, self._reply = self._reply, None
         self._release()
         if reply is not None:
-            reply.settle(self._slot, answer)
+            reply.settle(self._slot, result)
 
     def abandon(self) -> None:
         """Settles the request without a response, because the caller has gone."""
@@ -122,7 +122,7 @@ class WriteRequest(Request):
 
     __slots__ = ("command", "is_proposed")
 
-    def __init__(self, reply: Reply, slot: int, command: bytes) -> None:
+    def __init__(self, reply: ResponseSink, slot: int, command: bytes) -> None:
         super().__init__(reply, slot)
         self.command = command
         self.is_proposed = False
@@ -134,7 +134,7 @@ class WriteRequest(Request):
 
 
 @dataclass(slots=True)
-class Excuses:
+class IntentChecks:
     """Tracks one read's status checks on transactions with pending writes (intents) on its keys.
 
     The read may ignore an intent once a check has shown that its transaction had not committed.
@@ -145,18 +145,18 @@ class Excuses:
     had not committed by then."""
     revision: int
     """The partition's revision at `index`."""
-    intents: dict[bytes, int] = field(default_factory=dict)
+    uncommitted: dict[bytes, int] = field(default_factory=dict)
     """The log index of each intent whose transaction was found uncommitted, by transaction id."""
-    unknown: int = 0
+    pending: int = 0
     """The number of transaction status checks still pending."""
 
 
 class ReadRequest(Request):
     """A linearizable read of some keys (`keys`) or of a range (`scan`)."""
 
-    __slots__ = ("excuses", "is_atomic", "keys", "scan", "user", "view", "wants_ttls")
+    __slots__ = ("intent_checks", "is_atomic", "keys", "scan", "user", "view", "wants_ttls")
 
-    def __init__(self, reply: Reply, slot: int, query: list[bytes] | Scan) -> None:
+    def __init__(self, reply: ResponseSink, slot: int, query: list[bytes] | Scan) -> None:
         super().__init__(reply, slot)
         self.keys: list[bytes] = query if isinstance(query, list) else []
         self.scan: Scan | None = query if isinstance(query, Scan) else None
@@ -168,11 +168,11 @@ class ReadRequest(Request):
         """The view in which a scan continues if it needs several rounds to find a key."""
         self.wants_ttls = False
         """Whether the client wants only the remaining TTLs (SECTION_KIND_LIFETIMES)."""
-        self.excuses: Excuses | None = None
+        self.intent_checks: IntentChecks | None = None
         """The intents that the read may ignore; None until the read meets an intent."""
 
     @property
-    def goes_on(self) -> bool:
+    def continues_scan(self) -> bool:
         """Whether this read continues a scan on a snapshot that is already open, and so needs no
         leadership."""
         return self.scan is not None and self.scan.view_action > ViewAction.OPEN
@@ -188,7 +188,9 @@ class TransactionsRead(ReadRequest):
 
     __slots__ = ("names", "partitions")
 
-    def __init__(self, reply: Reply, slot: int, names: list[bytes], *, partitions: int = 0) -> None:
+    def __init__(
+        self, reply: ResponseSink, slot: int, names: list[bytes], *, partitions: int = 0
+    ) -> None:
         """`names` are the ids of the transactions to look up, or keys whose locking transactions
         are wanted. With keys, `partitions` must be the cluster's number of partitions."""
         super().__init__(reply, slot, [])
@@ -202,7 +204,7 @@ class SnapshotRead(ReadRequest):
     __slots__ = ("snapshot_id",)
 
     def __init__(
-        self, reply: Reply, slot: int, query: list[bytes] | Scan, snapshot_id: int
+        self, reply: ResponseSink, slot: int, query: list[bytes] | Scan, snapshot_id: int
     ) -> None:
         super().__init__(reply, slot, query)
         self.snapshot_id: Final = snapshot_id
@@ -214,7 +216,7 @@ class SessionRead(ReadRequest):
     __slots__ = ("min_index",)
 
     def __init__(
-        self, reply: Reply, slot: int, query: list[bytes] | Scan, min_index: Index
+        self, reply: ResponseSink, slot: int, query: list[bytes] | Scan, min_index: Index
     ) -> None:
         super().__init__(reply, slot, query)
         self.min_index: Final = min_index
@@ -223,14 +225,14 @@ class SessionRead(ReadRequest):
 class StaleRead(ReadRequest):
     """A read of keys or a range, from a state at most `max_staleness_s` old on arrival."""
 
-    __slots__ = ("age_ms", "came_s", "max_staleness_s", "min_index")
+    __slots__ = ("age_ms", "arrived_s", "max_staleness_s", "min_index")
 
     def __init__(
-        self, reply: Reply, slot: int, query: list[bytes] | Scan, max_staleness_s: float
+        self, reply: ResponseSink, slot: int, query: list[bytes] | Scan, max_staleness_s: float
     ) -> None:
         super().__init__(reply, slot, query)
         self.max_staleness_s: Final = max_staleness_s
-        self.came_s = 0.0
+        self.arrived_s = 0.0
         """The arrival time, on this node's clock."""
         self.min_index: Index | None = None
         """The lowest applied index that is fresh enough, once known: every entry committed up to
@@ -238,4 +240,4 @@ class StaleRead(ReadRequest):
         self.age_ms = 0
 
 
-LevelRead = SessionRead | StaleRead
+FollowerRead = SessionRead | StaleRead

@@ -19,10 +19,10 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.command import SIMPLE_KINDS, OperationKind, decode_command, with_operations
-from kvstore.replica.context import Shared
-from kvstore.replica.part import Part
-from kvstore.storage.state.held_ranges import first_in
-from kvstore.storage.state.intents import Claims, Intents, claims_in
+from kvstore.replica.context import HostContext
+from kvstore.replica.part import HostPart
+from kvstore.storage.state.held_ranges import first_key_in_ranges
+from kvstore.storage.state.intents import Intents, KeyClaims, claims_in
 from kvstore.storage.state.partition_state import PartitionState
 
 RESERVED_S: Final = 0.4
@@ -30,7 +30,7 @@ RESERVED_S: Final = 0.4
 
 
 @dataclass(slots=True)
-class _Reserved:
+class _PartitionReservations:
     """The keys and locks of one partition that are reserved for blocked writes, and until when."""
 
     from_readers: dict[bytes, float] = field(default_factory=dict)
@@ -39,10 +39,10 @@ class _Reserved:
     """Keys that prepares may not write either."""
     locks: dict[bytes, tuple[int, float]] = field(default_factory=dict)
     """By lock: the fencing token of a write that waits for intents with older tokens."""
-    in_order: tuple[list[bytes], list[bytes]] | None = None
+    sorted_keys: tuple[list[bytes], list[bytes]] | None = None
     """The sorted keys of `from_readers` and `from_writers`, once a command has needed them."""
 
-    def obstacle(self, claims: Claims) -> bytes | None:
+    def find_conflict(self, claims: KeyClaims) -> bytes | None:
         """Returns a key or lock in a transaction's `claims` that is reserved for a blocked write,
         if any. The transaction may then not prepare."""
         for key in claims.read:
@@ -54,17 +54,17 @@ class _Reserved:
         for lock, token in claims.fences:
             if lock in self.locks and token < self.locks[lock][0]:
                 return lock
-        return self._obstacle_in_ranges(claims) if claims.ranges else None
+        return self._find_range_conflict(claims) if claims.ranges else None
 
-    def _obstacle_in_ranges(self, claims: Claims) -> bytes | None:
-        if self.in_order is None:
-            self.in_order = sorted(self.from_readers), sorted(self.from_writers)
-        from_readers, from_writers = self.in_order
+    def _find_range_conflict(self, claims: KeyClaims) -> bytes | None:
+        if self.sorted_keys is None:
+            self.sorted_keys = sorted(self.from_readers), sorted(self.from_writers)
+        from_readers, from_writers = self.sorted_keys
         # Transactions that each write into a range that all have read must not wait for each other.
-        is_writer = first_in(sorted(claims.written), claims.ranges) is not None
-        return first_in(from_writers if is_writer else from_readers, claims.ranges)
+        is_writer = first_key_in_ranges(sorted(claims.written), claims.ranges) is not None
+        return first_key_in_ranges(from_writers if is_writer else from_readers, claims.ranges)
 
-    def note_writes(self, keys: Iterable[bytes], intents: Intents, until_s: float) -> None:
+    def reserve_for_write(self, keys: Iterable[bytes], intents: Intents, until_s: float) -> None:
         """Reserves the keys of a plain write that are locked by transactions, so that its retry
         succeeds.
 
@@ -78,7 +78,9 @@ class _Reserved:
                 del self.from_readers[key]
                 self.from_writers.pop(key, None)
 
-    def note_step(self, keys: Iterable[bytes], intents: Intents, until_s: float) -> None:
+    def reserve_for_transaction(
+        self, keys: Iterable[bytes], intents: Intents, until_s: float
+    ) -> None:
         """Reserves the keys that a transaction wants to write, if other transactions' reads lock
         them.
 
@@ -91,7 +93,7 @@ class _Reserved:
             elif key not in intents and key not in self.from_writers:
                 self.from_readers.pop(key, None)
 
-    def note_fences(self, claims: Claims, intents: Intents, until_s: float) -> None:
+    def reserve_fenced_locks(self, claims: KeyClaims, intents: Intents, until_s: float) -> None:
         """Reserves each lock whose fenced write is blocked by a transaction with an older fencing
         token.
 
@@ -101,7 +103,7 @@ class _Reserved:
             if intents.is_fenced(lock, token):
                 self.locks[lock] = token, until_s
 
-    def end_until(self, now_s: float) -> bool:
+    def drop_expired(self, now_s: float) -> bool:
         """Drops the expired reservations, and returns whether any are left."""
         self.from_readers = {key: end for key, end in self.from_readers.items() if end > now_s}
         self.from_writers = {key: end for key, end in self.from_writers.items() if end > now_s}
@@ -109,47 +111,47 @@ class _Reserved:
         return bool(self.from_readers or self.locks)
 
 
-class Reservations(Part):
+class Reservations(HostPart):
     """The keys and locks that are reserved for waiting writes, in the partitions led here."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: HostContext) -> None:
         self._monotonic_s = shared.monotonic_s
-        self._groups: dict[GroupId, _Reserved] = {}
+        self._groups: dict[GroupId, _PartitionReservations] = {}
 
-    def note_expiries(self, state: PartitionState, keys: Iterable[bytes]) -> None:
+    def reserve_for_expiry(self, state: PartitionState, keys: Iterable[bytes]) -> None:
         """Reserves those of the expired `keys` that transactions have locked, so that they can be
         removed once the current locks end."""
-        reserved = self._of(state)
+        reserved = self._reservations_of(state)
         if reserved is not None:
-            reserved.note_writes(keys, state.intents, self._monotonic_s() + RESERVED_S)
+            reserved.reserve_for_write(keys, state.intents, self._monotonic_s() + RESERVED_S)
 
-    def admitted(self, state: PartitionState, data: bytes) -> bytes:
+    def enforce(self, state: PartitionState, data: bytes) -> bytes:
         """Returns the command `data` as it should be proposed: each prepare that needs a reserved
         key is replaced by a YIELD, which fails it.
 
         Also reserves the keys that the command cannot write because transactions have locked them,
         and ends the reservations of the keys that it can write.
         """
-        reserved = self._of(state)
+        reserved = self._reservations_of(state)
         if reserved is None:
             return data
         command, intents = decode_command(data), state.intents
         until_s = self._monotonic_s() + RESERVED_S
         if not command.kinds.translate(None, SIMPLE_KINDS):
-            reserved.note_writes(command.keys, intents, until_s)
+            reserved.reserve_for_write(command.keys, intents, until_s)
             return data
-        kinds, reserved.in_order = bytearray(command.kinds), None
-        for place, claims in enumerate(claims_in(command)):
-            is_prepare = kinds[place] == OperationKind.PREPARE
-            obstacle = reserved.obstacle(claims) if is_prepare else None
-            if obstacle is not None:
-                kinds[place], command.arguments[place] = OperationKind.YIELD, obstacle
+        kinds, reserved.sorted_keys = bytearray(command.kinds), None
+        for position, claims in enumerate(claims_in(command)):
+            is_prepare = kinds[position] == OperationKind.PREPARE
+            conflict = reserved.find_conflict(claims) if is_prepare else None
+            if conflict is not None:
+                kinds[position], command.arguments[position] = OperationKind.YIELD, conflict
                 continue
-            if is_prepare or kinds[place] == OperationKind.COMMIT:
-                reserved.note_step(claims.written, intents, until_s)
+            if is_prepare or kinds[position] == OperationKind.COMMIT:
+                reserved.reserve_for_transaction(claims.written, intents, until_s)
             else:
-                reserved.note_writes(claims.written, intents, until_s)
-            reserved.note_fences(claims, intents, until_s)
+                reserved.reserve_for_write(claims.written, intents, until_s)
+            reserved.reserve_fenced_locks(claims, intents, until_s)
         if kinds == command.kinds:
             return data
         command.kinds = bytes(kinds)
@@ -160,15 +162,15 @@ class Reservations(Part):
         if self._groups:
             now_s = self._monotonic_s()
             self._groups = {
-                group: each for group, each in self._groups.items() if each.end_until(now_s)
+                group: each for group, each in self._groups.items() if each.drop_expired(now_s)
             }
 
-    def _of(self, state: PartitionState) -> _Reserved | None:
+    def _reservations_of(self, state: PartitionState) -> _PartitionReservations | None:
         """Returns the partition's keys that are reserved for waiting writes.
 
         Returns None if it has neither reservations nor transaction locks (intents).
         """
         reserved = self._groups.get(state.group)
         if reserved is None and len(state.intents):
-            reserved = self._groups[state.group] = _Reserved()
+            reserved = self._groups[state.group] = _PartitionReservations()
         return reserved

@@ -21,17 +21,17 @@ from typing import Final
 from kvstore.cluster.ids import META_GROUP, GroupId, Index
 from kvstore.cluster.raft.messages import Entry, Message, SnapshotRequest
 from kvstore.replica.apply_queue import ApplyQueue
-from kvstore.replica.context import HostHooks, Shared
+from kvstore.replica.context import HostContext, HostHooks
 from kvstore.replica.expiry import KeyExpirer
-from kvstore.replica.log.log_pipeline import LogPipeline, Pending
-from kvstore.replica.old_results import OldResults
-from kvstore.replica.part import Part
+from kvstore.replica.log.log_pipeline import LogPipeline, PendingReady
+from kvstore.replica.old_results import IdleResultCleaner
+from kvstore.replica.part import HostPart
 from kvstore.replica.proposer import Proposer
 from kvstore.replica.reads.cluster_snapshots import ClusterSnapshots
 from kvstore.replica.reads.follower_reads import FollowerReads
 from kvstore.replica.reads.intent_reads import IntentReads
 from kvstore.replica.reads.leadership_checks import LeadershipChecks
-from kvstore.replica.reads.read_index import Read
+from kvstore.replica.reads.read_index import SubmitRead
 from kvstore.replica.reads.read_server import TURN_READ_BYTES_MAX, ReadServer, ScanViews
 from kvstore.replica.reads.write_pauses import WritePauses
 from kvstore.replica.replica import Replica
@@ -42,23 +42,23 @@ from kvstore.replica.snapshot.receiver import SnapshotReceiver
 from kvstore.replica.snapshot.sender import SnapshotSender
 from kvstore.replica.turn_budget import TurnBudget
 from kvstore.replica.watch.feeds import PartitionFeeds
-from kvstore.replica.watch.history import Histories, HistoryLimits
+from kvstore.replica.watch.history import HistoryLimits, HistoryRetention
 from kvstore.system.histogram import Histogram
 
 _SERVING_S_MAX: Final = 0.02
 
 
-class Rounds(Part):
+class Rounds(HostPart):
     """Runs the host's main loop for all its Raft groups, and builds the parts that it drives."""
 
     def __init__(
         self,
-        shared: Shared,
+        shared: HostContext,
         random: Random,
         scrub: ScrubPolicy,
         history: HistoryLimits,
         hooks: HostHooks,
-        read: Read,
+        read: SubmitRead,
         propose: Callable[[Replica, bytes], Index],
     ) -> None:
         """`read` submits a linearizable read, and `propose` an internal command."""
@@ -68,13 +68,13 @@ class Rounds(Part):
         self._outbox = shared.outbox
         self._traces = shared.traces
         self.pipeline: Final = LogPipeline(
-            stores.log, stores.log_worker, self._have_persisted, shared.participation.fail
+            stores.log, stores.log_worker, self._on_persisted, shared.guard.fail
         )
         self.applies: Final = ApplyQueue(
             shared.replicas,
             stores.apply_round,
             stores.meta,
-            self._have_applied,
+            self._on_applied,
             shared.on_map,
             shared.scheduler.schedule,
         )
@@ -90,7 +90,7 @@ class Rounds(Part):
             self.scan_views, self.expirer, self.intent_reads, self._read_budget
         )
         self.follower_reads: Final = FollowerReads(shared, random, read, self.applies.catch_up)
-        histories = Histories(shared, self.expirer, history, self._keeps_up)
+        histories = HistoryRetention(shared, self.expirer, history, self._keeps_up)
         self.feeds: Final = PartitionFeeds(
             shared, hooks.call_soon, self.applies.catch_up, histories
         )
@@ -98,10 +98,12 @@ class Rounds(Part):
         self.scrubber: Final = Scrubber(shared, scrub)
         self.sender: Final = SnapshotSender(shared, random)
         self.receiver: Final = SnapshotReceiver(shared)
-        self._arriving = self.receiver.streams
-        self.installer: Final = SnapshotInstaller(shared, self.pipeline, self._have_switched)
+        self._incoming_snapshots = self.receiver.streams
+        self.installer: Final = SnapshotInstaller(
+            shared, self.pipeline, self._on_snapshot_installed
+        )
         self.cluster_snapshots: Final = ClusterSnapshots(shared)
-        self.parts: Final[list[Part]] = [
+        self.parts: Final[list[HostPart]] = [
             *(
                 self.proposer,
                 reservations,
@@ -111,7 +113,7 @@ class Rounds(Part):
                 self.installer,
             ),
             *(self.pipeline, self, self.scrubber, self.expirer, histories),
-            OldResults(shared, propose),
+            IdleResultCleaner(shared, propose),
             *(self.follower_reads, self.feeds, self.scan_views, self.cluster_snapshots),
         ]
         """All parts, in the order in which the host ticks, drops and closes them."""
@@ -134,21 +136,21 @@ class Rounds(Part):
         was_refused = self.applies.is_refused
         self.applies.tick()
         if was_refused:
-            self._serve_what_waited()
+            self._schedule_ready_reads()
 
     def drop(self, group: GroupId) -> None:
         """Stops scheduling `group` and applying its entries."""
         self._scheduler.drop(group)
         self.applies.drop(group)
 
-    def _serve_what_waited(self) -> None:
+    def _schedule_ready_reads(self) -> None:
         """Schedules a round (main loop iteration) for reads whose entries were applied late.
 
         In a group without peers, nothing else would trigger the next round.
         """
         for replica in self._shared.replicas.values():
-            if replica.has_readable:
-                self._scheduler.touch(replica)
+            if replica.has_ready_reads:
+                self._scheduler.mark_dirty(replica)
 
     # A round
 
@@ -162,57 +164,57 @@ class Rounds(Part):
                 for group, entry in self._traces.on_proposed(began_s, self._shared.replicas):
                     self._outbox.add(group, entry)
         now_us = None if self._lease_us is None else self._lease_us()
-        dirty = self._scheduler.take()
+        dirty = self._scheduler.take_dirty()
         awake = self._scheduler.awake
         for group, replica in dirty.items():
             if replica.waiting_reads:
-                self.proposer.ask(replica, now_us)
+                self.proposer.request_read_index(replica, now_us)
             if replica.core.has_ready:
-                self._collect(replica, now_us)
+                self._process_ready(replica, now_us)
             if group not in awake and not replica.core.is_quiet:
                 awake[group] = replica
         self.pipeline.flush()
         self.checks.send()
         self._outbox.send()
         was_behind = self.applies.is_behind
-        self.applies.run(self.pipeline.write_under_way)
+        self.applies.run(self.pipeline.write_in_flight)
         self._read_budget.begin_round()
         self._serve_all(dirty.values())
         if was_behind:
-            self._serve_what_waited()
+            self._schedule_ready_reads()
         took_s = self._shared.monotonic_s() - began_s
         self._longest_s = max(self._longest_s, took_s)
         self.times.observe(took_s)
 
-    def _collect(self, replica: Replica, now_us: int | None) -> None:
+    def _process_ready(self, replica: Replica, now_us: int | None) -> None:
         """Fetches the pending output (`Ready`) of the Raft core of `replica`, and queues its
         entries to be persisted or applied and its messages to be sent."""
         group, core = replica.group, replica.core
         ready = core.ready(now_us, not self.applies.has_backlog(group))
-        open_writes = replica.on_ready(ready)
-        if open_writes:
-            self.proposer.await_outcome(open_writes)
+        in_doubt = replica.on_ready(ready)
+        if in_doubt:
+            self.proposer.await_outcome(in_doubt)
         if group in self._watched:
             self.feeds.on_leader(replica)
         if ready.snapshot is not None:
             generation = self.receiver.take(group, ready.snapshot)
             self.installer.begin(replica, ready.snapshot, ready.hard_state, generation)
-        elif self._arriving:
+        elif self._incoming_snapshots:
             # The core was offered a received snapshot and did not need it.
-            self.receiver.drop_whole(group)
+            self.receiver.discard_unneeded(group)
         if ready.entries:
             replica.log.append(ready.entries)
         if ready.messages:
             self._send(replica, ready.messages)
         settled = self.pipeline.add(group, ready)
         if settled is not None:
-            self._settle(replica, settled)
+            self._complete_ready(replica, settled)
         if ready.committed:
             self.applies.add(group, ready.committed)
             if self._traces is not None:
                 self._traces.on_committed(group, ready.committed)
         if core.has_ready:
-            self._scheduler.touch(replica)
+            self._scheduler.mark_dirty(replica)
 
     def _send(self, replica: Replica, messages: Sequence[Message]) -> None:
         for message in messages:
@@ -234,60 +236,60 @@ class Rounds(Part):
             now_s = self._shared.monotonic_s()
             until_s = until_s or now_s + _SERVING_S_MAX
             if now_s >= until_s:
-                self._scheduler.touch(replica)
+                self._scheduler.mark_dirty(replica)
                 continue
             self._serve(replica)
-            if replica.has_readable:  # a long scan, which lets others have their turn
+            if replica.has_ready_reads:  # a long scan, which lets others have their turn
                 unfinished.append(replica)
         for replica in unfinished:
-            self._scheduler.touch(replica)
+            self._scheduler.mark_dirty(replica)
 
     def _serve(self, replica: Replica) -> None:
-        if not replica.has_readable:
+        if not replica.has_ready_reads:
             self.applies.catch_up(replica.group)
-        if not replica.has_readable:
+        if not replica.has_ready_reads:
             return
         if self._read_budget.left > 0:
             self._reads.serve(replica)
             if replica.is_paused:
                 self._pauses.end_finished()
         else:
-            self._scheduler.touch(replica)
+            self._scheduler.mark_dirty(replica)
 
     # Persisted, applied, switched
 
-    def _have_persisted(self, persisted: Sequence[Pending]) -> None:
-        if self._shared.participation.is_over:
+    def _on_persisted(self, persisted: Sequence[PendingReady]) -> None:
+        if self._shared.guard.is_stopped:
             return
-        with self._shared.participation:
+        with self._shared.guard:
             for pending in persisted:
                 replica = self._shared.replicas.get(pending.group)
                 if replica is None:
                     continue  # closed meanwhile
-                self._settle(replica, pending)
+                self._complete_ready(replica, pending)
                 if replica.core.has_ready:
-                    self._scheduler.touch(replica)
+                    self._scheduler.mark_dirty(replica)
             if self._traces is not None:
                 self._traces.on_persisted(persisted)
             self.pipeline.flush()
             if self.proposer.has_writes or self.applies.has_surplus:
                 self._scheduler.schedule()  # this work waited for the log write to finish
-            elif not self._scheduler.is_due:
+            elif not self._scheduler.is_scheduled:
                 self._outbox.send()
 
-    def _settle(self, replica: Replica, pending: Pending) -> None:
+    def _complete_ready(self, replica: Replica, pending: PendingReady) -> None:
         """Completes a `Ready` that is now on disk, or needed no write: records where its entries
         are, sends the messages that waited for it, and tells the Raft core."""
         if pending.runs:
             positions = pending.positions
-            for place, run in enumerate(pending.runs):
+            for position, run in enumerate(pending.runs):
                 if run is not None:
-                    replica.log.persisted(run, positions[place])
+                    replica.log.on_persisted(run, positions[position])
         if pending.messages:
             self._send(replica, pending.messages)
         replica.core.on_persisted(pending.number)
 
-    def _have_applied(self, replica: Replica, last: Entry) -> None:
+    def _on_applied(self, replica: Replica, last: Entry) -> None:
         replica.core.on_applied(last.index)
         replica.log.trim(last.index)
         self.scrubber.on_applied(replica, last)
@@ -295,9 +297,9 @@ class Rounds(Part):
         if replica.group in self._watched:
             self.feeds.on_applied(replica)
         if replica.core.has_ready:
-            self._scheduler.touch(replica)
+            self._scheduler.mark_dirty(replica)
 
-    def _have_switched(self, replica: Replica) -> None:
+    def _on_snapshot_installed(self, replica: Replica) -> None:
         """Discards the queued entries that an installed snapshot supersedes, and notifies waiting
         reads and watchers. In the meta group, also reloads the cluster map."""
         self.applies.drop(replica.group)

@@ -28,7 +28,7 @@ class Space(IntEnum):
     NONE = 2
 
 
-class SpaceWatch:
+class SpaceMonitor:
     """Decides which writes the node accepts, from its free disk space and from failed writes.
 
     Returns to ENOUGH only when 1.25 times the reserve is free. Otherwise the engine's temporary
@@ -39,7 +39,7 @@ class SpaceWatch:
         """`where` names the node and the disk in messages."""
         self._where = where
         self._reserve_bytes = reserve_bytes
-        self._log_has_room = True
+        self._log_has_space = True
         self._refused_by: str | None = None
         self._shortage = ""
         self.free_bytes: int | None = None
@@ -47,13 +47,13 @@ class SpaceWatch:
         self.space = Space.ENOUGH
         """Which writes the free space currently allows."""
 
-    def measured(self, free_bytes: int, *, log_has_room: bool) -> None:
+    def record_measurement(self, free_bytes: int, *, log_has_space: bool) -> None:
         """Records the free disk space. `log_has_space` means that the log's next segment fits."""
         self.free_bytes = free_bytes
-        self._log_has_room = log_has_room
-        self._judge()
+        self._log_has_space = log_has_space
+        self._update()
 
-    def refused(self, by: str | None, shortage: str = "") -> None:
+    def record_refusal(self, by: str | None, shortage: str = "") -> None:
         """Records that a write was refused for lack of space, and awaits a retry.
 
         `by` names the component that refused it; None means that no write waits any more.
@@ -62,7 +62,7 @@ class SpaceWatch:
         self._shortage = shortage
         if by != self._refused_by:
             self._refused_by = by
-            self._judge()
+            self._update()
 
     def accepts(self, command: bytes) -> bool:
         """Whether there is space for `command`, a valid client write."""
@@ -72,7 +72,7 @@ class SpaceWatch:
     def is_short(self) -> bool:
         """Whether the disk itself lacks space, as opposed to the engine only being stalled."""
         is_below = self.free_bytes is not None and self.free_bytes < self._reserve_bytes
-        return is_below or not self._log_has_room
+        return is_below or not self._log_has_space
 
     @property
     def is_full(self) -> bool:
@@ -91,14 +91,14 @@ class SpaceWatch:
     @property
     def reason(self) -> str:
         """The error message: why space is short, where, and what to do."""
-        if self._shortage and (self._refused_by is not None or not self._log_has_room):
+        if self._shortage and (self._refused_by is not None or not self._log_has_space):
             return (
                 f"{self._where} takes no writes for now: {self._shortage}; it retries"
                 f" automatically, and reads continue"
             )
         if self._refused_by is not None:
             reason = f"{self._refused_by} has no room"
-        elif not self._log_has_room:
+        elif not self._log_has_space:
             reason = "the commit log has no space for another segment"
         else:
             reason = f"{self.free_bytes} bytes are free, and the reserve is {self._reserve_bytes}"
@@ -108,12 +108,12 @@ class SpaceWatch:
             f" accepted again; {allowed} go on"
         )
 
-    def _judge(self) -> None:
+    def _update(self) -> None:
         free, reserve = self.free_bytes, self._reserve_bytes
         enough = reserve if self.space is Space.ENOUGH else reserve + reserve // 4
         if self._refused_by is not None or self.is_full:
             self.space = Space.NONE
-        elif not self._log_has_room or (free is not None and free < enough):
+        elif not self._log_has_space or (free is not None and free < enough):
             self.space = Space.SHORT
         else:
             self.space = Space.ENOUGH

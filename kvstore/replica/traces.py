@@ -15,7 +15,7 @@ from typing import Final, Protocol
 from kvstore.cluster.ids import GroupId, Index, Term
 from kvstore.cluster.raft.messages import Entry
 from kvstore.codec.peer.host_messages import TracedEntry
-from kvstore.replica.log.log_pipeline import Pending
+from kvstore.replica.log.log_pipeline import PendingReady
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Request, SectionResult, Status, WriteRequest
 from kvstore.storage.apply.applier import RoundWork
@@ -38,54 +38,54 @@ class OpenSpan(Protocol):
         """Ends the span. `problem` names the failure in one word, if any."""
 
 
-class Spans(Protocol):
+class SpanFactory(Protocol):
     """Creates trace spans. In each method, `parent` is the context of the parent span."""
 
-    def begin(self, under: bytes, name: str, began_s: float, group: GroupId) -> OpenSpan | None:
+    def begin(self, parent: bytes, name: str, began_s: float, group: GroupId) -> OpenSpan | None:
         """Starts a span for work on `group`; returns None if it is not to be recorded."""
 
-    def add(self, under: bytes, name: str, began_s: float, ended_s: float) -> None:
+    def add(self, parent: bytes, name: str, began_s: float, ended_s: float) -> None:
         """Records a finished span."""
 
-    def add_write(self, under: bytes, began_s: float, ended_s: float) -> None:
+    def add_write(self, parent: bytes, began_s: float, ended_s: float) -> None:
         """Records a finished span for a write to this node's log."""
 
 
-class Traced:
+class TracedRequest:
     """A traced request that has not been answered yet."""
 
-    __slots__ = ("applied_s", "came_s", "commit", "group", "place", "request", "span")
+    __slots__ = ("applied_s", "arrived_s", "commit", "group", "index", "request", "span")
 
-    def __init__(self, span: OpenSpan, group: GroupId, request: Request, came_s: float) -> None:
+    def __init__(self, span: OpenSpan, group: GroupId, request: Request, arrived_s: float) -> None:
         self.span = span
         self.group = group
         self.request = request
-        self.came_s = came_s
-        self.place = Index(0)
+        self.arrived_s = arrived_s
+        self.index = Index(0)
         """The index of the request's entry; 0 until it is proposed."""
         self.commit: OpenSpan | None = None
         """The span from the round that proposed the entry until its commit."""
         self.applied_s = 0.0
 
 
-class _Unwritten:
+class _UnwrittenEntry:
     """A traced entry that awaits its write to this node's log."""
 
-    __slots__ = ("proposed_s", "term", "under")
+    __slots__ = ("parent", "proposed_s", "term")
 
-    def __init__(self, term: Term, under: bytes, proposed_s: float) -> None:
+    def __init__(self, term: Term, parent: bytes, proposed_s: float) -> None:
         self.term = term
-        self.under = under
+        self.parent = parent
         self.proposed_s = proposed_s
         """The start of the round that proposed the entry; 0 if another node proposed it."""
 
 
-class Traces:
+class RequestTracer:
     """Records the spans of traced requests as the host processes them."""
 
     def __init__(
         self,
-        spans: Spans,
+        spans: SpanFactory,
         monotonic_s: Callable[[], float],
         last_write_s: Callable[[], tuple[float, float]],
     ) -> None:
@@ -94,41 +94,41 @@ class Traces:
         self._monotonic_s = monotonic_s
         self._last_write_s = last_write_s
         self._open = 0
-        self._waiting: list[Traced] = []
+        self._waiting: list[TracedRequest] = []
         """Writes that are not proposed yet."""
-        self._proposed: dict[tuple[GroupId, Index], list[Traced]] = {}
-        self._unwritten: dict[tuple[GroupId, Index], list[_Unwritten]] = {}
+        self._proposed: dict[tuple[GroupId, Index], list[TracedRequest]] = {}
+        self._unwritten: dict[tuple[GroupId, Index], list[_UnwrittenEntry]] = {}
         self.dropped = 0
         """The number of requests and entries that should have been traced but were not."""
 
     # --- Requests, on the node that received them
 
     def begin(
-        self, under: bytes, name: str, group: GroupId, request: Request, came_s: float
-    ) -> Traced | None:
+        self, parent: bytes, name: str, group: GroupId, request: Request, arrived_s: float
+    ) -> TracedRequest | None:
         """Starts tracing `request`. Returns None at the limit, or if the trace is not recorded."""
         if self._open >= OPEN_MAX:
             self.dropped += 1
             return None
-        span = self._spans.begin(under, name, came_s, group)
+        span = self._spans.begin(parent, name, arrived_s, group)
         if span is None:
             return None
         self._open += 1
-        traced = Traced(span, group, request, came_s)
+        traced = TracedRequest(span, group, request, arrived_s)
         if isinstance(request, WriteRequest):
             self._waiting.append(traced)
         return traced
 
-    def end(self, traced: Traced, answer: SectionResult | None) -> None:
-        """Ends the spans of a request. `answer` is None if the caller has gone."""
+    def end(self, traced: TracedRequest, response: SectionResult | None) -> None:
+        """Ends the spans of a request. `response` is None if the caller has gone."""
         now_s = self._monotonic_s()
         self._open -= 1
-        if traced.place:
+        if traced.index:
             self._forget(traced)
         elif traced in self._waiting:
             self._waiting.remove(traced)
-        problem = "ABANDONED" if answer is None else answer.status.name
-        if answer is not None and answer.status == Status.OK:
+        problem = "ABANDONED" if response is None else response.status.name
+        if response is not None and response.status == Status.OK:
             problem = ""
         if traced.commit is not None:
             traced.commit.end(now_s, problem or "UNKNOWN")
@@ -136,8 +136,8 @@ class Traces:
             self._spans.add(traced.span.context, "answer", traced.applied_s, now_s)
         traced.span.end(now_s, problem)
 
-    def _forget(self, traced: Traced) -> None:
-        key = traced.group, traced.place
+    def _forget(self, traced: TracedRequest) -> None:
+        key = traced.group, traced.index
         others = [each for each in self._proposed.get(key, ()) if each is not traced]
         if others:
             self._proposed[key] = others
@@ -153,41 +153,41 @@ class Traces:
 
         Returns the messages that tell the other members which entries are traced.
         """
-        said: list[tuple[GroupId, TracedEntry]] = []
+        messages: list[tuple[GroupId, TracedEntry]] = []
         waiting, self._waiting = self._waiting, []
         for traced in waiting:
             replica, request = replicas.get(traced.group), traced.request
-            place = None
+            position = None
             if replica is not None and isinstance(request, WriteRequest):
-                place = replica.place_of(request)
-            if replica is None or place is None:
+                position = replica.entry_of(request)
+            if replica is None or position is None:
                 self._waiting.append(traced)
                 continue
-            index, term = place
-            self._spans.add(traced.span.context, "wait", traced.came_s, round_s)
-            traced.place = index
+            index, term = position
+            self._spans.add(traced.span.context, "wait", traced.arrived_s, round_s)
+            traced.index = index
             traced.commit = self._spans.begin(traced.span.context, "commit", round_s, traced.group)
             self._proposed.setdefault((traced.group, index), []).append(traced)
-            under = (traced.commit or traced.span).context
-            self._await_write(traced.group, index, _Unwritten(term, under, round_s))
+            parent = (traced.commit or traced.span).context
+            self._await_write(traced.group, index, _UnwrittenEntry(term, parent, round_s))
             for member in replica.members:
                 if member != replica.me:
-                    entry = TracedEntry(replica.me, member, index, term, under)
-                    said.append((traced.group, entry))
-        return said
+                    entry = TracedEntry(replica.me, member, index, term, parent)
+                    messages.append((traced.group, entry))
+        return messages
 
-    def on_told(self, group: GroupId, entry: TracedEntry) -> None:
+    def on_traced_entry(self, group: GroupId, entry: TracedEntry) -> None:
         """Starts tracing an entry that the leader of `group` has announced as traced."""
-        self._await_write(group, entry.index, _Unwritten(entry.term, entry.span, 0.0))
+        self._await_write(group, entry.index, _UnwrittenEntry(entry.term, entry.span, 0.0))
 
-    def _await_write(self, group: GroupId, index: Index, entry: _Unwritten) -> None:
+    def _await_write(self, group: GroupId, index: Index, entry: _UnwrittenEntry) -> None:
         unwritten = self._unwritten
         if len(unwritten) >= UNWRITTEN_MAX:
             del unwritten[next(iter(unwritten))]
             self.dropped += 1
         unwritten.setdefault((group, index), []).append(entry)
 
-    def on_persisted(self, persisted: Sequence[Pending]) -> None:
+    def on_persisted(self, persisted: Sequence[PendingReady]) -> None:
         """Records spans for the traced entries in the last log write."""
         if not self._unwritten:
             return
@@ -199,8 +199,8 @@ class Traces:
                         if each.term != entry.term:
                             continue
                         if each.proposed_s:
-                            self._spans.add(each.under, "round", each.proposed_s, began_s)
-                        self._spans.add_write(each.under, began_s, ended_s)
+                            self._spans.add(each.parent, "round", each.proposed_s, began_s)
+                        self._spans.add_write(each.parent, began_s, ended_s)
 
     def on_committed(self, group: GroupId, entries: Sequence[Entry]) -> None:
         """Ends the commit spans of `entries`."""
@@ -213,7 +213,7 @@ class Traces:
                     traced.commit.end(now_s)
                     traced.commit = None
 
-    def applying(
+    def wrap_apply(
         self, apply_round: Callable[[RoundWork], list[list[bytes]]]
     ) -> Callable[[RoundWork], list[list[bytes]]]:
         """Returns `apply_round`, wrapped to record apply spans."""

@@ -23,17 +23,17 @@ USERS_MAX: Final = 1000
 ROLES_MAX: Final = 1000
 PREFIXES_MAX: Final = 64
 """The most read prefixes, and the most write prefixes, of one role."""
-ROLES_OF_USER_MAX: Final = 16
-TOKENS_OF_USER_MAX: Final = 8
+ROLES_PER_USER_MAX: Final = 16
+TOKENS_PER_USER_MAX: Final = 8
 PREFIX_BYTES_MAX: Final = 4096
 ALL_PREFIXES_BYTES_MAX: Final = 4 << 20
 """The size limit on the prefixes of all roles together: nodes store the roles as one record, and
 send them in one message."""
-TOKEN_START: Final = "kvstore"  # noqa: S105 - by this, tools that look for lost secrets find them
+TOKEN_PREFIX: Final = "kvstore"  # noqa: S105 - by this, tools that look for lost secrets find them
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 _TOKEN_ID: Final = re.compile(r"[0-9a-f]{16}")
-_TOKEN: Final = re.compile(rf"{TOKEN_START}_([0-9a-f]{{16}})_[A-Za-z0-9_-]{{43}}")
+_TOKEN: Final = re.compile(rf"{TOKEN_PREFIX}_([0-9a-f]{{16}})_[A-Za-z0-9_-]{{43}}")
 _NO_HASH: Final = bytes(32)
 _MALFORMED_ID: Final = (
     "nothing was revoked: the id of a token has 16 hexadecimal digits (kvstore user list)"
@@ -86,11 +86,11 @@ class User:
 
     def __post_init__(self) -> None:
         check_name("user", self.name)
-        if len(self.roles) > ROLES_OF_USER_MAX:
-            raise InvalidArgument(f"{len(self.roles)} roles; the limit is {ROLES_OF_USER_MAX}")
-        if len(self.tokens) > TOKENS_OF_USER_MAX:
+        if len(self.roles) > ROLES_PER_USER_MAX:
+            raise InvalidArgument(f"{len(self.roles)} roles; the limit is {ROLES_PER_USER_MAX}")
+        if len(self.tokens) > TOKENS_PER_USER_MAX:
             raise InvalidArgument(
-                f"user {self.name} has {TOKENS_OF_USER_MAX} tokens, and that is the limit: revoke"
+                f"user {self.name} has {TOKENS_PER_USER_MAX} tokens, and that is the limit: revoke"
                 f" unused tokens"
             )
 
@@ -102,17 +102,17 @@ class Rights:
     reads: KeyRangeSet
     writes: KeyRangeSet
     is_admin: bool = False
-    may_end: bool = False
+    may_resolve_transactions: bool = False
     """Whether the caller may resolve transactions that others have abandoned."""
 
     @property
-    def are_for_all_keys(self) -> bool:
+    def covers_all_keys(self) -> bool:
         """Whether every key may be read and written, so that no key needs a check."""
-        return self.reads.are_all and self.writes.are_all
+        return self.reads.has_all_keys and self.writes.has_all_keys
 
 
 NO_RIGHTS: Final = Rights(KeyRangeSet(()), KeyRangeSet(()))
-NODE_RIGHTS: Final = Rights(KeyRangeSet(()), KeyRangeSet(()), may_end=True)
+NODE_RIGHTS: Final = Rights(KeyRangeSet(()), KeyRangeSet(()), may_resolve_transactions=True)
 """The rights of a node. A node's certificate gives no access to keys."""
 
 
@@ -132,7 +132,7 @@ class Access:
     """An immutable version (epoch) of all users and roles. `with_change` returns the next
     version."""
 
-    __slots__ = ("_of_tokens", "_rights", "epoch", "roles", "users")
+    __slots__ = ("_by_token_id", "_rights", "epoch", "roles", "users")
 
     def __init__(
         self, epoch: int = 0, roles: Iterable[Role] = (), users: Iterable[User] = ()
@@ -142,7 +142,7 @@ class Access:
         self.roles: Final[Mapping[str, Role]] = _by_name("roles", roles, ROLES_MAX)
         self.users: Final[Mapping[str, User]] = _by_name("users", users, USERS_MAX)
         self._rights: dict[str, Rights] = {}
-        self._of_tokens = {
+        self._by_token_id = {
             token.id: (user.name, token.hash)
             for user in self.users.values()
             for token in user.tokens
@@ -175,13 +175,13 @@ class Access:
 
     def user_of(self, token: str) -> str | None:
         """Returns the owner of `token`, or None. The secret is compared in constant time."""
-        shown = hash_of(token)
-        if shown is None:
+        presented = hash_token(token)
+        if presented is None:
             return None
-        user, known = self._of_tokens.get(shown.id, (None, _NO_HASH))
-        return user if hmac.compare_digest(known, shown.hash) else None
+        user, known = self._by_token_id.get(presented.id, (None, _NO_HASH))
+        return user if hmac.compare_digest(known, presented.hash) else None
 
-    def changed(self, change: AccessChange) -> Access:
+    def with_change(self, change: AccessChange) -> Access:
         """Returns the state after `change`, or this state if the change is outdated or invalid."""
         if change.epoch != self.epoch:
             return self
@@ -192,10 +192,10 @@ class Access:
                 _replaced(self.users, change.users),
             )
         except InvalidArgument:
-            return self  # over a limit; the proposer skipped `_checked`
+            return self  # over a limit; the proposer skipped `_require_within_limits`
 
 
-def hash_of(token: str) -> TokenHash | None:
+def hash_token(token: str) -> TokenHash | None:
     """Returns the id and hash that are stored for `token`, or None if it is malformed."""
     found = _TOKEN.fullmatch(token)
     if found is None:
@@ -208,10 +208,10 @@ def is_token_id(text: str) -> bool:
     return _TOKEN_ID.fullmatch(text) is not None
 
 
-def token_id_in(text: str) -> str:
+def parse_token_id(text: str) -> str:
     """Returns the id in `text`, a token or its id. Raises InvalidArgument, without quoting
     `text`."""
-    token = hash_of(text.strip())
+    token = hash_token(text.strip())
     token_id = text.strip().lower() if token is None else token.id
     if not is_token_id(token_id):
         raise InvalidArgument(_MALFORMED_ID)
@@ -227,12 +227,12 @@ def check_name(kind: str, name: str) -> None:
         )
 
 
-def _by_name(kind: str, values: Iterable[N], most: int) -> dict[str, N]:
+def _by_name(kind: str, values: Iterable[N], limit: int) -> dict[str, N]:
     """Returns `values` by name, sorted so that equal states encode to equal bytes. Raises
     InvalidArgument, which calls them `kind`, if there are more than `limit`."""
     found = {value.name: value for value in sorted(values, key=lambda each: each.name)}
-    if len(found) > most:
-        raise InvalidArgument(f"{len(found)} {kind}; the limit is {most}")
+    if len(found) > limit:
+        raise InvalidArgument(f"{len(found)} {kind}; the limit is {limit}")
     return found
 
 
@@ -249,7 +249,7 @@ def add_user(access: Access, name: str) -> AccessChange | None:
     """Returns the change that adds a user without roles or tokens."""
     if name in access.users:
         return None
-    return _checked(access, AccessChange(access.epoch, users={name: User(name)}))
+    return _require_within_limits(access, AccessChange(access.epoch, users={name: User(name)}))
 
 
 def restore_user(access: Access, user: User) -> AccessChange | None:
@@ -260,10 +260,10 @@ def restore_user(access: Access, user: User) -> AccessChange | None:
     if user.name in access.users:
         return None
     for role in user.roles:
-        _role(access, role)
+        _require_role(access, role)
     taken = {token.id for other in access.users.values() for token in other.tokens}
     added = replace(user, tokens=tuple(each for each in user.tokens if each.id not in taken))
-    return _checked(access, AccessChange(access.epoch, users={user.name: added}))
+    return _require_within_limits(access, AccessChange(access.epoch, users={user.name: added}))
 
 
 def remove_user(access: Access, name: str) -> AccessChange | None:
@@ -278,7 +278,7 @@ def add_token(
 ) -> AccessChange | None:
     """Returns the change that adds a token. The user's other tokens stay valid unless
     `revoke_others`."""
-    user = _user(access, name)
+    user = _require_user(access, name)
     others = () if revoke_others else tuple(each for each in user.tokens if each.id != token.id)
     tokens = (*others, token)
     if tokens == user.tokens:
@@ -288,7 +288,7 @@ def add_token(
 
 def revoke_tokens(access: Access, name: str, token_id: str = "") -> AccessChange | None:
     """Returns the change that revokes one token of a user, or all if `token_id` is empty."""
-    user = _user(access, name)
+    user = _require_user(access, name)
     if token_id and not is_token_id(token_id):
         raise InvalidArgument(_MALFORMED_ID)
     left = tuple(each for each in user.tokens if token_id and each.id != token_id)
@@ -299,8 +299,8 @@ def revoke_tokens(access: Access, name: str, token_id: str = "") -> AccessChange
 
 def grant(access: Access, name: str, role: str) -> AccessChange | None:
     """Returns the change that grants a role to a user."""
-    user = _user(access, name)
-    _role(access, role)
+    user = _require_user(access, name)
+    _require_role(access, role)
     if role in user.roles:
         return None
     return AccessChange(access.epoch, users={name: replace(user, roles=(*user.roles, role))})
@@ -308,7 +308,7 @@ def grant(access: Access, name: str, role: str) -> AccessChange | None:
 
 def revoke(access: Access, name: str, role: str) -> AccessChange | None:
     """Returns the change that revokes a role from a user."""
-    user = _user(access, name)
+    user = _require_user(access, name)
     if role not in user.roles:
         return None
     left = tuple(each for each in user.roles if each != role)
@@ -326,7 +326,7 @@ def set_role(access: Access, role: Role) -> AccessChange | None:
             f"the prefixes of all roles would have {after} bytes; the limit is"
             f" {ALL_PREFIXES_BYTES_MAX}: shorten them, or remove roles"
         )
-    return _checked(access, AccessChange(access.epoch, roles={role.name: role}))
+    return _require_within_limits(access, AccessChange(access.epoch, roles={role.name: role}))
 
 
 def remove_role(access: Access, name: str) -> AccessChange | None:
@@ -345,19 +345,19 @@ def _prefix_bytes(roles: Iterable[Role]) -> int:
     return sum(sum(map(len, role.read + role.write)) for role in roles)
 
 
-def _checked(access: Access, change: AccessChange) -> AccessChange:
+def _require_within_limits(access: Access, change: AccessChange) -> AccessChange:
     """Returns `change`. Raises InvalidArgument if it would exceed the limit of users or roles."""
     Access(0, _replaced(access.roles, change.roles), _replaced(access.users, change.users))
     return change
 
 
-def _user(access: Access, name: str) -> User:
+def _require_user(access: Access, name: str) -> User:
     if name not in access.users:
         raise InvalidArgument(f"there is no user {name[:100]!r}: kvstore user add makes one")
     return access.users[name]
 
 
-def _role(access: Access, name: str) -> Role:
+def _require_role(access: Access, name: str) -> Role:
     if name not in access.roles:
         raise InvalidArgument(f"there is no role {name[:100]!r}: kvstore role set makes one")
     return access.roles[name]

@@ -127,10 +127,10 @@ def _user(fields: JsonFields) -> User:
 
 
 def _token(fields: JsonFields) -> TokenHash:
-    token_id, said = fields.text("id"), fields.text("hash")
+    token_id, hex_hash = fields.text("id"), fields.text("hash")
     fields.end()
     try:
-        digest = bytes.fromhex(said)
+        digest = bytes.fromhex(hex_hash)
     except ValueError:
         digest = b""
     if len(digest) != _HASH_BYTES:

@@ -32,18 +32,18 @@ from cryptography.hazmat.primitives.serialization import (
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvstore.errors import ConfigurationError
-from kvstore.security.tls_contexts import NODE, USER
+from kvstore.security.tls_contexts import NODE_URI_PREFIX, USER_URI_PREFIX
 
 CA: Final = "ca"
 DAYS_DEFAULT: Final = 365
 _CA_DAYS: Final = 3650
-_CLOCKS_DIFFER: Final = timedelta(hours=1)
-_HERE: Final = ("localhost", "127.0.0.1", "::1")
+_CLOCK_SKEW: Final = timedelta(hours=1)
+_LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _HOST: Final = re.compile(r"(\*\.)?[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
 
 
-class Authority:
+class CertificateAuthority:
     """A certificate authority (CA) with its private key, which issues the certificates of nodes and
     users."""
 
@@ -52,17 +52,17 @@ class Authority:
         self._key = key
 
     @classmethod
-    def make(cls) -> Authority:
+    def generate(cls) -> CertificateAuthority:
         """Creates a CA with a new key."""
         key = ec.generate_private_key(ec.SECP256R1())
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "kvstore CA")])
-        builder = _begun(name, name, key, _CA_DAYS).add_extension(
+        builder = _certificate_builder(name, name, key, _CA_DAYS).add_extension(
             x509.BasicConstraints(ca=True, path_length=0), critical=True
         )
         return cls(builder.add_extension(_usage(signs=True), critical=True).sign(key, _HASH), key)
 
     @classmethod
-    def open(cls, folder: Path) -> Authority | None:
+    def open(cls, folder: Path) -> CertificateAuthority | None:
         """Loads the CA in `folder`; returns None if there is none. Raises ConfigurationError."""
         pem, key_file = folder / f"{CA}.pem", folder / f"{CA}.key"
         if not pem.exists() and not key_file.exists():
@@ -97,12 +97,12 @@ class Authority:
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         kinds = [ExtendedKeyUsageOID.CLIENT_AUTH]
-        if uri.startswith(NODE):
+        if uri.startswith(NODE_URI_PREFIX):
             kinds.append(ExtendedKeyUsageOID.SERVER_AUTH)
         issuer = self.certificate
         identifier = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
         signed = (
-            _begun(subject, issuer.subject, key, days)
+            _certificate_builder(subject, issuer.subject, key, days)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(_usage(signs=False), critical=True)
             .add_extension(x509.ExtendedKeyUsage(kinds), critical=False)
@@ -124,7 +124,7 @@ class Authority:
 _HASH: Final = hashes.SHA256()
 
 
-def create(
+def create_certificates(
     folder: Path,
     nodes: Sequence[str],
     users: Sequence[str] = (),
@@ -147,30 +147,32 @@ def create(
     for host in hosts:
         _general_name(host)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    found = Authority.open(folder)
-    authority = found or Authority.make()
+    found = CertificateAuthority.open(folder)
+    authority = found or CertificateAuthority.generate()
     if found is None:
         authority.write(folder)
     for node in nodes:
-        names = dict.fromkeys((node, *hosts, *_HERE))
-        authority.issue(folder, NODE + node, list(names), days)
+        names = dict.fromkeys((node, *hosts, *_LOCAL_HOSTS))
+        authority.issue(folder, NODE_URI_PREFIX + node, list(names), days)
     for user in users:
-        authority.issue(folder, USER + user, (), days)
+        authority.issue(folder, USER_URI_PREFIX + user, (), days)
     return found is None
 
 
-def node_in(path: str | os.PathLike[str]) -> str | None:
+def read_node_name(path: str | os.PathLike[str]) -> str | None:
     """Returns the node name in a file's first certificate, or None. Raises ConfigurationError."""
     try:
-        extensions = certificates_in(path)[0].extensions
+        extensions = read_certificates(path)[0].extensions
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
         return None
     uris = names.get_values_for_type(x509.UniformResourceIdentifier)
-    return next((uri.removeprefix(NODE) for uri in uris if uri.startswith(NODE)), None)
+    return next(
+        (uri.removeprefix(NODE_URI_PREFIX) for uri in uris if uri.startswith(NODE_URI_PREFIX)), None
+    )
 
 
-def certificates_in(path: str | os.PathLike[str]) -> list[x509.Certificate]:
+def read_certificates(path: str | os.PathLike[str]) -> list[x509.Certificate]:
     """Returns the certificates in a PEM file, at least one. Raises ConfigurationError."""
     try:
         found: list[x509.Certificate] = x509.load_pem_x509_certificates(Path(path).read_bytes())
@@ -181,7 +183,7 @@ def certificates_in(path: str | os.PathLike[str]) -> list[x509.Certificate]:
     return found
 
 
-def _begun(
+def _certificate_builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, days: int
 ) -> x509.CertificateBuilder:
     """Returns a builder for a certificate of `key` that is valid for `days`, with the fields common
@@ -194,7 +196,7 @@ def _begun(
         .issuer_name(issuer)
         .public_key(public)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - _CLOCKS_DIFFER)
+        .not_valid_before(now - _CLOCK_SKEW)
         .not_valid_after(now + timedelta(days=days))
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
     )

@@ -12,8 +12,8 @@ from typing import Final
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
-from kvstore.security.certificates import certificates_in
-from kvstore.security.refusals import defect_of_own
+from kvstore.security.certificates import read_certificates
+from kvstore.security.refusals import describe_own_certificate_error
 from kvstore.security.tls_contexts import Path
 
 _ROUND_TRIPS: Final = 3
@@ -21,7 +21,7 @@ _ROUND_TRIPS: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Expiry:
+class CertificateExpiry:
     """When one certificate of a chain expires."""
 
     file: str
@@ -30,37 +30,39 @@ class Expiry:
     """The subject of a CA certificate; empty for the node's own certificate."""
 
 
-def handshake_defect(calling: ssl.SSLContext, serving: ssl.SSLContext) -> str:
+def self_handshake_error(client_context: ssl.SSLContext, server_context: ssl.SSLContext) -> str:
     """Returns why a node with these contexts cannot connect to itself; empty if it can.
 
     The handshake runs in memory, so OpenSSL applies exactly the checks that peers will apply.
     """
     to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = calling.wrap_bio(to_client, to_server)
-    server = serving.wrap_bio(to_server, to_client, server_side=True)
+    client = client_context.wrap_bio(to_client, to_server)
+    server = server_context.wrap_bio(to_server, to_client, server_side=True)
     for end in (client, server) * _ROUND_TRIPS:
         try:
             with suppress(ssl.SSLWantReadError):
                 end.do_handshake()
         except ssl.SSLError as problem:
-            return defect_of_own(problem, is_server=end is server)
+            return describe_own_certificate_error(problem, is_server=end is server)
     return ""
 
 
-def chain_expiries(cert: Path, ca: Path) -> list[Expiry]:
+def chain_expiries(cert: Path, ca: Path) -> list[CertificateExpiry]:
     """Returns the expiry of the first certificate in `cert`, and of each CA of its chain in either
     file. Ignores other CAs. Raises ConfigurationError.
     """
-    current, *intermediates = certificates_in(cert)
-    unused = dict.fromkeys(intermediates, cert) | dict.fromkeys(certificates_in(ca), ca)
-    found = [Expiry(os.fspath(cert), _expires_at_s(current))]
+    current, *intermediates = read_certificates(cert)
+    unused = dict.fromkeys(intermediates, cert) | dict.fromkeys(read_certificates(ca), ca)
+    found = [CertificateExpiry(os.fspath(cert), _expires_at_s(current))]
     while current.issuer != current.subject:
         issuers = [each for each in unused if _has_signed(each, current)]
         if not issuers:
             break
         current = max(issuers, key=_expires_at_s)  # a renewed CA may be listed beside the old one
         subject = current.subject.rfc4514_string()
-        found.append(Expiry(os.fspath(unused.pop(current)), _expires_at_s(current), subject))
+        found.append(
+            CertificateExpiry(os.fspath(unused.pop(current)), _expires_at_s(current), subject)
+        )
     return found
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.errors import ConfigurationError, InvalidArgument
-from kvstore.security.access import TOKEN_START, hash_of
+from kvstore.security.access import TOKEN_PREFIX, hash_token
 from kvstore.security.redaction import redacted
 
 Headers = tuple[tuple[str, str], ...]
@@ -21,20 +21,20 @@ TOKEN_HEADER: Final = "authorization"  # noqa: S105 - a name
 BEARER: Final = "Bearer "
 USER_HEADER: Final = "kvstore-user"
 """Trusted only from nodes. An empty value forwards the call of an anonymous caller."""
-LOOK_S: Final = 0.5
+RELOAD_INTERVAL_S: Final = 0.5
 """The shortest interval between routine checks of a token file for changes."""
 
 
 class Login:
     """Supplies the authentication headers for calls, and reloads a token file when it changes."""
 
-    __slots__ = ("_file", "_headers", "_look_s", "_seen")
+    __slots__ = ("_file", "_file_version", "_headers", "_next_reload_s")
 
     def __init__(self, headers: Headers = (), file: Path | None = None) -> None:
         self._headers = headers
         self._file = file
-        self._look_s = 0.0
-        self._seen: tuple[int, int] | None = None
+        self._next_reload_s = 0.0
+        self._file_version: tuple[int, int] | None = None
 
     def __repr__(self) -> str:
         """Describes the login without revealing the token."""
@@ -43,8 +43,8 @@ class Login:
     @property
     def headers(self) -> Headers:
         """The headers for the next call, with the file's current token if there is a file."""
-        if self._file is not None and time.monotonic() >= self._look_s:
-            self._look()
+        if self._file is not None and time.monotonic() >= self._next_reload_s:
+            self._reload()
         return self._headers
 
     @property
@@ -52,23 +52,23 @@ class Login:
         """Whether the token comes from a file, and so may be replaced while the client runs."""
         return self._file is not None
 
-    def renewed(self, refused: Headers) -> bool:
+    def reload_after_refusal(self, refused: Headers) -> bool:
         """Rereads the token file, and returns whether the token now differs from that in the
         `refused` headers, so that a retry may succeed."""
-        self._look()
+        self._reload()
         return self._headers != refused
 
-    def _look(self) -> None:
+    def _reload(self) -> None:
         """Reloads the file if it has changed. Keeps the current token if the file is unreadable."""
-        self._look_s = time.monotonic() + LOOK_S
+        self._next_reload_s = time.monotonic() + RELOAD_INTERVAL_S
         file = self._file
         if file is None:
             return
         try:
             found = file.stat()
-            if (found.st_mtime_ns, found.st_ino) != self._seen:
-                self._headers = _token_headers(_text_in(file))
-                self._seen = (found.st_mtime_ns, found.st_ino)
+            if (found.st_mtime_ns, found.st_ino) != self._file_version:
+                self._headers = _token_headers(_read_text(file))
+                self._file_version = (found.st_mtime_ns, found.st_ino)
         except (OSError, ValueError):
             return
 
@@ -85,7 +85,7 @@ def with_token(token: str | Path) -> Login:
     if isinstance(token, str):
         return Login(_token_headers(token))
     try:
-        text = _text_in(token)
+        text = _read_text(token)
     except (OSError, ValueError) as problem:
         reason = problem.strerror if isinstance(problem, OSError) else "it is not a text file"
         name = redacted(str(token))
@@ -100,12 +100,12 @@ def with_token(token: str | Path) -> Login:
     return Login(_token_headers(text), token)
 
 
-def passed_on_for(user: str) -> Login:
+def forwarding_login(user: str) -> Login:
     """Returns the login with which a node forwards the calls of `user` (empty: anonymous)."""
     return Login(((USER_HEADER, user),))
 
 
-def token_in(authorization: str) -> str:
+def parse_bearer_token(authorization: str) -> str:
     """Returns the token in a header value. The scheme is case-insensitive (RFC 9110, 11.1)."""
     has_scheme = authorization[: len(BEARER)].lower() == BEARER.lower()
     return authorization[len(BEARER) :] if has_scheme else authorization
@@ -113,10 +113,10 @@ def token_in(authorization: str) -> str:
 
 def new_token() -> str:
     """Returns a new token with a secret of 256 random bits."""
-    return f"{TOKEN_START}_{secrets.token_hex(8)}_{secrets.token_urlsafe(32)}"
+    return f"{TOKEN_PREFIX}_{secrets.token_hex(8)}_{secrets.token_urlsafe(32)}"
 
 
-def _text_in(file: Path) -> str:
+def _read_text(file: Path) -> str:
     """Reads a text file in UTF-8, or in the UTF-16 that Windows PowerShell writes."""
     data = file.read_bytes()
     is_wide = data.startswith((BOM_UTF16_LE, BOM_UTF16_BE))
@@ -125,9 +125,9 @@ def _text_in(file: Path) -> str:
 
 def _token_headers(text: str) -> Headers:
     token = text.strip()
-    if hash_of(token) is None:
+    if hash_token(token) is None:
         raise InvalidArgument(
-            f"the token is malformed: tokens begin with {TOKEN_START}_, and kvstore user"
+            f"the token is malformed: tokens begin with {TOKEN_PREFIX}_, and kvstore user"
             " token makes them"
         )
     return ((TOKEN_HEADER, BEARER + token),)

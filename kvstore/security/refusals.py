@@ -18,7 +18,7 @@ TLS_ONLY: Final = (
     " tls=Tls(ca=FILE))"
 )
 """Sent by a node to a client that does not use TLS."""
-NO_NODE: Final = (
+NOT_A_NODE_CERTIFICATE: Final = (
     "the certificate there is not a node's: it lacks a name of the form kvstore://node/NAME, which"
     " kvstore certs create --nodes writes"
 )
@@ -30,7 +30,7 @@ _RENEW: Final = "renew it (kvstore certs create) and put it in the place of the 
 _EXPIRED, _NOT_YET_VALID, _OTHER_PURPOSE = 10, 9, 26
 """OpenSSL's X509_V_ERR_* codes."""
 
-_OF_CALLERS: Final = {
+_ALERT_MESSAGES: Final = {
     "UNKNOWN_CA": "the node does not accept the certificate given here: another CA has signed it; "
     "use one that was signed by the CA of the cluster",
     "CERTIFICATE_EXPIRED": "the certificate given here has expired, says the node: renew it "
@@ -44,20 +44,20 @@ _OF_CALLERS: Final = {
 """Messages for the TLS alerts that a node sends, by the suffix of their OpenSSL names."""
 
 
-def sentence_of(problem: ssl.SSLError, *, is_server: bool) -> str:
+def describe_tls_error(problem: ssl.SSLError, *, is_server: bool) -> str:
     """Returns the message for a TLS failure, worded for the side that saw the failure."""
     peer = "the caller" if is_server else "the node"
     if isinstance(problem, ssl.SSLCertVerificationError):
-        return _unverified(problem, peer, is_server=is_server)
+        return _describe_verification_error(problem, peer, is_server=is_server)
     reason = problem.reason or ""
     if not is_server:
-        for name, sentence in _OF_CALLERS.items():
+        for name, message in _ALERT_MESSAGES.items():
             if reason.endswith(name):
-                return sentence
+                return message
     return f"{peer} and this end do not agree on TLS: {reason.replace('_', ' ').lower()}"
 
 
-def defect_of_own(problem: ssl.SSLError, *, is_server: bool) -> str:
+def describe_own_certificate_error(problem: ssl.SSLError, *, is_server: bool) -> str:
     """Returns why a node's certificate failed in the node's handshake with itself. `is_server` says
     which side saw the failure."""
     if not isinstance(problem, ssl.SSLCertVerificationError):
@@ -74,7 +74,9 @@ def defect_of_own(problem: ssl.SSLError, *, is_server: bool) -> str:
     )
 
 
-def _unverified(problem: ssl.SSLCertVerificationError, peer: str, *, is_server: bool) -> str:
+def _describe_verification_error(
+    problem: ssl.SSLCertVerificationError, peer: str, *, is_server: bool
+) -> str:
     if problem.verify_code == _EXPIRED:
         return f"the certificate of {peer} has expired: {_RENEW}"
     if problem.verify_code == _NOT_YET_VALID:
@@ -82,7 +84,7 @@ def _unverified(problem: ssl.SSLCertVerificationError, peer: str, *, is_server: 
     if problem.verify_code == _OTHER_PURPOSE:
         if is_server:
             return f"the certificate of {peer} is refused: {NO_CLIENT_AUTH}"
-        return f"{NO_NODE}, or its extended key usage lacks serverAuth"
+        return f"{NOT_A_NODE_CERTIFICATE}, or its extended key usage lacks serverAuth"
     known = "--tls-ca of this node" if is_server else "the file of --tls-ca"
     return (
         f"the certificate of {peer} was not signed by a CA in {known}"

@@ -17,7 +17,7 @@ about itself."""
 
 
 @dataclass(frozen=True, slots=True)
-class Requirements:
+class SecurityRequirements:
     """Whether a node requires TLS and authentication: the values of `--tls` and `--auth`. An empty
     value means unspecified or unknown."""
 
@@ -25,9 +25,11 @@ class Requirements:
     auth: str = ""
 
 
-def inherited(
-    given: Requirements, recorded: Requirements, peers: Mapping[str, Requirements]
-) -> Requirements:
+def effective_requirements(
+    given: SecurityRequirements,
+    recorded: SecurityRequirements,
+    peers: Mapping[str, SecurityRequirements],
+) -> SecurityRequirements:
     """Returns the TLS and auth modes that a starting node must use. `given` comes from the node's
     settings, and takes precedence. `recorded` comes from its last start, and `peers` from the nodes
     that responded, by address.
@@ -49,7 +51,7 @@ def inherited(
             f"{tls_from[0]} TLS, and no certificate is given: add --tls-cert, --tls-key and"
             " --tls-ca. To give up encryption, start with --tls off"
         )
-    found = Requirements(given.tls or "off", given.auth or ("on" if auth_from else "off"))
+    found = SecurityRequirements(given.tls or "off", given.auth or ("on" if auth_from else "off"))
     if not given.auth and auth_from and found.tls != "required":
         raise ConfigurationError(
             f"{auth_from[0]} users, which needs --tls required, and tls is {found.tls}. To let"

@@ -13,22 +13,22 @@ DELAY_S_MIN: Final = 0.25
 """The shortest delay, which is long enough for this node to learn of a token that was
 just created."""
 DELAY_S_MAX: Final = 5.0
-FORGIVEN_S: Final = 60.0
+RESET_AFTER_S: Final = 60.0
 """The count resets after this long without an invalid token."""
 ADDRESSES_MAX: Final = 1024
 
 
-class Slowdown:
+class WrongTokenCounter:
     """Counts consecutive invalid tokens per address."""
 
     def __init__(self) -> None:
         # Per address, the count and the time of the last invalid token; most recent address last.
         self._wrong: OrderedDict[str, tuple[int, float]] = OrderedDict()
 
-    def note_wrong(self, address: str, now_s: float) -> int:
+    def record(self, address: str, now_s: float) -> int:
         """Records an invalid token from `address`, and returns how many it has sent in a row."""
         count, last_s = self._wrong.pop(address, (0, now_s))
-        if now_s - last_s > FORGIVEN_S:
+        if now_s - last_s > RESET_AFTER_S:
             count = 0
         self._wrong[address] = count + 1, now_s
         if len(self._wrong) > ADDRESSES_MAX:

@@ -15,14 +15,19 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from kvstore.errors import ConfigurationError
-from kvstore.security.tls_contexts import PEER_PROTOCOL, Path, calling_context, serving_context
+from kvstore.security.tls_contexts import (
+    PEER_PROTOCOL,
+    Path,
+    create_client_context,
+    create_server_context,
+)
 
 VersionMin = Literal["1.2", "1.3"]
 
 RETRY_S: Final = 1.0
 """Files that could not be used and have not changed are tried again after this time."""
 
-Check = Callable[[ssl.SSLContext, ssl.SSLContext], None]
+ContextValidator = Callable[[ssl.SSLContext, ssl.SSLContext], None]
 """Validates the client and server contexts of new files; may raise ConfigurationError."""
 
 _FileVersions = tuple[tuple[int, ...], ...]
@@ -45,47 +50,47 @@ class Tls:
     is_optional: bool = False
 
 
-class Credentials:
+class TlsCredentials:
     """The client and server SSL contexts for a set of TLS files, reloaded when the files change.
 
     Raises ConfigurationError if the files are unusable at first.
     """
 
     def __init__(
-        self, files: Tls, version_min: VersionMin = "1.3", check: Check | None = None
+        self, files: Tls, version_min: VersionMin = "1.3", check: ContextValidator | None = None
     ) -> None:
         self.files: Final = files
         self._check = check
         self._retry_at_s = 0.0
         self._version_min: VersionMin = version_min
-        self._signature = _signature(files)
-        self._calling, self._serving, self._calling_peer = self._load()
+        self._fingerprint = _fingerprint(files)
+        self._client, self._server, self._peer_client = self._load()
         self.loads = 1
         """How many times the files were loaded successfully."""
         self.problem = ""
         """Why the current files are not in use; empty if they are."""
 
-    def calling(self, *, is_peer: bool = False) -> ssl.SSLContext:
+    def client_context(self, *, is_peer: bool = False) -> ssl.SSLContext:
         """Returns the SSL context for an outgoing connection. With `is_peer`, the connection
         identifies itself (by ALPN) as one between nodes."""
         self.refresh()
-        return self._calling_peer if is_peer else self._calling
+        return self._peer_client if is_peer else self._client
 
-    def serving(self) -> ssl.SSLContext:
+    def server_context(self) -> ssl.SSLContext:
         """Returns the context for an incoming connection."""
         self.refresh()
-        return self._serving
+        return self._server
 
     def refresh(self) -> None:
         """Reloads the files if they have changed, or if a retry is due."""
-        signature = _signature(self.files)
-        if signature == self._signature and not (
+        fingerprint = _fingerprint(self.files)
+        if fingerprint == self._fingerprint and not (
             self.problem and time.monotonic() >= self._retry_at_s
         ):
             return
-        self._signature = signature
+        self._fingerprint = fingerprint
         try:
-            self._calling, self._serving, self._calling_peer = self._load()
+            self._client, self._server, self._peer_client = self._load()
         except ConfigurationError as problem:
             self.problem = str(problem)
             self._retry_at_s = time.monotonic() + RETRY_S
@@ -97,22 +102,22 @@ class Credentials:
         """Loads the files, and returns the SSL contexts for clients, for servers, and for
         connections to peers. Raises ConfigurationError."""
         given = self.files.ca, self.files.cert, self.files.key, self._version_min
-        calling, serving = calling_context(*given), serving_context(*given)
+        client, server = create_client_context(*given), create_server_context(*given)
         if self._check is not None:
-            self._check(calling, serving)
+            self._check(client, server)
         if self.files.cert is None:  # not a node
-            return calling, serving, calling
-        calling_peer = calling_context(*given)
-        calling_peer.set_alpn_protocols(["h2", PEER_PROTOCOL])
-        return calling, serving, calling_peer
+            return client, server, client
+        peer_client = create_client_context(*given)
+        peer_client.set_alpn_protocols(["h2", PEER_PROTOCOL])
+        return client, server, peer_client
 
 
-def _signature(files: Tls) -> _FileVersions:
+def _fingerprint(files: Tls) -> _FileVersions:
     """Returns a fingerprint that changes when any of the files is replaced or written."""
-    return tuple(_signatures(files))
+    return tuple(_file_versions(files))
 
 
-def _signatures(files: Tls) -> Iterator[tuple[int, ...]]:
+def _file_versions(files: Tls) -> Iterator[tuple[int, ...]]:
     for path in (files.ca, files.cert, files.key):
         try:
             found = os.stat(path) if path is not None else None

@@ -15,14 +15,14 @@ import ssl
 from contextlib import suppress
 
 from kvstore.errors import ConfigurationError
-from kvstore.security.refusals import NO_NODE
+from kvstore.security.refusals import NOT_A_NODE_CERTIFICATE
 
 TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:
     from typing import Any, Final, NoReturn
 
-NODE: Final = "kvstore://node/"
-USER: Final = "kvstore://user/"
+NODE_URI_PREFIX: Final = "kvstore://node/"
+USER_URI_PREFIX: Final = "kvstore://user/"
 PEER_PROTOCOL: Final = "kvstore-peer"
 """Nodes offer this ALPN name besides h2, so that a busy peer serves their TLS handshakes before
 those of clients."""
@@ -31,7 +31,7 @@ _VERSIONS: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3
 Path = str | os.PathLike[str]
 
 
-def calling_context(
+def create_client_context(
     ca: Path, cert: Path | None, key: Path | None, version_min: str = "1.3"
 ) -> ssl.SSLContext:
     """Creates a client's SSL context from PEM files. Raises ConfigurationError if they are
@@ -47,7 +47,7 @@ def calling_context(
     return context
 
 
-def serving_context(
+def create_server_context(
     ca: Path, cert: Path | None, key: Path | None, version_min: str
 ) -> ssl.SSLContext:
     """Creates a server's SSL context from PEM files; client certificates are optional. Raises
@@ -58,40 +58,42 @@ def serving_context(
     return context
 
 
-def encrypted_to_node(
+def wrap_node_socket(
     context: ssl.SSLContext, connected: socket.socket, server_name: bytes | None = None
 ) -> socket.socket:
     """Performs the TLS handshake on a blocking socket, sending `server_name` (SNI), and returns the
     encrypted socket. Raises OSError unless the peer presents a node's certificate."""
     encrypted = context.wrap_socket(connected, server_hostname=server_name)
-    if refusal := objection_to_node(encrypted):
+    if refusal := node_certificate_error(encrypted):
         encrypted.close()
         raise ConnectionError(refusal)
     return encrypted
 
 
-def names_of(connection: ssl.SSLObject | ssl.SSLSocket) -> tuple[str | None, str | None]:
+def peer_certificate_names(
+    connection: ssl.SSLObject | ssl.SSLSocket,
+) -> tuple[str | None, str | None]:
     """Returns the node name and the user name in the peer's certificate, each None if absent."""
     certificate: Any = connection.getpeercert() or {}
     names = certificate.get("subjectAltName", ())
     uris: list[str] = [value for kind, value in names if kind == "URI"]
     node, user = (
         next((uri.removeprefix(start) for uri in uris if uri.startswith(start)), None)
-        for start in (NODE, USER)
+        for start in (NODE_URI_PREFIX, USER_URI_PREFIX)
     )
     return node, user
 
 
-def objection_to_node(connection: ssl.SSLObject | ssl.SSLSocket) -> str:
+def node_certificate_error(connection: ssl.SSLObject | ssl.SSLSocket) -> str:
     """Returns an error message if the peer did not present a node's certificate, and "" if it
     did."""
-    return "" if names_of(connection)[0] else NO_NODE
+    return "" if peer_certificate_names(connection)[0] else NOT_A_NODE_CERTIFICATE
 
 
 def _context(
-    end: int, ca: Path, cert: Path | None, key: Path | None, version_min: str
+    protocol: int, ca: Path, cert: Path | None, key: Path | None, version_min: str
 ) -> ssl.SSLContext:
-    context = ssl.SSLContext(end)
+    context = ssl.SSLContext(protocol)
     context.minimum_version = _VERSIONS[version_min]
     context.options |= ssl.OP_NO_RENEGOTIATION
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # a CA in `ca` need not be a root
@@ -105,9 +107,9 @@ def _context(
         raise ConfigurationError(f"{ca} has no certificate in PEM form") from None
     if cert is not None:
         try:
-            context.load_cert_chain(cert, key, _refuse_to_ask)
+            context.load_cert_chain(cert, key, _refuse_password_prompt)
         except OSError as problem:
-            raise ConfigurationError(_mismatch(cert, key, problem)) from None
+            raise ConfigurationError(_key_error_message(cert, key, problem)) from None
     return context
 
 
@@ -122,14 +124,14 @@ def _check_readable(path: Path | None) -> None:
         raise ConfigurationError(f"{os.fspath(path)}: {problem.strerror}") from None
 
 
-def _refuse_to_ask() -> NoReturn:
+def _refuse_password_prompt() -> NoReturn:
     raise ConfigurationError(
         "the key is encrypted, and no password can be entered: store it without one, in a"
         " file that only this user can read"
     )
 
 
-def _mismatch(cert: Path, key: Path | None, problem: OSError) -> str:
+def _key_error_message(cert: Path, key: Path | None, problem: OSError) -> str:
     if getattr(problem, "reason", "") == "KEY_VALUES_MISMATCH":
         return f"{key} is not the key of the certificate in {cert}"
     if key is None:

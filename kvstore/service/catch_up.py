@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvstore.client.admin.status import Leaders, leaders_in, pending_voters, voters_by_map
-from kvstore.client.transport.channel import STATUS, OpenChannel, ask_nodes
+from kvstore.client.transport.channel import STATUS, OpenChannel, try_call_nodes
 from kvstore.cluster.ids import META_GROUP, group_of, partition_of
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.service.node_view import NodeView
@@ -35,7 +35,7 @@ async def watch_catch_up(
         if outage := outage_reason(view):
             reason = outage
         elif reason:
-            leaders = await _ask_leaders(view, open_channel)
+            leaders = await _fetch_leader_statuses(view, open_channel)
             if reason := lag_reason(view, leaders):
                 await asyncio.sleep(INTERVAL_S)
                 reason = lag_reason(view, leaders)
@@ -47,7 +47,7 @@ async def watch_catch_up(
 def outage_reason(view: NodeView) -> str:
     """Returns why the node cannot serve requests (it is starting, or a partition has no leader); ""
     if it can."""
-    if view.serves():
+    if view.is_serving():
         return ""
     return "a partition has no leader" if view.partitions else STARTING
 
@@ -77,9 +77,9 @@ def lag_reason(view: NodeView, leaders: Leaders) -> str:
     return ""
 
 
-async def _ask_leaders(view: NodeView, open_channel: OpenChannel) -> Leaders:
+async def _fetch_leader_statuses(view: NodeView, open_channel: OpenChannel) -> Leaders:
     """Returns the status of the groups that this node follows, from their leaders."""
     leading = {replica.leader for replica in view.host.replicas.values()} - {view.me}
     addresses = [address for replica, address in view.addresses().items() if replica in leading]
-    responses = await ask_nodes(open_channel, addresses, STATUS, pb.StatusRequest())
+    responses = await try_call_nodes(open_channel, addresses, STATUS, pb.StatusRequest())
     return leaders_in([response for response in responses if response is not None])

@@ -23,14 +23,14 @@ class _Confirmation:
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._action = action
 
-    def settle(self, slot: int, answer: SectionResult) -> None:
+    def settle(self, slot: int, result: SectionResult) -> None:
         """Implements `Reply.settle`: runs the action if the read succeeded, and completes
         `done`."""
         if self.done.done():
             return
         try:
-            if answer.status is not Status.OK:
-                raise Unavailable(_refusal(answer))
+            if result.status is not Status.OK:
+                raise Unavailable(_failure_message(result))
             if self._action is not None:
                 self._action()
         except (Unavailable, ResourceExhausted) as problem:
@@ -42,7 +42,7 @@ class _Confirmation:
 async def confirm_leadership(
     view: NodeView,
     group: GroupId,
-    within_s: float,
+    timeout_s: float,
     query: Scan | None = None,
     action: Callable[[], None] | None = None,
 ) -> None:
@@ -54,14 +54,14 @@ async def confirm_leadership(
     """
     confirmation = _Confirmation(action)
     request = ReadRequest(confirmation, 0, [] if query is None else query)
-    view.host.read(group, request, int(within_s * 1000 / view.tick_ms))
+    view.host.read(group, request, int(timeout_s * 1000 / view.tick_ms))
     try:
         await confirmation.done
     finally:
         request.abandon()
 
 
-def _refusal(answer: SectionResult) -> str:
+def _failure_message(answer: SectionResult) -> str:
     if answer.status is Status.NOT_LEADER:
         return "this node does not lead the group"
     return answer.detail or answer.status.name

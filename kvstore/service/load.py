@@ -24,7 +24,7 @@ from kvstore.codec.command import BODY_AT
 from kvstore.codec.results import REVISIONS_AT
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.requests import SectionResult, Status
-from kvstore.service.hot_keys import HotKeys, places_of
+from kvstore.service.hot_keys import HotKeySketch, counter_indexes
 from kvstore.system.histogram import Histogram
 
 STRIDE_MAX: Final = 64
@@ -34,9 +34,9 @@ samples: with a million keys chosen as in YCSB (zipfian, 0.99), nine of the ten 
 right in 99 of 100 cases."""
 SAMPLES_PER_S_MIN: Final = 10
 WINDOW_S: Final = 60.0
-_TURN_S: Final = 0.5
+_ADAPT_INTERVAL_S: Final = 0.5
 """The interval at which the stride adapts to the rate of operations."""
-_SAMPLES_PER_TURN: Final = int(SAMPLES_PER_S_MIN * _TURN_S)
+_SAMPLES_PER_INTERVAL: Final = int(SAMPLES_PER_S_MIN * _ADAPT_INTERVAL_S)
 
 _OK: Final = Status.OK
 _WRITE: Final = int(pb.SECTION_KIND_WRITE)
@@ -91,10 +91,10 @@ class _Window:
     def __init__(self, began_s: float, totals: Sequence[list[int]]) -> None:
         self.began_s = began_s
         self.totals = [list(each) for each in totals]
-        self.keys = {by: HotKeys() for by in HotBy}
+        self.keys = {by: HotKeySketch() for by in HotBy}
 
 
-class Load:
+class LoadTracker:
     """The counters, latency histograms and hot keys of one node. Times are monotonic."""
 
     def __init__(self) -> None:
@@ -102,21 +102,21 @@ class Load:
         """The latencies of successful operations, by SectionKind."""
         self.refused: Final = dict.fromkeys(Status, 0)
         """The number of failed sections, by status."""
-        self.turned_away = 0
+        self.rejected_calls = 0
         """The number of calls that admission control refused."""
         self.reads: Final = [0] * PARTITIONS_MAX
         self.writes: Final = [0] * PARTITIONS_MAX
         self.bytes: Final = [0] * PARTITIONS_MAX
         """The estimated bytes of keys and values read and written, by partition."""
         self._windows = [_Window(0.0, self._totals)]
-        self._chance: Final = Random(0).random
-        self._ahead = 0
+        self._random: Final = Random(0).random
+        self._until_sample = 0
         """How many operations to skip before the next sample."""
         self._stride = 1
         """On average, one in this many operations is sampled."""
-        self._turned_s = 0.0
-        self._passed = 0
-        self._samples_left = _SAMPLES_PER_TURN
+        self._adapted_at_s = 0.0
+        self._operations_seen = 0
+        self._samples_left = _SAMPLES_PER_INTERVAL
         self._samples: list[tuple[bytes, int, int, bool]] = []
         """The pending samples, each as key, size, weight and whether it is a write."""
 
@@ -124,19 +124,19 @@ class Load:
     def _totals(self) -> tuple[list[int], list[int], list[int]]:
         return self.reads, self.writes, self.bytes
 
-    def note(
+    def record_batch(
         self,
         request: pb.BatchRequest,
-        answers: Sequence[SectionResult | None],
+        results: Sequence[SectionResult | None],
         began_s: float,
         now_s: float,
     ) -> None:
         """Updates the counters, latencies and key samples for a finished `Batch` RPC that arrived
         at `began_s`. `results` has the result of each per-partition request."""
-        if now_s >= self._turned_s + _TURN_S:
-            self._turn(now_s)
+        if now_s >= self._adapted_at_s + _ADAPT_INTERVAL_S:
+            self._adapt_stride(now_s)
         last = done = 0
-        sections = zip(answers, request.kinds[:], request.partition_ids[:], strict=True)
+        sections = zip(results, request.kinds[:], request.partition_ids[:], strict=True)
         for slot, (answer, kind, partition) in enumerate(sections):
             if answer is None:
                 continue
@@ -161,41 +161,45 @@ class Load:
                 (count,) = _U32.unpack_from(result, count_at)
                 self.reads[partition] += count
             done += count
-            self._passed += count
-            self._ahead -= count
-            if self._ahead < 0:
-                self._look(kind, PartitionId(partition), request.bodies[slot], result, count)
+            self._operations_seen += count
+            self._until_sample -= count
+            if self._until_sample < 0:
+                self._sample_keys(kind, PartitionId(partition), request.bodies[slot], result, count)
         self.latencies[last].observe(now_s - began_s, done)
 
-    def _look(
+    def _sample_keys(
         self, kind: int, partition: PartitionId, body: bytes, result: bytes, count: int
     ) -> None:
         """Samples keys for hot-key detection from the `count` operations of one partition's
         request."""
-        while self._ahead < 0:
-            place = count + self._ahead
+        while self._until_sample < 0:
+            position = count + self._until_sample
             if kind == _WRITE:
-                key, size = _written(body, count, place)
+                key, size = _sample_write(body, count, position)
             else:
-                key, size = _read(kind, body, result, place)
+                key, size = _sample_read(kind, body, result, position)
             self.bytes[partition] += size * self._stride
             self._samples.append((key, size, self._stride, kind == _WRITE))
             self._samples_left -= 1
             if not self._samples_left:
                 self._stride = min(STRIDE_MAX, 2 * self._stride)
-                self._samples_left = _SAMPLES_PER_TURN
+                self._samples_left = _SAMPLES_PER_INTERVAL
             # A random gap, so that a periodic access pattern cannot hide its keys.
-            self._ahead += 1 + int(self._chance() * (2 * self._stride - 1))
+            self._until_sample += 1 + int(self._random() * (2 * self._stride - 1))
 
-    def _turn(self, now_s: float) -> None:
+    def _adapt_stride(self, now_s: float) -> None:
         """Adapts the sampling interval (stride) to the recent rate of operations."""
-        passed_s = now_s - self._turned_s
-        stride = round(self._passed / (SAMPLES_PER_S_MIN * passed_s))
+        elapsed_s = now_s - self._adapted_at_s
+        stride = round(self._operations_seen / (SAMPLES_PER_S_MIN * elapsed_s))
         self._stride = min(STRIDE_MAX, max(1, stride))
-        self._passed, self._samples_left, self._turned_s = 0, _SAMPLES_PER_TURN, now_s
-        self._renew(now_s)
+        self._operations_seen, self._samples_left, self._adapted_at_s = (
+            0,
+            _SAMPLES_PER_INTERVAL,
+            now_s,
+        )
+        self._update_windows(now_s)
 
-    def _renew(self, now_s: float) -> None:
+    def _update_windows(self, now_s: float) -> None:
         """Adds the pending key samples to the current time window's hot-key sketches, and starts a
         new window if one is due."""
         # Processing samples in a batch takes half the time of doing so one by one.
@@ -203,9 +207,9 @@ class Load:
         keys = self._windows[-1].keys
         by_bytes = keys[HotBy.BYTES]
         for key, size, stride, is_write in samples:
-            places = places_of(key)
-            keys[HotBy.WRITES if is_write else HotBy.READS].add(key, places, stride)
-            by_bytes.add(key, places, size * stride)
+            indexes = counter_indexes(key)
+            keys[HotBy.WRITES if is_write else HotBy.READS].add(key, indexes, stride)
+            by_bytes.add(key, indexes, size * stride)
         since_s = now_s - self._windows[-1].began_s
         if since_s >= WINDOW_S:
             last = self._windows[-1:] if since_s < 2 * WINDOW_S else []
@@ -215,7 +219,7 @@ class Load:
 
     def rates(self, partition: PartitionId, now_s: float) -> PartitionRates:
         """Returns the recent reads, writes and bytes per second of `partition`."""
-        self._renew(now_s)
+        self._update_windows(now_s)
         first = self._windows[0]
         span_s = max(1.0, now_s - first.began_s)
         reads, writes, size = (
@@ -227,35 +231,35 @@ class Load:
     def total_per_s(self, by: HotBy, now_s: float) -> float:
         """Returns the recent reads, writes or bytes per second, as chosen by `by`, over all
         partitions."""
-        self._renew(now_s)
+        self._update_windows(now_s)
         first = self._windows[0]
-        place = tuple(HotBy).index(by)
-        more = sum(self._totals[place]) - sum(first.totals[place])
+        position = tuple(HotBy).index(by)
+        more = sum(self._totals[position]) - sum(first.totals[position])
         return more / max(1.0, now_s - first.began_s)
 
     def hottest(self, by: HotBy, count: int, now_s: float) -> list[HotKey]:
         """Returns the `count` keys, or fewer, with the most recent reads, writes or bytes, as
         chosen by `by`. The hottest comes first."""
-        self._renew(now_s)
+        self._update_windows(now_s)
         rankings = [window.keys[by] for window in self._windows]
         weights: dict[bytes, int] = {}
-        for key in {key for ranking in rankings for key in ranking.named}:
-            places = places_of(key)
-            weights[key] = sum(ranking.weight(places) for ranking in rankings)
+        for key in {key for ranking in rankings for key in ranking.top_keys}:
+            indexes = counter_indexes(key)
+            weights[key] = sum(ranking.weight(indexes) for ranking in rankings)
         span_s = max(1.0, now_s - self._windows[0].began_s)
         hottest = sorted(weights, key=lambda key: (-weights[key], key))[:count]
         return [HotKey(key, weights[key] / span_s) for key in hottest]
 
 
-def _written(body: bytes, count: int, place: int) -> tuple[bytes, int]:
+def _sample_write(body: bytes, count: int, position: int) -> tuple[bytes, int]:
     """Returns the key of the operation at `position` in a command of `count` operations, and the
     number of bytes that the operation writes (codec/command.py)."""
-    key, end = string_at(body, BODY_AT + count, place)
-    return key, len(key) + length_at(body, end, place)
+    key, end = string_at(body, BODY_AT + count, position)
+    return key, len(key) + length_at(body, end, position)
 
 
-def _read(kind: int, body: bytes, result: bytes, place: int) -> tuple[bytes, int]:
+def _sample_read(kind: int, body: bytes, result: bytes, position: int) -> tuple[bytes, int]:
     """Returns the key at `position` of a read, and the combined size of that key and its record."""
-    key, _end = string_at(body, _KEYS_AT[kind], place)
-    length = length_at(result, _COUNT_AT[kind], place)
+    key, _end = string_at(body, _KEYS_AT[kind], position)
+    length = length_at(result, _COUNT_AT[kind], position)
     return key, len(key) + (0 if length == ABSENT else length)

@@ -11,8 +11,8 @@ from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.wire.map import map_to_wire
 from kvstore.replica.host import Host
 from kvstore.replica.log.times import TickTimes
-from kvstore.security.requirements import Requirements
-from kvstore.service.load import Load
+from kvstore.security.requirements import SecurityRequirements
+from kvstore.service.load import LoadTracker
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,9 +44,9 @@ class NodeView:
     zone: str | None = None
     weight: int | None = None
     """`zone` and `weight` are None unless the settings give them explicitly."""
-    requirements: Requirements = field(default_factory=Requirements)
+    requirements: SecurityRequirements = field(default_factory=SecurityRequirements)
     """Whether the node requires TLS and authentication."""
-    load: Load = field(default_factory=Load)
+    load: LoadTracker = field(default_factory=LoadTracker)
     """The load that clients put on the node."""
 
     @property
@@ -90,7 +90,7 @@ class NodeView:
             if group != META_GROUP and (leader := replica.leader) is not None
         }
 
-    def serves(self) -> bool:
+    def is_serving(self) -> bool:
         """Returns whether the node has a cluster map and knows a leader for each of its partitions.
 
         Moving partitions are exempt, since their local replica may be new or about to be removed.

@@ -67,7 +67,7 @@ _CONTINUED: Final = bytes(range(0x80, 0x100))
 """The byte values that continue a varint rather than end it."""
 
 
-def limited(methods: Methods, *services: ServiceDescriptor) -> Methods:
+def with_request_limits(methods: Methods, *services: ServiceDescriptor) -> Methods:
     """Returns the handlers in `methods` that belong to `services`, wrapped so that the size and the
     field counts of a request are checked before protobuf parses it."""
     result = {}
@@ -84,29 +84,29 @@ def limited(methods: Methods, *services: ServiceDescriptor) -> Methods:
 
 
 @dataclass(frozen=True, slots=True)
-class _Rule:
+class _FieldLimits:
     """The limits on the size and the number of entries of one protobuf field."""
 
     name: str = ""
     entries_max: int | None = None
     is_text: bool = False
-    nested: dict[int, _Rule] | None = None
+    nested: dict[int, _FieldLimits] | None = None
     """If the field is a message: the rules of its fields, by number."""
     is_number: bool = False
 
 
-_UNKNOWN: Final = _Rule()
+_UNKNOWN: Final = _FieldLimits()
 
 
 @cache
-def _rules_of(message: Descriptor) -> dict[int, _Rule]:
-    return {field.number: _rule_of(field) for field in message.fields}
+def _limits_by_field(message: Descriptor) -> dict[int, _FieldLimits]:
+    return {field.number: _field_limits(field) for field in message.fields}
 
 
-def _rule_of(field: FieldDescriptor) -> _Rule:
-    rule = _Rule(field.name, ENTRIES_MAX.get(field.name))
+def _field_limits(field: FieldDescriptor) -> _FieldLimits:
+    rule = _FieldLimits(field.name, ENTRIES_MAX.get(field.name))
     if field.type == field.TYPE_MESSAGE:
-        return replace(rule, nested=_rules_of(field.message_type))
+        return replace(rule, nested=_limits_by_field(field.message_type))
     if field.type in (field.TYPE_BYTES, field.TYPE_STRING):
         return replace(rule, is_text=field.name not in DATA_FIELDS)
     return replace(rule, is_number=True)
@@ -115,7 +115,7 @@ def _rule_of(field: FieldDescriptor) -> _Rule:
 def _decoder(method: MethodDescriptor, parse: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
     """Returns a function that checks a large request of `method` against the limits, and then calls
     `parse`."""
-    rules = _rules_of(method.input_type)
+    rules = _limits_by_field(method.input_type)
     unskimmed = _UNSKIMMED_BATCH_BYTES_MAX if method.name == "Batch" else _UNSKIMMED_BYTES_MAX
 
     def decode(data: bytes) -> Any:
@@ -129,12 +129,12 @@ def _decoder(method: MethodDescriptor, parse: Callable[[bytes], Any]) -> Callabl
     return decode
 
 
-def _skim(data: bytes, at: int, end: int, rules: dict[int, _Rule], room: int) -> int:
+def _skim(data: bytes, at: int, end: int, rules: dict[int, _FieldLimits], fields_left: int) -> int:
     """Checks the encoded message in `data[at:end]` against `rules`, without parsing it.
 
-    `room` is the number of fields still allowed, and the result is what remains of it. Raises
-    InvalidArgument at the first exceeded limit, and ValueError or IndexError if the bytes are not
-    protobuf.
+    `fields_left` is the number of fields still allowed, and the result is what remains of it.
+    Raises InvalidArgument at the first exceeded limit, and ValueError or IndexError if the bytes
+    are not protobuf.
     """
     counts: dict[str, int] = {}
     while at < end:
@@ -144,9 +144,9 @@ def _skim(data: bytes, at: int, end: int, rules: dict[int, _Rule], room: int) ->
             size, start = _varint(data, at)
             at = start + size
             if rule.nested is not None:
-                room = _skim(data, start, at, rule.nested, room)
+                fields_left = _skim(data, start, at, rule.nested, fields_left)
             elif rule.is_number:
-                packed = data[start : min(at, start + _VARINT_BYTES_MAX * (room + 1))]
+                packed = data[start : min(at, start + _VARINT_BYTES_MAX * (fields_left + 1))]
                 entries = len(packed.translate(None, _CONTINUED)) or 1
             elif rule.is_text and size > TEXT_BYTES_MAX:
                 raise InvalidArgument(
@@ -162,10 +162,10 @@ def _skim(data: bytes, at: int, end: int, rules: dict[int, _Rule], room: int) ->
                 raise InvalidArgument(
                     f"{rule.name} has too many entries; the limit is {rule.entries_max}"
                 )
-        room -= entries
-        if room < 0:
+        fields_left -= entries
+        if fields_left < 0:
             raise InvalidArgument(f"the request has too many fields; the limit is {FIELDS_MAX}")
-    return room
+    return fields_left
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:
@@ -174,9 +174,9 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
     if number < 0x80:
         return number, at + 1
     number &= 0x7F
-    for place in range(1, _VARINT_BYTES_MAX):
-        byte = data[at + place]
-        number |= (byte & 0x7F) << 7 * place
+    for index in range(1, _VARINT_BYTES_MAX):
+        byte = data[at + index]
+        number |= (byte & 0x7F) << 7 * index
         if byte < 0x80:
-            return number, at + place + 1
+            return number, at + index + 1
     raise ValueError(f"the number at byte {at} does not end")

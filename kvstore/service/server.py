@@ -14,15 +14,15 @@ from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2
 
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
-from kvstore.net.http2.encrypted import TLS_BEGINS, EncryptedTransport
+from kvstore.net.http2.encrypted import TLS_FIRST_BYTES, EncryptedTransport
 from kvstore.net.http2.handler import Handler
 from kvstore.net.http2.serving import ServerLink
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.refusals import TLS_ONLY
-from kvstore.security.tls import Credentials
+from kvstore.security.tls import TlsCredentials
 from kvstore.security.tls_contexts import PEER_PROTOCOL
-from kvstore.service.kv.quotas import Shares
-from kvstore.service.request_limits import limited
+from kvstore.service.kv.quotas import FairShareBudget
+from kvstore.service.request_limits import with_request_limits
 from kvstore.service.rpc.handlers import (
     ADMIN,
     KV,
@@ -31,27 +31,27 @@ from kvstore.service.rpc.handlers import (
     Context,
     Methods,
     Refusal,
-    service,
+    service_methods,
 )
-from kvstore.service.rpc.handshakes import HandshakeQueue
+from kvstore.service.rpc.handshakes import TlsHandshakeQueue
 from kvstore.service.rpc.listener import (
+    ConnectionLimitLog,
     Listener,
-    Refusals,
-    RejectedCallers,
+    RejectedCallerLog,
     SilentConnections,
     bind,
-    has_room_for_client,
-    has_room_for_peer,
-    raise_limit,
+    can_accept_client,
+    can_accept_peer,
+    raise_open_files_limit,
 )
 
 REQUESTS_BYTES_MAX: Final = 4 * MESSAGE_BYTES_MAX
 """The default limit on the bytes of unanswered requests to a node."""
 _HOSTS_SHOWN: Final = 5
 _IDLE_S: Final = 60.0
-_ANSWER_S: Final = 20.0
+_PING_TIMEOUT_S: Final = 20.0
 """The timeout of a keepalive ping, which drops vanished callers (`Link.keep_alive`)."""
-_FULL: Final = (
+_TOO_MANY_CONNECTIONS: Final = (
     "this node has as many connections as it can take: use another node, or raise its limit of"
     " open files"
 )
@@ -67,23 +67,26 @@ class NodeServer:
     """The node's gRPC server. It binds the port on creation, and serves after `start`."""
 
     def __init__(
-        self, listen: str, tls: Credentials | None = None, requests_bytes: int = REQUESTS_BYTES_MAX
+        self,
+        listen: str,
+        tls: TlsCredentials | None = None,
+        requests_bytes: int = REQUESTS_BYTES_MAX,
     ) -> None:
         """Binds `listen` ("host:port"). Raises ConfigurationError on failure.
 
         With `tls`, all connections are encrypted or, if TLS is optional, those that ask for it.
         `requests_bytes` limits the large requests that are not answered yet.
         """
-        raise_limit()
+        raise_open_files_limit()
         self._listener = Listener(bind(listen))
         self._tls = tls
-        self._handshakes = HandshakeQueue()
+        self._handshakes = TlsHandshakeQueue()
         self._silent = SilentConnections()
-        self._rejected = RejectedCallers()
-        self._refusals = Refusals()
-        self._requests = Shares(requests_bytes)
+        self._rejected = RejectedCallerLog()
+        self._limit_log = ConnectionLimitLog()
+        self._request_budget = FairShareBudget(requests_bytes)
         self._health = HealthService()
-        self._arrivals: dict[asyncio.Task[None], None] = {}
+        self._setup_tasks: dict[asyncio.Task[None], None] = {}
         self.links: Final[dict[ServerLink, None]] = {}
         """The open connections."""
 
@@ -94,42 +97,49 @@ class NodeServer:
 
     async def start(self, handlers: Sequence[Methods]) -> None:
         """Serves `handlers`, health and reflection."""
-        common = service(_HEALTH, self._health), service(_REFLECTION, ReflectionService())
+        common = (
+            service_methods(_HEALTH, self._health),
+            service_methods(_REFLECTION, ReflectionService()),
+        )
         methods = {path: handler for each in (*handlers, *common) for path, handler in each.items()}
-        methods |= limited(methods, KV, ADMIN, RECOVERY, _HEALTH, _REFLECTION)
+        methods |= with_request_limits(methods, KV, ADMIN, RECOVERY, _HEALTH, _REFLECTION)
         # Both versions of the reflection protocol have the same messages.
         methods[_REFLECT.format("v1")] = methods[_REFLECT.format("v1alpha")]
         if self._tls is not None and not self._tls.files.is_optional:
             peers = f"/{PEER.full_name}/"
-            methods |= {path: _of_nodes(methods[path]) for path in methods if peers in path}
+            methods |= {path: _for_nodes_only(methods[path]) for path in methods if peers in path}
         self._listener.start(lambda accepted: self._on_accepted(accepted, methods))
 
     def _on_accepted(self, accepted: socket.socket, methods: Methods) -> None:
         """Serves a new connection. When descriptors are short, clients are refused but peers are
         still served; when they are too short even for peers, the connection is closed.
         """
-        has_room = has_room_for_client(accepted.fileno())
-        if not has_room:
-            self._refusals.note()
-            if not has_room_for_peer(accepted.fileno()):
+        accepts_clients = can_accept_client(accepted.fileno())
+        if not accepts_clients:
+            self._limit_log.record_refusal()
+            if not can_accept_peer(accepted.fileno()):
                 accepted.close()
                 return
-        make = partial(
+        create_link = partial(
             ServerLink,
             methods,
             self.links,
-            refusal="" if has_room else _FULL,
-            admit=self._requests.take,
-            release=self._requests.leave,
+            refusal="" if accepts_clients else _TOO_MANY_CONNECTIONS,
+            admit=self._request_budget.try_reserve,
+            release=self._request_budget.release,
         )
-        arrival = asyncio.get_running_loop().create_task(self._take_in(accepted, make))
-        self._arrivals[arrival] = None
-        arrival.add_done_callback(self._arrivals.pop)
+        setup = asyncio.get_running_loop().create_task(
+            self._set_up_connection(accepted, create_link)
+        )
+        self._setup_tasks[setup] = None
+        setup.add_done_callback(self._setup_tasks.pop)
 
-    async def _take_in(self, accepted: socket.socket, make: partial[ServerLink]) -> None:
+    async def _set_up_connection(
+        self, accepted: socket.socket, create_link: partial[ServerLink]
+    ) -> None:
         """Attaches an HTTP/2 link to an accepted socket, with TLS if the node has it and the client
         starts a handshake."""
-        link = make()
+        link = create_link()
         protocol: asyncio.Protocol = link
         first = b""
         if self._tls is not None:
@@ -137,33 +147,33 @@ class NodeServer:
             if not first:
                 accepted.close()
                 return
-            if first[0] in TLS_BEGINS:
-                context = self._tls.serving()
+            if first[0] in TLS_FIRST_BYTES:
+                context = self._tls.server_context()
                 protocol = EncryptedTransport(
                     link,
                     context,
                     link.identify,
                     is_server=True,
-                    report=lambda reason: self._rejected.note(link.peer, reason),
+                    report=lambda reason: self._rejected.record(link.peer, reason),
                 )
             elif not self._tls.files.is_optional:
                 protocol = link = ServerLink({}, self.links, refusal=TLS_ONLY)
         loop = asyncio.get_running_loop()
         if protocol is link:
             await loop.connect_accepted_socket(lambda: protocol, accepted)
-        elif await self._handshakes.enter(is_peer=PEER_PROTOCOL.encode() in first):
+        elif await self._handshakes.acquire(is_peer=PEER_PROTOCOL.encode() in first):
             try:
                 await loop.connect_accepted_socket(lambda: protocol, accepted)
                 await asyncio.sleep(0)
             finally:
-                self._handshakes.leave()
+                self._handshakes.release()
         else:
             accepted.close()
             return
         if not link.has_methods:
-            self._rejected.note(link.peer, "it does not speak TLS, which is required")
+            self._rejected.record(link.peer, "it does not speak TLS, which is required")
         if not link.is_closed:
-            link.keep_alive(_IDLE_S, _ANSWER_S, without_calls=True)
+            link.keep_alive(_IDLE_S, _PING_TIMEOUT_S, without_calls=True)
 
     def warnings(self) -> list[str]:
         """While TLS is optional, returns a warning that lists the hosts that mandatory TLS would
@@ -187,23 +197,23 @@ class NodeServer:
     async def stop(self, grace_s: float | None) -> None:
         """Refuses new calls, and cancels those in flight after `grace_s` (None: at once)."""
         self._listener.close()
-        self._refusals.close()
+        self._limit_log.close()
         self._silent.close()
         # Let arriving connections finish their setup. If one is cancelled, uvloop closes its
         # transport without telling its link.
-        await asyncio.gather(*self._arrivals, return_exceptions=True)
+        await asyncio.gather(*self._setup_tasks, return_exceptions=True)
         await asyncio.gather(*[link.stop(grace_s) for link in list(self.links)])
 
 
-def _of_nodes(handler: Handler) -> Handler:
+def _for_nodes_only(handler: Handler) -> Handler:
     """Restricts `handler` to callers that have presented a node's certificate."""
 
-    async def answer(request: Any, context: Context) -> Any:
+    async def serve(request: Any, context: Context) -> Any:
         if context.caller.node is None:
             raise CallFailed(Code.PERMISSION_DENIED, "only nodes of the cluster may call this")
-        return await handler.answer(request, context)
+        return await handler.serve(request, context)
 
-    return replace(handler, answer=answer, begin=None)
+    return replace(handler, serve=serve, begin=None)
 
 
 class HealthService:
@@ -239,12 +249,12 @@ class HealthService:
 
     async def watch(self, request: health_pb2.HealthCheckRequest, context: Context) -> None:
         """Streams the node's serving status: the current one, and then every change."""
-        told = None
+        reported = None
         while True:
             change, status = self._change, self._status(request.service)
-            if status != told:
+            if status != reported:
                 await context.write(health_pb2.HealthCheckResponse(status=status))
-                told = status
+                reported = status
             await change.wait()
 
 
@@ -255,7 +265,7 @@ class ReflectionService:
         """Serves a stream of reflection requests, which list the node's services and their
         schemas."""
 
-        async def questions() -> AsyncIterator[Any]:
+        async def requests() -> AsyncIterator[Any]:
             while (query := await context.read()) is not None:
                 yield query
                 await asyncio.sleep(0)  # one frame can carry thousands of requests
@@ -263,6 +273,6 @@ class ReflectionService:
         # This import loads all of gRPC, so it is done on demand and off the event loop.
         name = "grpc_reflection.v1alpha.reflection"
         reflection: Any = await asyncio.to_thread(import_module, name)
-        answers = reflection.aio.ReflectionServicer(_SERVICES)
-        async for answer in answers.ServerReflectionInfo(questions(), context):
-            await context.write(answer)
+        servicer = reflection.aio.ReflectionServicer(_SERVICES)
+        async for response in servicer.ServerReflectionInfo(requests(), context):
+            await context.write(response)

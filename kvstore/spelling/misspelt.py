@@ -8,7 +8,7 @@ from difflib import get_close_matches
 from typing import Final
 
 PREFIX: Final = "KVSTORE_"
-_OF_COMMANDS: Final = (
+_CLI_VARIABLES: Final = (
     "CLIENT_CONFIG",
     "CONFIG",
     "ENDPOINTS",
@@ -20,7 +20,7 @@ _OF_COMMANDS: Final = (
     "TLS_CERT",
     "TLS_KEY",
 )
-_ELSEWHERE: Final = re.compile(
+_NOT_SETTINGS: Final = re.compile(
     r"(NET|FORM|MORE|MUTANTS|REWRITE_SCRIPTS|RELEASED_PYTHON|CHAOS_.*)=.*"  # Compose and tests
     # Kubernetes and Docker set these for services and containers whose names begin with kvstore.
     r"|(.+_)?SERVICE_(HOST|PORT(_.+)?)=.*"
@@ -33,34 +33,34 @@ _ELSEWHERE: Final = re.compile(
 """Matches known variables that are not settings, as NAME=VALUE without the prefix."""
 
 
-def nearest(name: str, names: Collection[str], alike: float = 0.6) -> str | None:
+def closest_match(name: str, names: Collection[str], similarity_min: float = 0.6) -> str | None:
     """Returns the one of `names` that is most similar to `name`, or None if none reaches
     `similarity_min` (1 means identical)."""
-    return next(iter(get_close_matches(name, names, n=1, cutoff=alike)), None)
+    return next(iter(get_close_matches(name, names, n=1, cutoff=similarity_min)), None)
 
 
-def meant_for_commands(environment: Mapping[str, str]) -> Iterator[str]:
+def misspelt_cli_variables(environment: Mapping[str, str]) -> Iterator[str]:
     """Yields a warning for each environment variable that looks like a misspelt CLI variable."""
-    known = [each for each in _OF_COMMANDS if PREFIX + each not in environment]
+    known = [each for each in _CLI_VARIABLES if PREFIX + each not in environment]
     for variable in environment:
         name = variable.upper().removeprefix(PREFIX)
-        if name == variable.upper() or name in _OF_COMMANDS:
+        if name == variable.upper() or name in _CLI_VARIABLES:
             continue
-        meant = nearest(name, known, alike=0.85)
-        if meant is not None:
-            yield _nothing(variable, meant)
+        suggestion = closest_match(name, known, similarity_min=0.85)
+        if suggestion is not None:
+            yield _unknown_variable_warning(variable, suggestion)
 
 
 def unknown_variables(environment: Mapping[str, str], settings: Collection[str]) -> Iterator[str]:
     """Yields a warning for each unknown KVSTORE_* variable. `settings` has the valid names."""
-    known = [*map(str.upper, settings), *_OF_COMMANDS]
+    known = [*map(str.upper, settings), *_CLI_VARIABLES]
     for variable, value in environment.items():
         name = variable.upper().removeprefix(PREFIX)
-        if name == variable.upper() or name in known or _ELSEWHERE.fullmatch(f"{name}={value}"):
+        if name == variable.upper() or name in known or _NOT_SETTINGS.fullmatch(f"{name}={value}"):
             continue
-        yield _nothing(variable, nearest(name, known))
+        yield _unknown_variable_warning(variable, closest_match(name, known))
 
 
-def _nothing(variable: str, meant: str | None) -> str:
-    hint = "" if meant is None else f": did you mean {PREFIX}{meant}?"
+def _unknown_variable_warning(variable: str, suggestion: str | None) -> str:
+    hint = "" if suggestion is None else f": did you mean {PREFIX}{suggestion}?"
     return f"{variable} is not a setting, and is ignored{hint}"

@@ -55,8 +55,10 @@ def checked_address(text: str) -> str:
         return text
     if found := _ADDRESS.fullmatch(text):
         raise ValueError(f"{text!r} has port {found[2]}; ports are 1 to {_PORT_MAX}")
-    meant = _meant_by(text)
-    advice = meant if _is_address(meant) else f"{_HOST_DEFAULT}:{_PORT_DEFAULT}, for example"
+    suggestion = _guess_address(text)
+    advice = (
+        suggestion if _is_address(suggestion) else f"{_HOST_DEFAULT}:{_PORT_DEFAULT}, for example"
+    )
     if text.lower().startswith("https:"):
         advice += "; TLS is turned on by its own options"
     raise ValueError(f"{text!r} is not host:port; write {advice}")
@@ -67,7 +69,7 @@ def _is_address(text: str) -> bool:
     return found is not None and 1 <= int(found[2][:6]) <= _PORT_MAX
 
 
-def _meant_by(text: str) -> str:
+def _guess_address(text: str) -> str:
     """Guesses the address meant by a URL, "n1=host:port", or a bare host, IPv6 address or port."""
     rest = re.split(r"[/?#]", _SCHEME.sub("", text))[0]
     rest = re.split(r"[@=]", rest)[-1]

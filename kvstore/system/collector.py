@@ -29,7 +29,7 @@ CHECK_INTERVAL_S: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
-class Usage:
+class ProcessUsage:
     """The load of a process, and its memory."""
 
     load: int
@@ -51,13 +51,13 @@ def tune_for_serving() -> None:
     gc.set_threshold(YOUNG_OBJECTS_MAX)
 
 
-class Collector:
+class GcController:
     """Decides by load when to hide objects from Python's GC (`gc.freeze`), and when to collect
     them all."""
 
-    def __init__(self, usage: Callable[[], Usage]) -> None:
+    def __init__(self, usage: Callable[[], ProcessUsage]) -> None:
         self._usage = usage
-        self._base: Usage | None = None
+        self._base: ProcessUsage | None = None
         """The usage when freezing began or after the last full collection; None if not freezing."""
         self._peak_load = 0
 
@@ -75,25 +75,27 @@ class Collector:
             return
         self._peak_load = max(self._peak_load, now.load)
         added = self._peak_load - base.load
-        is_calm = now.load < LOAD_MIN // 2
+        is_load_low = now.load < LOAD_MIN // 2
         if (
-            is_calm
+            is_load_low
             or now.blocks > 2 * base.blocks + added * BLOCKS_PER_LOAD
             or now.resident_bytes > base.resident_bytes + SPARE_BYTES + added * BYTES_PER_LOAD
         ):
             gc.unfreeze()
             collect_and_freeze()
-            self._base, self._peak_load = None if is_calm else self._usage(), now.load
+            self._base, self._peak_load = None if is_load_low else self._usage(), now.load
 
 
-async def limit_pauses(connections: Callable[[], int], resident_bytes: Callable[[], int]) -> None:
+async def limit_gc_pauses(
+    connections: Callable[[], int], resident_bytes: Callable[[], int]
+) -> None:
     """Keeps the pauses of this process's garbage collector short, until cancelled."""
 
-    def usage() -> Usage:
+    def usage() -> ProcessUsage:
         load = connections() + len(asyncio.all_tasks())
-        return Usage(load, sys.getallocatedblocks(), resident_bytes())
+        return ProcessUsage(load, sys.getallocatedblocks(), resident_bytes())
 
-    collector = Collector(usage)
+    collector = GcController(usage)
     while True:
         collector.check()
         if not collector.is_freezing:

@@ -10,7 +10,7 @@ from enum import StrEnum, unique
 
 from kvstore.system.histogram import BOUNDS_S, Histogram
 
-Figure = float | Histogram
+MetricValue = float | Histogram
 Labels = tuple[str, ...]
 """Label values, in the order of the metric's label names."""
 
@@ -27,26 +27,26 @@ class MetricKind(StrEnum):
     """Counts by buckets."""
 
 
-def lines_of(
+def metric_lines(
     name: str,
     kind: MetricKind,
-    about: str,
+    help_text: str,
     label_names: tuple[str, ...],
-    figures: Mapping[Labels, Figure],
+    samples: Mapping[Labels, MetricValue],
 ) -> Iterator[str]:
     """Yields one metric in the Prometheus text format, line by line and without line endings.
 
     `samples` maps the values of the labels `label_names` to the metric's value.
     """
-    yield f"# HELP {name} {about}"
+    yield f"# HELP {name} {help_text}"
     yield f"# TYPE {name} {kind}"
-    for values, figure in figures.items():
+    for values, sample in samples.items():
         pairs = zip(label_names, values, strict=True)
         labels = [f'{label}="{_escaped(value)}"' for label, value in pairs]
-        if isinstance(figure, Histogram):
-            yield from _buckets(name, labels, figure)
+        if isinstance(sample, Histogram):
+            yield from _buckets(name, labels, sample)
         else:
-            yield f"{name}{_in_braces(labels)} {figure}"
+            yield f"{name}{_in_braces(labels)} {sample}"
 
 
 def _buckets(name: str, labels: list[str], histogram: Histogram) -> Iterator[str]:

@@ -27,30 +27,30 @@ class Shortage(ResourceExhausted):
 
 
 @unique
-class Trouble(Enum):
+class FileErrorKind(Enum):
     """The class of a file error. The node stops on DAMAGE, and retries after any other class."""
 
     SPACE = auto()
     SHORTAGE = auto()
-    PASSING = auto()
+    TRANSIENT = auto()
     DAMAGE = auto()
 
 
-_TROUBLES: Final = {
-    errno.ENOSPC: Trouble.SPACE,
-    errno.EDQUOT: Trouble.SPACE,
-    errno.EFBIG: Trouble.SPACE,  # the process's file size limit (ulimit -f)
-    errno.EMFILE: Trouble.SHORTAGE,
-    errno.ENFILE: Trouble.SHORTAGE,
-    errno.ENOMEM: Trouble.SHORTAGE,
-    errno.ENOBUFS: Trouble.SHORTAGE,
-    errno.EINTR: Trouble.PASSING,
-    errno.EAGAIN: Trouble.PASSING,
-    errno.EBUSY: Trouble.PASSING,
-    errno.EIO: Trouble.DAMAGE,
-    errno.EROFS: Trouble.DAMAGE,
+_KINDS: Final = {
+    errno.ENOSPC: FileErrorKind.SPACE,
+    errno.EDQUOT: FileErrorKind.SPACE,
+    errno.EFBIG: FileErrorKind.SPACE,  # the process's file size limit (ulimit -f)
+    errno.EMFILE: FileErrorKind.SHORTAGE,
+    errno.ENFILE: FileErrorKind.SHORTAGE,
+    errno.ENOMEM: FileErrorKind.SHORTAGE,
+    errno.ENOBUFS: FileErrorKind.SHORTAGE,
+    errno.EINTR: FileErrorKind.TRANSIENT,
+    errno.EAGAIN: FileErrorKind.TRANSIENT,
+    errno.EBUSY: FileErrorKind.TRANSIENT,
+    errno.EIO: FileErrorKind.DAMAGE,
+    errno.EROFS: FileErrorKind.DAMAGE,
 }
-NO_ROOM: Final = frozenset(n for n, trouble in _TROUBLES.items() if trouble is Trouble.SPACE)
+NO_SPACE_ERRNOS: Final = frozenset(n for n, kind in _KINDS.items() if kind is FileErrorKind.SPACE)
 """The error numbers of Trouble.SPACE."""
 _REMEDIES: Final = {
     errno.EDQUOT: "raise the quota of the node's user, or remove files of that user",
@@ -64,31 +64,31 @@ _REMEDIES: Final = {
 }
 
 
-def trouble_of(problem: OSError) -> Trouble:
+def classify_error(problem: OSError) -> FileErrorKind:
     """Classifies a file error by its errno. An unknown error counts as damage."""
-    return _TROUBLES.get(problem.errno or 0, Trouble.DAMAGE)
+    return _KINDS.get(problem.errno or 0, FileErrorKind.DAMAGE)
 
 
-def number_in(message: str) -> int:
+def errno_in(message: str) -> int:
     """Returns the errno whose text appears in a library's error `message`; 0 if none is known."""
-    return next((number for number in _TROUBLES if os.strerror(number) in message), 0)
+    return next((number for number in _KINDS if os.strerror(number) in message), 0)
 
 
-def advice(problem: BaseException) -> str:
+def advice_for(problem: BaseException) -> str:
     """Returns advice to append to the message of `problem`; empty if there is none."""
     remedy = _REMEDIES.get(problem.errno or 0) if isinstance(problem, OSError) else None
     return f"; {remedy}" if remedy else ""
 
 
-def refusal(problem: OSError, undone: str) -> ResourceExhausted | None:
+def retryable_error(problem: OSError, target: str) -> ResourceExhausted | None:
     """Converts a retryable file error to ResourceExhausted; returns None for a fatal one.
 
     `target` names what was not written, such as "a log segment in /data/log".
     """
-    trouble = trouble_of(problem)
-    if trouble is Trouble.DAMAGE:
+    kind = classify_error(problem)
+    if kind is FileErrorKind.DAMAGE:
         return None
-    reason = os.strerror(problem.errno or 0) + advice(problem)
-    if trouble is Trouble.SPACE:
-        return ResourceExhausted(f"the disk has no space for {undone}: {reason}")
-    return Shortage(f"the system does not let the node write {undone}: {reason}")
+    reason = os.strerror(problem.errno or 0) + advice_for(problem)
+    if kind is FileErrorKind.SPACE:
+        return ResourceExhausted(f"the disk has no space for {target}: {reason}")
+    return Shortage(f"the system does not let the node write {target}: {reason}")

@@ -30,13 +30,13 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
 COMPILED: Final = "compiled"
 INTERPRETED: Final = "interpreted"
 
-_ONE_OF_THEM: Final = "kvstore.cluster.ids"
+_COMPILED_MODULE: Final = "kvstore.cluster.ids"
 """A module that is compiled in every compiled build, and so shows which build is installed."""
 
 
-def installed_form() -> str:
+def installed_build() -> str:
     """Returns which build is installed: COMPILED or INTERPRETED."""
-    found = find_spec(_ONE_OF_THEM)
+    found = find_spec(_COMPILED_MODULE)
     is_source = found is not None and (found.origin or "").endswith(".py")
     return INTERPRETED if is_source else COMPILED
 
@@ -54,7 +54,7 @@ def home_folder() -> Path:
         ) from None
 
 
-def with_home(path: Path) -> Path:
+def expand_home(path: Path) -> Path:
     """Expands a leading ~ or $HOME in `path`, unless the literal path exists.
 
     No shell expands them in a config file, or the ~ in `--data-dir=~/data`.

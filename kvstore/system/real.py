@@ -22,7 +22,7 @@ from typing import Final, TypeVar
 
 from kvstore.system.boot_time import boot_time
 from kvstore.system.environment import File, Lock
-from kvstore.system.file_errors import Trouble, trouble_of
+from kvstore.system.file_errors import FileErrorKind, classify_error
 
 T = TypeVar("T")
 
@@ -36,7 +36,7 @@ _NOT_SUPPORTED: Final = frozenset(
 _OPEN_FOLDERS_MAX: Final = 4
 
 
-def sync_descriptor(descriptor: int, *, names: bool = False) -> None:
+def sync_descriptor(descriptor: int, *, is_directory: bool = False) -> None:
     """Makes a file's data durable, or with `is_directory` a directory's entries.
 
     On macOS, fsync leaves data in the drive's cache, so this uses F_FULLFSYNC where the file system
@@ -51,7 +51,7 @@ def sync_descriptor(descriptor: int, *, names: bool = False) -> None:
                 raise
         else:
             return
-    if names or not hasattr(os, "fdatasync"):
+    if is_directory or not hasattr(os, "fdatasync"):
         os.fsync(descriptor)
     else:
         os.fdatasync(descriptor)
@@ -227,10 +227,10 @@ class SystemFileSystem:
     def sync_folder(self, path: str) -> None:
         """Makes the entries of a directory durable."""
         with self._mutex:
-            sync_descriptor(self._opened_folder(path), names=True)
+            sync_descriptor(self._opened_folder(path), is_directory=True)
 
     def _opened_folder(self, path: str) -> int:
-        if path in self._folders and not _is_at(self._folders[path], path):
+        if path in self._folders and not _refers_to(self._folders[path], path):
             os.close(self._folders.pop(path))  # the directory was replaced
         if path not in self._folders:
             self._folders[path] = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -258,7 +258,7 @@ class SystemFileSystem:
             try:
                 os.pwrite(descriptor, holder, 0)
             except OSError as problem:
-                if trouble_of(problem) is Trouble.DAMAGE:
+                if classify_error(problem) is FileErrorKind.DAMAGE:
                     raise
         except BaseException:
             os.close(descriptor)
@@ -266,7 +266,7 @@ class SystemFileSystem:
         return SystemLock(descriptor)
 
 
-def _is_at(descriptor: int, path: str) -> bool:
+def _refers_to(descriptor: int, path: str) -> bool:
     """Returns whether `descriptor` still refers to the directory at `path`."""
     found, opened = os.stat(path), os.fstat(descriptor)
     return (found.st_dev, found.st_ino) == (opened.st_dev, opened.st_ino)

@@ -6,11 +6,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from kvstore.backup.file_format import Footer, Header
+from kvstore.backup.file_format import BackupFooter, BackupHeader
 from kvstore.backup.writer import BackupWriter
 from kvstore.cluster.ids import Index, PartitionId, Term
 from kvstore.cluster.partition.ranges import partition_of_hash
-from kvstore.codec.backup import SectionStart, SectionTally, encode_rows
+from kvstore.codec.backup import SectionStart, SectionVerifier, encode_rows
 from kvstore.codec.record import encode_record
 from kvstore.codec.routing import key_hash
 from kvstore.security.access import Access, Role, TokenHash, User
@@ -23,8 +23,8 @@ USERS = Access(
 )
 
 
-def header(partitions: int) -> Header:
-    return Header("c1", "0.1.0", 1_700_000_000_000, partitions, 3, 4096, 1 << 20)
+def header(partitions: int) -> BackupHeader:
+    return BackupHeader("c1", "0.1.0", 1_700_000_000_000, partitions, 3, 4096, 1 << 20)
 
 
 def start(partition: int, revision: int = 7) -> SectionStart:
@@ -42,12 +42,12 @@ def chunks_of(data: Data, partition: int, partitions: int, rows: int = 3) -> Ite
 def write_section(
     writer: BackupWriter, partition: int, partitions: int, chunks: Iterable[bytes]
 ) -> None:
-    tally = SectionTally(PartitionId(partition), partitions)
-    writer.start(start(partition))
+    tally = SectionVerifier(PartitionId(partition), partitions)
+    writer.begin_section(start(partition))
     for rows in chunks:
         tally.add(rows)
-        writer.rows(rows)
-    writer.end(tally.end())
+        writer.write_rows(rows)
+    writer.end_section(tally.end())
 
 
 def write_file(
@@ -58,9 +58,9 @@ def write_file(
     compress: bool = False,
     users: Access | None = None,
     is_snapshot: bool = False,
-) -> Footer:
+) -> BackupFooter:
     with BackupWriter(path, compress=compress) as writer:
-        writer.header(
+        writer.write_header(
             replace(header(partitions), is_snapshot=is_snapshot, has_users=users is not None), users
         )
         for partition in range(partitions):

@@ -191,10 +191,10 @@ def test_the_header_of_another_backup_does_not_pass(whole: bytes) -> None:
 def test_keys_that_do_not_rise_are_refused(tmp_path: Path, keys: list[bytes], refusal: str) -> None:
     rows = encode_rows(keys, [encode_record(b"", 1, 1, 1)] * len(keys))
     with BackupWriter(tmp_path / "a") as writer:
-        writer.header(header(1))
-        writer.start(start(0))
-        writer.rows(rows)
-        writer.end(SectionEnd(PartitionId(0), len(keys), 0))
+        writer.write_header(header(1))
+        writer.begin_section(start(0))
+        writer.write_rows(rows)
+        writer.end_section(SectionEnd(PartitionId(0), len(keys), 0))
         writer.finish()
     with pytest.raises(CorruptionError) as problem:
         read((tmp_path / "a").read_bytes())
@@ -204,10 +204,10 @@ def test_keys_that_do_not_rise_are_refused(tmp_path: Path, keys: list[bytes], re
 def test_a_key_of_another_partition_is_refused(tmp_path: Path) -> None:
     (foreign, *_) = chunks_of(DATA, 1, 2)
     with BackupWriter(tmp_path / "a") as writer:
-        writer.header(header(2))
-        writer.start(start(0))
-        writer.rows(foreign)
-        writer.end(SectionEnd(PartitionId(0), 3, 0))
+        writer.write_header(header(2))
+        writer.begin_section(start(0))
+        writer.write_rows(foreign)
+        writer.end_section(SectionEnd(PartitionId(0), 3, 0))
         write_section(writer, 1, 2, [])
         writer.finish()
     with pytest.raises(CorruptionError, match="does not belong to partition 0"):
@@ -241,12 +241,12 @@ def test_a_section_that_begins_again_leaves_no_trace(tmp_path: Path) -> None:
     longer = {b"other-%d" % number: b"x" * 99 for number in range(200)}
     write_file(tmp_path / "straight", DATA)
     with BackupWriter(tmp_path / "again") as writer:
-        writer.header(header(2))
+        writer.write_header(header(2))
         for partition in (0, 1):
             for attempt in range(3):
-                writer.start(start(partition, revision=attempt))
+                writer.begin_section(start(partition, revision=attempt))
                 for rows in chunks_of(longer, partition, 2):
-                    writer.rows(rows)
+                    writer.write_rows(rows)
             write_section(writer, partition, 2, chunks_of(DATA, partition, 2))
         writer.finish()
     assert (tmp_path / "again").read_bytes() == (tmp_path / "straight").read_bytes()
@@ -255,7 +255,7 @@ def test_a_section_that_begins_again_leaves_no_trace(tmp_path: Path) -> None:
 def test_a_file_has_its_name_only_when_it_is_complete(tmp_path: Path) -> None:
     path = tmp_path / "a"
     writer = BackupWriter(path)
-    writer.header(header(1))
+    writer.write_header(header(1))
     assert os.listdir(tmp_path) == ["a.partial"]
     with pytest.raises(KeyboardInterrupt), writer:
         raise KeyboardInterrupt
@@ -286,7 +286,7 @@ def test_a_file_takes_its_name_when_it_is_on_the_disk(
 
 def test_a_writer_that_is_not_finished_leaves_nothing(tmp_path: Path) -> None:
     with BackupWriter(tmp_path / "a") as writer:
-        writer.header(header(1))
+        writer.write_header(header(1))
     assert os.listdir(tmp_path) == []
 
 
@@ -301,7 +301,7 @@ def test_an_existing_file_is_not_touched(tmp_path: Path) -> None:
 def test_a_file_that_appears_meanwhile_is_not_touched_either(tmp_path: Path) -> None:
     path = tmp_path / "a"
     with BackupWriter(path) as writer:
-        writer.header(header(1))
+        writer.write_header(header(1))
         write_section(writer, 0, 1, [])
         path.write_bytes(b"precious")
         with pytest.raises(ConfigurationError, match="a exists"):
@@ -314,7 +314,7 @@ def test_a_file_is_replaced_only_by_a_complete_one(tmp_path: Path) -> None:
     path = tmp_path / "a"
     path.write_bytes(b"old")
     with BackupWriter(path, replace=True) as writer:
-        writer.header(header(1))
+        writer.write_header(header(1))
         write_section(writer, 0, 1, [])
         assert path.read_bytes() == b"old"
         writer.finish()
@@ -328,7 +328,7 @@ def test_two_backups_to_one_file_do_not_meet(tmp_path: Path) -> None:
             ConfigurationError, match=r"a\.partial exists: a backup to .* under way"
         ):
             BackupWriter(path, replace=True)
-        writer.header(header(1))
+        writer.write_header(header(1))
         write_section(writer, 0, 1, [])
         writer.finish()
     assert read(path.read_bytes()) == {}
@@ -336,7 +336,7 @@ def test_two_backups_to_one_file_do_not_meet(tmp_path: Path) -> None:
 
 def test_a_section_must_end_before_the_next(tmp_path: Path) -> None:
     with BackupWriter(tmp_path / "a") as writer:
-        writer.header(header(2))
-        writer.start(start(0))
+        writer.write_header(header(2))
+        writer.begin_section(start(0))
         with pytest.raises(InvariantViolation):
-            writer.start(start(1))
+            writer.begin_section(start(1))

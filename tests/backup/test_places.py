@@ -29,10 +29,10 @@ def test_a_pipe_gets_what_a_file_would_get_also_when_a_section_begins_anew(tmp_p
     reader = threading.Thread(target=lambda: got.append(pipe.read_bytes()))
     reader.start()
     with BackupWriter(pipe) as writer:
-        writer.header(header(2))
+        writer.write_header(header(2))
         write_section(writer, 0, 2, chunks_of(DATA, 0, 2))
-        writer.start(start(1))
-        writer.rows(next(chunks_of(DATA, 1, 2)))
+        writer.begin_section(start(1))
+        writer.write_rows(next(chunks_of(DATA, 1, 2)))
         write_section(writer, 1, 2, chunks_of(DATA, 1, 2))
         writer.finish()
     reader.join()
@@ -57,7 +57,7 @@ def test_nobody_else_reads_a_file_before_it_is_complete(tmp_path: Path) -> None:
     path.touch(mode=0o644)
     with BackupWriter(path, replace=True) as writer:
         assert stat.S_IMODE(writer.partial.stat().st_mode) == 0o600
-        writer.header(header(1))
+        writer.write_header(header(1))
         write_section(writer, 0, 1, [])
         writer.finish()
     assert stat.S_IMODE(path.stat().st_mode) == 0o644
@@ -70,7 +70,7 @@ def test_the_file_behind_a_link_is_replaced_and_keeps_its_mode(tmp_path: Path) -
     link = tmp_path / "link.backup"
     link.symlink_to(target)
     with BackupWriter(link, replace=True) as writer:
-        writer.header(header(1))
+        writer.write_header(header(1))
         write_section(writer, 0, 1, chunks_of(DATA, 0, 1))
         writer.finish()
     assert link.is_symlink()

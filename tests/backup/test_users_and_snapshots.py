@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvstore.backup import file_format
-from kvstore.backup.places import STANDARD
+from kvstore.backup.places import STDIO
 from kvstore.backup.reader import BackupReader
 from kvstore.backup.writer import BackupWriter
 from kvstore.errors import ConfigurationError, CorruptionError
@@ -60,11 +60,11 @@ def test_a_snapshot_that_starts_over_keeps_nothing_of_the_lost_moments(
     write_file(tmp_path / "expected", DATA, users=USERS, is_snapshot=True)
     output = io.BytesIO()
     monkeypatch.setattr(sys, "stdout", SimpleNamespace(buffer=output))
-    with BackupWriter(STANDARD if is_stream else tmp_path / "a") as writer:
-        writer.header(replace(header(2), is_snapshot=True, has_users=True), USERS)
+    with BackupWriter(STDIO if is_stream else tmp_path / "a") as writer:
+        writer.write_header(replace(header(2), is_snapshot=True, has_users=True), USERS)
         for _ in range(2):
             write_section(writer, 0, 2, chunks_of(dict.fromkeys(DATA, b"lost"), 0, 2))
-            writer.start(start(1))
+            writer.begin_section(start(1))
             writer.start_over()
         for partition in range(2):
             write_section(writer, partition, 2, chunks_of(DATA, partition, 2))

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from kvstore.proof.bench import generators
 from kvstore.proof.bench.generators import (
     ZIPFIAN_CONSTANT,
-    Generator,
     KeyCounter,
+    KeyGenerator,
     ScrambledZipfian,
     SkewedLatest,
     Uniform,
@@ -25,7 +25,7 @@ from kvstore.proof.bench.generators import (
 DRAWS = 100_000
 
 
-def drawn(generator: Generator, draws: int = DRAWS) -> Counter[int]:
+def drawn(generator: KeyGenerator, draws: int = DRAWS) -> Counter[int]:
     return Counter(generator() for _ in range(draws))
 
 
@@ -109,7 +109,7 @@ def test_the_newest_keys_are_the_most_popular() -> None:
     assert first.most_common(1)[0][0] == 999
     assert first[999] / 20_000 == pytest.approx(1 / zeta(1000, ZIPFIAN_CONSTANT), rel=0.06)
     for _ in range(50):
-        keys.end_insert(keys.insert())
+        keys.end_insert(keys.begin_insert())
     then = drawn(latest, 20_000)
     assert then.most_common(1)[0][0] == 1049
     assert set(then) <= set(range(1050))
@@ -117,7 +117,7 @@ def test_the_newest_keys_are_the_most_popular() -> None:
 
 def test_a_key_is_drawn_once_it_and_all_before_it_were_inserted() -> None:
     keys = KeyCounter(10)
-    places = [keys.insert() for _ in range(3)]
+    places = [keys.begin_insert() for _ in range(3)]
     assert places == [10, 11, 12]
     keys.end_insert(places[1])
     assert keys.count == 10
@@ -127,6 +127,6 @@ def test_a_key_is_drawn_once_it_and_all_before_it_were_inserted() -> None:
 
 def test_processes_insert_different_keys_beyond_those_that_were_loaded() -> None:
     each = [KeyCounter(10, process, 3) for process in range(3)]
-    numbers = [keys.number(keys.insert()) for keys in each for _ in range(4)]
+    numbers = [keys.key_number(keys.begin_insert()) for keys in each for _ in range(4)]
     assert sorted(numbers) == list(range(10, 22))
-    assert [keys.number(9) for keys in each] == [9, 9, 9]
+    assert [keys.key_number(9) for keys in each] == [9, 9, 9]

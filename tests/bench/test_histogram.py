@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.proof.bench.outcome import Histogram
+from kvstore.proof.bench.outcome import LatencyHistogram
 
 
 @given(
@@ -16,7 +16,7 @@ from kvstore.proof.bench.outcome import Histogram
     st.sampled_from([0.001, 0.5, 0.9, 0.99, 0.999, 1.0]),
 )
 def test_a_quantile_is_right_within_a_hundredth(values: list[int], fraction: float) -> None:
-    histogram = Histogram()
+    histogram = LatencyHistogram()
     for value in values:
         histogram.record(value)
     exact = sorted(values)[math.ceil(fraction * len(values)) - 1]
@@ -26,11 +26,11 @@ def test_a_quantile_is_right_within_a_hundredth(values: list[int], fraction: flo
 
 @pytest.mark.parametrize("fraction", [0.5, 0.999])
 def test_nothing_measured_has_quantile_zero(fraction: float) -> None:
-    assert Histogram().quantile_ns(fraction) == 0
+    assert LatencyHistogram().quantile_ns(fraction) == 0
 
 
 def test_count_and_maximum_are_exact() -> None:
-    histogram = Histogram()
+    histogram = LatencyHistogram()
     for value in (5, 1_000_003, 7):
         histogram.record(value)
     assert (histogram.count, histogram.max_ns) == (3, 1_000_003)
@@ -38,12 +38,12 @@ def test_count_and_maximum_are_exact() -> None:
 
 @given(st.lists(st.integers(0, 2**64 - 1)), st.lists(st.integers(0, 2**64 - 1)))
 def test_two_histograms_together_are_one_of_all(one: list[int], other: list[int]) -> None:
-    each = [Histogram(), Histogram(), Histogram()]
+    each = [LatencyHistogram(), LatencyHistogram(), LatencyHistogram()]
     for values, into in ((one, each[0]), (other, each[1]), (one + other, each[2])):
         for value in values:
             into.record(value)
     each[0].add(each[1])
-    assert list(each[0].curve()) == list(each[2].curve())
-    copied = Histogram.of_buckets(each[2].buckets(), each[2].max_ns)
-    assert list(copied.curve()) == list(each[2].curve())
+    assert list(each[0].cumulative_counts()) == list(each[2].cumulative_counts())
+    copied = LatencyHistogram.from_buckets(each[2].buckets(), each[2].max_ns)
+    assert list(copied.cumulative_counts()) == list(each[2].cumulative_counts())
     assert copied.count == len(one + other)

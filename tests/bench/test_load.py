@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.errors import InvalidArgument, Unavailable
-from kvstore.proof.bench.load import Load, LoadPlan, NextOperation, Schedule
-from kvstore.proof.bench.outcome import Outcome
-from kvstore.proof.bench.workloads import PUT, Kind, batches
+from kvstore.proof.bench.load import LoadPlan, LoadRunner, NextOperation, OpenLoopSchedule
+from kvstore.proof.bench.outcome import LoadResult
+from kvstore.proof.bench.workloads import PUT, BenchOperation, batch_workload
 from tests.support.virtual_time import clock_ns, run
 
 
@@ -27,9 +27,9 @@ def plan(
     return LoadPlan(PUT, callers, 100, 8, seconds, warm_up_s, rate, 0, processes)
 
 
-def measured(load_plan: LoadPlan, begin: Callable[[], Awaitable[object]]) -> Outcome:
-    operation: NextOperation = lambda: (Kind.UPDATE, begin)  # noqa: E731
-    return run(Load(load_plan, clock_ns).run([operation] * load_plan.callers))
+def measured(load_plan: LoadPlan, begin: Callable[[], Awaitable[object]]) -> LoadResult:
+    operation: NextOperation = lambda: (BenchOperation.UPDATE, begin)  # noqa: E731
+    return run(LoadRunner(load_plan, clock_ns).run([operation] * load_plan.callers))
 
 
 async def take_100_ms() -> None:
@@ -110,16 +110,16 @@ def test_failures_are_counted_by_kind_and_are_no_latencies() -> None:
 
 
 def test_a_call_of_a_batch_is_as_many_operations() -> None:
-    load_plan = LoadPlan(batches(64), 1, 100, 8, 10.0)
-    operation: NextOperation = lambda: (Kind.BATCH, take_100_ms)  # noqa: E731
-    outcome = run(Load(load_plan, clock_ns).run([operation]))
+    load_plan = LoadPlan(batch_workload(64), 1, 100, 8, 10.0)
+    operation: NextOperation = lambda: (BenchOperation.BATCH, take_100_ms)  # noqa: E731
+    outcome = run(LoadRunner(load_plan, clock_ns).run([operation]))
     assert outcome.operations == 64 * outcome.calls == 64 * sum(outcome.per_second)
     assert outcome.timeline()[3] == 640
 
 
 def test_a_batch_larger_than_the_key_space_is_refused() -> None:
     with pytest.raises(InvalidArgument, match="batch is 64; there are 10 keys"):
-        LoadPlan(batches(64), 1, 10, 8, 1.0)
+        LoadPlan(batch_workload(64), 1, 10, 8, 1.0)
 
 
 @given(
@@ -132,7 +132,7 @@ def test_as_many_are_due_before_a_time_as_have_a_due_time_before_it(
     rate: float, started_ns: int, stride: int, data: st.DataObject
 ) -> None:
     first = data.draw(st.integers(0, stride - 1))
-    schedule = Schedule(rate, started_ns, first, stride)
+    schedule = OpenLoopSchedule(rate, started_ns, first, stride)
     time_ns = started_ns + data.draw(st.integers(-5, 10**9))
     count = schedule.due_before(time_ns)
     assert schedule.due_ns(count) >= time_ns

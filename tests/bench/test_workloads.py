@@ -17,13 +17,13 @@ from kvstore.proof.bench.workloads import (
     PUT,
     SCAN_ENTRIES_MAX,
     YCSB,
-    KeyChoice,
-    Kind,
-    Operations,
-    Workload,
-    batches,
+    BenchOperation,
+    BenchWorkload,
+    KeyDistribution,
+    OperationSource,
+    batch_workload,
     key_of,
-    mixed,
+    mixed_workload,
 )
 
 
@@ -48,15 +48,19 @@ class Store:
 
     def scan(self, **options: Any) -> Any:
         self.asked.append(("scan", SimpleNamespace(**options)))
-        return self._nothing()
+        return self._empty_result()
 
-    async def _nothing(self) -> Any:
+    async def _empty_result(self) -> Any:
         if self.refuses:
             yield b"", b""
 
 
-def operations(store: Store, workload: Workload, keys: KeyCounter | None = None) -> Operations:
-    return Operations(cast("Any", store), workload, keys or KeyCounter(100), b"value", Random(1))
+def operations(
+    store: Store, workload: BenchWorkload, keys: KeyCounter | None = None
+) -> OperationSource:
+    return OperationSource(
+        cast("Any", store), workload, keys or KeyCounter(100), b"value", Random(1)
+    )
 
 
 @pytest.mark.parametrize(
@@ -76,7 +80,7 @@ def test_ycsb_is_as_published_and_drawn_so(name: str, mix: dict[str, float], cho
     drawing = operations(Store(), workload)
     found = Counter(drawing.next()[0] for _ in range(20_000))
     for kind, share in mix.items():
-        assert found[Kind(kind)] / 20_000 == pytest.approx(share, abs=0.01)
+        assert found[BenchOperation(kind)] / 20_000 == pytest.approx(share, abs=0.01)
 
 
 async def test_each_kind_asks_for_what_it_is_called() -> None:
@@ -84,9 +88,12 @@ async def test_each_kind_asks_for_what_it_is_called() -> None:
     for workload, asked in (
         (PUT, ["put"]),
         (GET, ["get"]),
-        (mixed("mixed", 1.0), ["get"]),
-        (batches(8), ["put_many"]),
-        (Workload("rmw", {Kind.READ_MODIFY_WRITE: 1.0}, KeyChoice.UNIFORM), ["get", "put"]),
+        (mixed_workload("mixed", 1.0), ["get"]),
+        (batch_workload(8), ["put_many"]),
+        (
+            BenchWorkload("rmw", {BenchOperation.READ_MODIFY_WRITE: 1.0}, KeyDistribution.UNIFORM),
+            ["get", "put"],
+        ),
     ):
         store.asked.clear()
         _, begin = operations(store, workload).next()
@@ -98,14 +105,14 @@ async def test_each_kind_asks_for_what_it_is_called() -> None:
 
 async def test_a_batch_has_as_many_different_keys_as_it_says() -> None:
     store = Store()
-    drawing = operations(store, batches(64), KeyCounter(64))
+    drawing = operations(store, batch_workload(64), KeyCounter(64))
     await drawing.next()[1]()
     assert set(store.asked[0][1]) == {key_of(number) for number in range(64)}
 
 
 async def test_scans_are_of_one_to_a_hundred_entries_equally_often() -> None:
     store = Store()
-    workload = Workload("scans", {Kind.SCAN: 1.0}, KeyChoice.ZIPFIAN)
+    workload = BenchWorkload("scans", {BenchOperation.SCAN: 1.0}, KeyDistribution.ZIPFIAN)
     drawing = operations(store, workload)
     for _ in range(5_000):
         await drawing.next()[1]()
@@ -117,7 +124,9 @@ async def test_scans_are_of_one_to_a_hundred_entries_equally_often() -> None:
 async def test_inserts_are_new_keys_also_after_one_that_failed() -> None:
     store = Store()
     keys = KeyCounter(10)
-    drawing = operations(store, Workload("in", {Kind.INSERT: 1.0}, KeyChoice.LATEST), keys)
+    drawing = operations(
+        store, BenchWorkload("in", {BenchOperation.INSERT: 1.0}, KeyDistribution.LATEST), keys
+    )
     await drawing.next()[1]()
     store.refuses = True
     with pytest.raises(Unavailable):
@@ -128,9 +137,9 @@ async def test_inserts_are_new_keys_also_after_one_that_failed() -> None:
 
 def test_proportions_have_to_add_up() -> None:
     with pytest.raises(InvalidArgument, match="do not add up to 1"):
-        Workload("half", {Kind.READ: 0.5}, KeyChoice.UNIFORM)
+        BenchWorkload("half", {BenchOperation.READ: 0.5}, KeyDistribution.UNIFORM)
 
 
 def test_only_what_writes_blindly_needs_no_keys_before() -> None:
-    loaded = [w.name for w in (PUT, GET, batches(2), *YCSB.values()) if w.reads]
+    loaded = [w.name for w in (PUT, GET, batch_workload(2), *YCSB.values()) if w.needs_preload]
     assert loaded == ["get", *YCSB]

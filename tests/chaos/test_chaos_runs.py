@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.proof.chaos.faults import chosen_kinds
+from kvstore.proof.chaos.faults import select_fault_kinds
 from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.rounds import quantile
 
@@ -68,7 +68,7 @@ def test_all_faults_and_all_workloads_break_no_promise(tmp_path: Path) -> None:
         p50, p99 = (quantile(found, q) for q in (0.5, 0.99))
         print(f"writes of all partitions after a fault's {name}: p50 {p50} ms, p99 {p99} ms")
     if ROUNDS >= 8:  # one run gets through two thirds of the kinds
-        assert set(faults) == {kind.name for kind in chosen_kinds(LocalTarget(), None)}
+        assert set(faults) == {kind.name for kind in select_fault_kinds(LocalTarget(), None)}
 
 
 def test_a_bug_that_is_planted_in_the_nodes_is_found_and_shown(tmp_path: Path) -> None:

@@ -81,7 +81,7 @@ class Campaign:
     random: Random
     counts: Counter[tuple[Place, Kind, Outcome]] = field(default_factory=Counter)
     refusals: list[str] = field(default_factory=list)
-    took_s: list[float] = field(default_factory=list)
+    duration_s: list[float] = field(default_factory=list)
     noticed_by: Counter[str] = field(default_factory=Counter)
     _fillers: dict[bytes, bytes] = field(default_factory=dict)
 
@@ -126,7 +126,7 @@ class Campaign:
                 raise AssertionError(f"{node} lost what it had acknowledged: {what}\n{said}")
         self.counts[place, kind, outcome] += 1
         took_s = time.monotonic() - began_s
-        self.took_s.append(took_s)
+        self.duration_s.append(took_s)
         state = "running" if is_running else "stopped"
         print(f"{took_s:5.1f} s  {node} {state:7}  {place}: {what}: {outcome}", flush=True)
 
@@ -247,7 +247,7 @@ async def test_damage_to_one_node_at_a_time_loses_nothing(tmp_path: Path) -> Non
             await load.finish()
             await campaign.verify()
     print(
-        f"{ROUNDS} damages: {load.tally}; a round took {median(campaign.took_s):.1f} s (median),"
-        f" {max(campaign.took_s):.1f} s at most; {dict(campaign.noticed_by)}"
+        f"{ROUNDS} damages: {load.tally}; a round took {median(campaign.duration_s):.1f} s"
+        f" (median), {max(campaign.duration_s):.1f} s at most; {dict(campaign.noticed_by)}"
     )
     assert not campaign.refusals, "\n".join(campaign.refusals)

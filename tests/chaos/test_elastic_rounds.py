@@ -18,11 +18,11 @@ import pytest
 from kvstore import AsyncClient, InvalidArgument, LocalCluster
 from kvstore.client.admin.status import Shape
 from kvstore.client.transport.channel import DirectChannel
-from kvstore.proof.chaos.load import Load
-from kvstore.proof.chaos.recorder import HISTORY_FILE, Recorder
+from kvstore.proof.chaos.load import ChaosLoad
+from kvstore.proof.chaos.recorder import HISTORY_FILE, ChaosRecorder
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import judge
-from kvstore.proof.judge.judgement import Ruling
+from kvstore.proof.judge.judgement import Verdict
 from kvstore.proof.workloads import WORKLOADS
 
 PASSES = int(os.environ.get("KVSTORE_CHAOS_PASSES") or 10)
@@ -50,7 +50,7 @@ class Cluster:
         self._client = client
         self._random = random
         self._serving = list(nodes.node_ids)
-        self._leaving: list[str] = []
+        self._delayed_failure: list[str] = []
 
     async def grow(self) -> None:
         for _ in range(3):
@@ -59,8 +59,8 @@ class Cluster:
         await self._until(lambda shape: shape.is_settled)
 
     async def shrink(self) -> None:
-        self._leaving = self._random.sample(self._serving, 3)
-        for node in self._leaving:
+        self._delayed_failure = self._random.sample(self._serving, 3)
+        for node in self._delayed_failure:
             tell(f"{node} is to leave")
             await self._drain(node)
         await self._until(lambda shape: shape.is_settled)
@@ -80,7 +80,7 @@ class Cluster:
 
     async def forget(self) -> None:
         """Removes those that have left."""
-        for node in self._leaving:
+        for node in self._delayed_failure:
             await asyncio.to_thread(self._nodes.remove, node)
 
     async def with_a_death(self, change: Callable[[], Coroutine[object, object, None]]) -> None:
@@ -117,12 +117,12 @@ async def test_three_nodes_become_six_and_three_again_and_clients_notice_nothing
     seed: int, tmp_path: Path
 ) -> None:
     stored = records(seed)
-    recorder = Recorder(tmp_path)
+    recorder = ChaosRecorder(tmp_path)
     with LocalCluster(3, data_dir=tmp_path / "cluster", settings=SETTINGS) as nodes:
         async with AsyncClient(nodes.endpoints, timeout_s=OPERATION_S_MAX) as client:
             await client.put_many(stored, timeout_s=SETTLED_S_MAX)
             register, counter, scan, lock = (WORKLOADS[name](b"") for name in WORKLOAD_NAMES)
-            load = Load(
+            load = ChaosLoad(
                 nodes.endpoints,
                 DirectChannel,
                 recorder,
@@ -137,7 +137,7 @@ async def test_three_nodes_become_six_and_three_again_and_clients_notice_nothing
             await cluster.with_a_death(cluster.grow)
             await cluster.with_a_death(cluster.shrink)
             await cluster.forget()
-            load.check()
+            load.raise_if_failed()
             await load.stop()
             assert await load.read_back(OPERATION_S_MAX)
             found = {key: value async for key, value in client.scan(prefix="record/")}
@@ -148,4 +148,4 @@ async def test_three_nodes_become_six_and_three_again_and_clients_notice_nothing
     assert not recorder.errors
     with (tmp_path / HISTORY_FILE).open(encoding="utf-8") as lines:
         judgement = judge(History.parse(lines, HISTORY_FILE), clients=CLIENTS)
-    assert judgement.verdict is Ruling.FINE, judgement
+    assert judgement.verdict is Verdict.FINE, judgement

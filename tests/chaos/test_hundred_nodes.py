@@ -33,7 +33,7 @@ def test_a_dead_node_is_replaced_and_only_its_neighbors_notice() -> None:
         partners = {replica for partition in held for replica in before.replicas_of(partition)}
         assert len(held) == 3
 
-        dead.lose("the test")
+        dead.destroy("the test")
         idle.wait(3.0)
         suspecting = {
             node.replica_id for node in cluster.nodes if node.admission.is_silent(dead.replica_id)

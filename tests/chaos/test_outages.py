@@ -19,7 +19,7 @@ from kvstore.client.admin.status import ClusterStatus
 from kvstore.cluster.ids import GroupId, NodeId
 from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.mesh import both_ways
-from kvstore.proof.chaos.target import Part
+from kvstore.proof.chaos.target import ClusterPart
 from tests.support.registers import Violation
 
 PASSES = int(os.environ.get("KVSTORE_CHAOS_PASSES") or 10)
@@ -78,7 +78,7 @@ async def test_a_node_cut_off_for_a_minute_is_noticed_for_one_election_alone(
     tmp_path: Path,
 ) -> None:
     target = LocalTarget()
-    await target.open(frozenset({Part.LINKS}), tmp_path / "cluster")
+    await target.open(frozenset({ClusterPart.LINKS}), tmp_path / "cluster")
     try:
         victim, *others = target.nodes
         mesh = target.mesh

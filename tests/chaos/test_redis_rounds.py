@@ -19,7 +19,7 @@ import redis
 
 from kvstore import LocalCluster
 from kvstore.local.plan import HOST, free_ports
-from kvstore.proof.judge.operation import SEPARATOR, Ending, Kind, Operation, Step
+from kvstore.proof.judge.operation import SEPARATOR, Operation, OpKind, OpOutcome, TxnStep
 from kvstore.proof.judge.serializability.transactions import judge_transactions
 from tests.redis.test_process import gateway
 
@@ -37,18 +37,18 @@ def connect(port: int) -> redis.Redis:
     return redis.Redis.from_url(f"redis://{HOST}:{port}", socket_timeout=150)
 
 
-def attempt(request: Callable[[], Any]) -> tuple[Ending, Any]:
+def attempt(request: Callable[[], Any]) -> tuple[OpOutcome, Any]:
     try:
-        return Ending.OK, request()
+        return OpOutcome.OK, request()
     except (redis.ConnectionError, redis.TimeoutError):
         time.sleep(0.2)
-        return Ending.UNKNOWN, None
+        return OpOutcome.UNKNOWN, None
     except redis.exceptions.TryAgainError:
-        return Ending.FAIL, None
+        return OpOutcome.FAIL, None
     except redis.ResponseError as error:
         if "UNKNOWN" not in str(error):
             raise
-        return Ending.UNKNOWN, None
+        return OpOutcome.UNKNOWN, None
 
 
 class Rounds:
@@ -67,7 +67,10 @@ class Rounds:
 
     def run(self, client: Client) -> None:
         with ThreadPoolExecutor(CLIENTS) as threads:
-            running = [threads.submit(self._repeat, client, number) for number in range(CLIENTS)]
+            running = [
+                threads.submit(self._reply_to_late_hash, client, number)
+                for number in range(CLIENTS)
+            ]
             try:
                 self._break_things(running)
             finally:
@@ -75,7 +78,7 @@ class Rounds:
             for each in running:
                 each.result()
 
-    def _repeat(self, client: Client, number: int) -> None:
+    def _reply_to_late_hash(self, client: Client, number: int) -> None:
         random = Random(number)
         with connect(self.ports[number % 2]) as connection:
             while not self._is_over.is_set():
@@ -144,18 +147,18 @@ class Transactions:
 
         invoked_ns = time.monotonic_ns()
         outcome, replies = attempt(send)
-        returned_ns = None if outcome is Ending.UNKNOWN else time.monotonic_ns()
+        returned_ns = None if outcome is OpOutcome.UNKNOWN else time.monotonic_ns()
         steps = []
         for index, (name, key, element, *_) in enumerate(commands):
             if name == "RPUSH":
-                steps.append(Step(Kind.APPEND, key.encode(), element.encode()))
-            elif outcome is Ending.OK:
+                steps.append(TxnStep(OpKind.APPEND, key.encode(), element.encode()))
+            elif outcome is OpOutcome.OK:
                 found = b"".join(each + SEPARATOR for each in replies[index])
-                steps.append(Step(Kind.GET, key.encode(), found or None))
+                steps.append(TxnStep(OpKind.GET, key.encode(), found or None))
         self.history.append(
-            Operation(number, Kind.TXN, b"lists", invoked_ns, outcome, returned_ns, steps=steps)
+            Operation(number, OpKind.TXN, b"lists", invoked_ns, outcome, returned_ns, steps=steps)
         )
-        return outcome is Ending.OK
+        return outcome is OpOutcome.OK
 
 
 def test_multi_and_scripts_are_strictly_serializable(rounds: Rounds) -> None:
@@ -172,7 +175,7 @@ class Queue:
     """Pushes and pops. A pop without a reply may have taken an element, so BLMOVE keeps a copy."""
 
     def __init__(self) -> None:
-        self.pushed: dict[bytes, Ending] = {}
+        self.pushed: dict[bytes, OpOutcome] = {}
         self.popped: list[bytes] = []
         self._elements = itertools.count()
 
@@ -184,7 +187,7 @@ class Queue:
             outcome, element = attempt(lambda: connection.blmove("queue", "taken", 1, "RIGHT"))
             if element is not None:
                 self.popped.append(element)
-        return outcome is Ending.OK
+        return outcome is OpOutcome.OK
 
 
 def test_no_acknowledged_push_is_lost_and_none_is_popped_twice(rounds: Rounds) -> None:
@@ -195,8 +198,8 @@ def test_no_acknowledged_push_is_lost_and_none_is_popped_twice(rounds: Rounds) -
             connection.pipeline().lrange("taken", 0, -1).lrange("queue", 0, -1).execute()
         )
     print(f"\n{Counter(each.value for each in queue.pushed.values())}, {len(queue.popped)} popped")
-    acknowledged = {each for each, outcome in queue.pushed.items() if outcome is Ending.OK}
-    possible = {each for each, outcome in queue.pushed.items() if outcome is not Ending.FAIL}
+    acknowledged = {each for each, outcome in queue.pushed.items() if outcome is OpOutcome.OK}
+    possible = {each for each, outcome in queue.pushed.items() if outcome is not OpOutcome.FAIL}
     assert acknowledged <= {*taken, *waiting} <= possible
     assert len({*taken, *waiting}) == len(taken) + len(waiting)
     assert len(set(queue.popped)) == len(queue.popped) > 0

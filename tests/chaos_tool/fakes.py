@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 from kvstore.errors import Unavailable
-from kvstore.proof.chaos.target import ClockMove, Part, Target
+from kvstore.proof.chaos.target import ChaosTarget, ClockMove, ClusterPart
 
 
-class FakeTarget(Target):
+class FakeTarget(ChaosTarget):
     """Three nodes; `fails_at` is what is not done, but raises Unavailable."""
 
     name = "local"
@@ -22,17 +22,17 @@ class FakeTarget(Target):
         self.moves: list[tuple[str, ClockMove]] = []
         self.fell: str | None = None
 
-    def refusal(self, part: Part) -> str | None:
+    def why_unsupported(self, part: ClusterPart) -> str | None:
         return None
 
-    async def open(self, parts: frozenset[Part], folder: Path) -> None:
+    async def open(self, parts: frozenset[ClusterPart], folder: Path) -> None:
         self._note("open")
 
     async def close(self) -> None:
         self._note("close")
 
-    def end_now(self) -> None:
-        self._note("end_now")
+    def close_now(self) -> None:
+        self._note("close_now")
 
     async def kill(self, node: str) -> None:
         self._note(f"kill {node}")
@@ -52,7 +52,7 @@ class FakeTarget(Target):
     async def move_clocks(self, node: str, move: ClockMove) -> None:
         self.moves.append((node, move))
 
-    async def fallen(self) -> str | None:
+    async def describe_crashed_node(self) -> str | None:
         return self.fell
 
     def _note(self, what: str) -> None:

@@ -10,26 +10,26 @@ import pytest
 from kvstore.errors import ConfigurationError
 from kvstore.proof.chaos import compose_target
 from kvstore.proof.chaos.compose_target import ComposeTarget
-from kvstore.proof.chaos.faults import chosen_kinds, kinds_named
-from kvstore.proof.chaos.faults.fault import Round, Scene
-from kvstore.proof.chaos.faults.machines import MovedClocks, draw_move
+from kvstore.proof.chaos.faults import parse_fault_kinds, select_fault_kinds
+from kvstore.proof.chaos.faults.fault import ChaosContext, ChaosRound
+from kvstore.proof.chaos.faults.machines import MovedClocks, draw_clock_move
 from kvstore.proof.chaos.local_target import LocalTarget
-from kvstore.proof.chaos.machine import Clocks
+from kvstore.proof.chaos.machine import NodeClocks
 from kvstore.proof.chaos.moved_clock import MovedClock
 from kvstore.proof.chaos.running_target import RunningTarget
-from kvstore.proof.chaos.target import ClockMove, Target
+from kvstore.proof.chaos.target import ChaosTarget, ClockMove
 from tests.chaos_tool.fakes import FakeTarget
 
 NODES = ("n3", "n1", "n2")
-MOVES = [draw_move(Random(number), 1.2) for number in range(2000)]
+MOVES = [draw_clock_move(Random(number), 1.2) for number in range(2000)]
 
 
-def scene(target: Target, strength: float) -> Scene:
+def scene(target: ChaosTarget, strength: float) -> ChaosContext:
     async def nobody() -> None:
         return None
 
-    round_ = Round(1, MovedClocks, NODES, hold_s=0.0, calm_s=0.0, strength=strength)
-    return Scene(target, round_, nobody, nobody, lambda _node, _state: None)
+    round_ = ChaosRound(1, MovedClocks, NODES, duration_s=0.0, calm_s=0.0, strength=strength)
+    return ChaosContext(target, round_, nobody, nobody, lambda _node, _state: None)
 
 
 def test_monotonic_clocks_jump_ahead_by_some_election_timeouts_up_to_minutes() -> None:
@@ -81,8 +81,8 @@ async def test_the_same_round_moves_the_same_clocks_the_same_way() -> None:
 
 
 def test_clocks_are_moved_by_default_in_a_cluster_of_its_own() -> None:
-    assert MovedClocks in chosen_kinds(LocalTarget(), None)
-    assert kinds_named("clock") == (MovedClocks,)
+    assert MovedClocks in select_fault_kinds(LocalTarget(), None)
+    assert parse_fault_kinds("clock") == (MovedClocks,)
 
 
 def test_of_a_running_cluster_they_are_not_within_reach() -> None:
@@ -90,7 +90,7 @@ def test_of_a_running_cluster_they_are_not_within_reach() -> None:
     with pytest.raises(
         ConfigurationError, match=r"clock cannot be injected here: .* clocks or data"
     ):
-        chosen_kinds(target, [MovedClocks])
+        select_fault_kinds(target, [MovedClocks])
 
 
 def test_nor_those_of_containers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -98,16 +98,16 @@ def test_nor_those_of_containers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     file.touch()
     monkeypatch.setattr(compose_target, "_compose_command", lambda: ["docker", "compose"])
     target = ComposeTarget(file, 1)
-    assert MovedClocks not in chosen_kinds(target, None)
+    assert MovedClocks not in select_fault_kinds(target, None)
     with pytest.raises(
         ConfigurationError, match="clock cannot be injected here: containers can be"
     ):
-        chosen_kinds(target, [MovedClocks])
+        select_fault_kinds(target, [MovedClocks])
 
 
 def test_each_node_has_a_file_of_its_own_which_goes_with_the_run(tmp_path: Path) -> None:
-    clocks = Clocks()
-    paths = clocks.make(NODES, tmp_path / "clocks")
+    clocks = NodeClocks()
+    paths = clocks.create_files(NODES, tmp_path / "clocks")
     readers = {node: MovedClock(path) for node, path in paths.items()}
     clocks.move("n1", ClockMove(rate=1.5, wall_s=-2.0))
     assert [reader.state.rate_ppm for reader in readers.values()] == [

@@ -13,13 +13,13 @@ import pytest
 
 from kvstore.client import AsyncClient
 from kvstore.errors import KVStoreError
-from kvstore.proof.chaos.recorder import HISTORY_FILE, Recorder
+from kvstore.proof.chaos.recorder import HISTORY_FILE, ChaosRecorder
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import judge
-from kvstore.proof.judge.judgement import Ruling
-from kvstore.proof.judge.operation import Ending, Kind
+from kvstore.proof.judge.judgement import Verdict
+from kvstore.proof.judge.operation import OpKind, OpOutcome
 from kvstore.proof.workloads import WORKLOADS
-from kvstore.proof.workloads.session import Session
+from kvstore.proof.workloads.session import WorkloadSession
 from tests.client.fake_cluster import running
 
 CLIENTS = 6
@@ -29,13 +29,13 @@ CONDITIONS = {"revision": "if_revision", "lock": "fence"}
 
 async def left_by(workload: str, folder: Path) -> History:
     """What a few clients leave that share a cluster in this process."""
-    load, recorder = WORKLOADS[workload](b""), Recorder(folder)
+    load, recorder = WORKLOADS[workload](b""), ChaosRecorder(folder)
 
     async def work(endpoints: str, number: int) -> None:
         random = Random(number)
         open_client = partial(AsyncClient, endpoints, random=Random(number))
         async with open_client() as client:
-            session = Session(number, client, recorder, open_client)
+            session = WorkloadSession(number, client, recorder, open_client)
             for _ in range(STEPS):
                 with suppress(KVStoreError):
                     await load.step(session, random)
@@ -50,11 +50,11 @@ async def left_by(workload: str, folder: Path) -> History:
 @pytest.mark.parametrize("workload", CONDITIONS)
 async def test_writes_that_somebody_came_before_are_refused(workload: str, tmp_path: Path) -> None:
     history = await left_by(workload, tmp_path)
-    writes = [each for each in history.operations if each.op is Kind.CAS]
-    refused = [each for each in writes if each.outcome is Ending.FAIL or each.applied is False]
+    writes = [each for each in history.operations if each.op is OpKind.CAS]
+    refused = [each for each in writes if each.outcome is OpOutcome.FAIL or each.applied is False]
     assert refused
     assert len(refused) < len(writes)
-    assert judge(history).verdict is Ruling.FINE
+    assert judge(history).verdict is Verdict.FINE
 
 
 @pytest.mark.parametrize(("workload", "condition"), CONDITIONS.items())
@@ -67,4 +67,4 @@ async def test_a_cluster_that_ignores_the_condition_is_found_out(
         return await put(client, key, value, **{**more, condition: None})
 
     monkeypatch.setattr(AsyncClient, "put", unconditionally)
-    assert judge(await left_by(workload, tmp_path)).verdict is Ruling.VIOLATION
+    assert judge(await left_by(workload, tmp_path)).verdict is Verdict.VIOLATION

@@ -14,12 +14,12 @@ import pytest
 from kvstore.client import Answer, AsyncClient, Consistency, Receipt, Stale
 from kvstore.codec.record import Record
 from kvstore.errors import ConditionFailed
-from kvstore.proof.chaos.recorder import HISTORY_FILE, Recorder
+from kvstore.proof.chaos.recorder import HISTORY_FILE, ChaosRecorder
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.operation import Kind, Operation
+from kvstore.proof.judge.operation import Operation, OpKind
 from kvstore.proof.workloads import WORKLOADS
-from kvstore.proof.workloads.session import Session
+from kvstore.proof.workloads.session import WorkloadSession
 
 
 class Told(AsyncClient):
@@ -70,20 +70,20 @@ class Told(AsyncClient):
 
 
 @pytest.fixture
-def recorder(tmp_path: Path) -> Iterator[Recorder]:
-    recorder = Recorder(tmp_path)
+def recorder(tmp_path: Path) -> Iterator[ChaosRecorder]:
+    recorder = ChaosRecorder(tmp_path)
     yield recorder
     recorder.close()
 
 
 def asked(
-    recorder: Recorder, folder: Path, client: Told, workload: str, steps: int
+    recorder: ChaosRecorder, folder: Path, client: Told, workload: str, steps: int
 ) -> list[Operation]:
     """What `steps` of a workload leave in the history."""
 
     async def work() -> None:
         load, random = WORKLOADS[workload](b""), Random(1)
-        session = Session(1, client, recorder, Told)
+        session = WorkloadSession(1, client, recorder, Told)
         for _ in range(steps):
             await load.step(session, random)
 
@@ -94,13 +94,13 @@ def asked(
 
 @pytest.mark.parametrize("workload", ["register", "counter", "append"])
 def test_a_share_of_the_reads_of_single_keys_asks_for_less(
-    recorder: Recorder, tmp_path: Path, workload: str
+    recorder: ChaosRecorder, tmp_path: Path, workload: str
 ) -> None:
     client = Told()
     reads = [
         each
         for each in asked(recorder, tmp_path, client, workload, 1000)
-        if each.op is Kind.GET and each.is_ok
+        if each.op is OpKind.GET and each.is_ok
     ]
     levels = Counter(each.level for each in reads)
     assert levels["linearizable"] > len(reads) / 2
@@ -116,29 +116,29 @@ def test_a_share_of_the_reads_of_single_keys_asks_for_less(
 
 
 def test_of_a_write_the_revision_is_recorded_that_it_was_given(
-    recorder: Recorder, tmp_path: Path
+    recorder: ChaosRecorder, tmp_path: Path
 ) -> None:
     """Not that of the state that answered, which may have more in it than the session has seen."""
     client = Told()
     client.last_at_answer = 5
     operations = asked(recorder, tmp_path, client, "register", 300)
-    puts = [each.receipt for each in operations if each.op is Kind.PUT]
-    written = [each.receipt for each in operations if each.op is Kind.CAS and each.applied]
+    puts = [each.receipt for each in operations if each.op is OpKind.PUT]
+    written = [each.receipt for each in operations if each.op is OpKind.CAS and each.applied]
     revisions = sorted(each.revision for each in (*puts, *written) if each is not None)
     assert revisions == list(range(1, client.revision + 1))
 
 
-def test_a_write_that_was_refused_has_seen_nothing(recorder: Recorder, tmp_path: Path) -> None:
+def test_a_write_that_was_refused_has_seen_nothing(recorder: ChaosRecorder, tmp_path: Path) -> None:
     operations = asked(recorder, tmp_path, Told(), "register", 300)
-    refused = [each for each in operations if each.op is Kind.CAS and each.applied is False]
+    refused = [each for each in operations if each.op is OpKind.CAS and each.applied is False]
     assert refused
     assert all(each.receipt is None for each in refused)
 
 
-def test_an_answer_that_is_older_than_was_asked_for_is_found(recorder: Recorder) -> None:
+def test_an_answer_that_is_older_than_was_asked_for_is_found(recorder: ChaosRecorder) -> None:
     client = Told()
     client.age_s = 0.2
-    session = Session(1, client, recorder, Told)
+    session = WorkloadSession(1, client, recorder, Told)
     asyncio.run(session.get(b"key", Stale(0.2)))
     with pytest.raises(Violation, match="levels of reads"):
         asyncio.run(session.get(b"key", Stale(0.1)))

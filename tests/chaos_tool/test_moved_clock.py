@@ -15,7 +15,7 @@ from kvstore.errors import ConfigurationError
 from kvstore.node import process
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.chaos.moved_clock import (
-    BYTES,
+    CLOCK_FILE_BYTES,
     MILLION,
     ClockState,
     ClockWriter,
@@ -139,7 +139,7 @@ def test_what_is_half_written_is_passed_over(writer: ClockWriter) -> None:
     moved = writer.move(ahead_ns=S)
     assert reader.state == moved
     whole = writer.path.read_bytes()
-    assert len(whole) == BYTES
+    assert len(whole) == CLOCK_FILE_BYTES
     other = ClockState(1, 2, 3 * MILLION, 4).encode()
     with writer.path.open("r+b") as file:
         file.seek(8)

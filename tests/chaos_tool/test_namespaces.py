@@ -13,14 +13,14 @@ import pytest
 
 from kvstore.cli.commands import parser_of
 from kvstore.cli.options import Options
-from kvstore.cli.proof.chaos_run import choose_target, repeating_command
+from kvstore.cli.proof.chaos_run import choose_target, reproduce_command
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.proof.chaos import NetworkKind, commands
 from kvstore.proof.chaos import namespace_mesh as mesh_module
 from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.namespace_mesh import NamespaceMesh
-from kvstore.proof.chaos.namespace_plan import Command
-from kvstore.proof.chaos.target import Part
+from kvstore.proof.chaos.namespace_plan import CommandLine
+from kvstore.proof.chaos.target import ClusterPart
 from tests.conftest import Command as Typed
 from tests.conftest import one_sentence
 
@@ -36,7 +36,7 @@ class Machine:
         self.alive: set[int] = set()
         self.fails_at = "no such command"
 
-    def run(self, command: Command) -> str:
+    def run(self, command: CommandLine) -> str:
         line = " ".join(command)
         if self.fails_at in line:
             raise Unavailable(f"`{line}` failed: no")
@@ -65,13 +65,13 @@ class Machine:
 @pytest.fixture
 def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
     machine = Machine()
-    monkeypatch.setattr(commands, "missing", lambda: None)
+    monkeypatch.setattr(commands, "why_namespaces_unavailable", lambda: None)
     monkeypatch.setattr(commands, "run", machine.run)
     monkeypatch.setattr(commands, "routes", list)
     monkeypatch.setattr(commands, "namespaces", lambda: list(machine.namespaces))
     monkeypatch.setattr(commands, "links", lambda: list(machine.links))
     monkeypatch.setattr(commands, "kill_all_in", machine.killed.append)
-    monkeypatch.setattr(commands, "runs", machine.alive.__contains__)
+    monkeypatch.setattr(commands, "is_running", machine.alive.__contains__)
     return machine
 
 
@@ -145,13 +145,13 @@ async def test_a_network_that_was_made_in_part_is_taken_away(machine: Machine) -
     machine.fails_at = "-n2 link set lo up"
     with pytest.raises(Unavailable, match="link set lo up` failed: no"):
         await mesh.open()
-    mesh.end_now()
+    mesh.close_now()
     assert (machine.namespaces, machine.links) == ([], ["lo"])
 
 
 async def test_after_the_end_nothing_is_made_any_more(machine: Machine) -> None:
     mesh = make_mesh()
-    mesh.end_now()
+    mesh.close_now()
     with pytest.raises(Unavailable, match="torn down"):
         await mesh.open()
     assert not machine.namespaces
@@ -159,8 +159,12 @@ async def test_after_the_end_nothing_is_made_any_more(machine: Machine) -> None:
 
 def test_what_takes_delay_or_new_nodes_is_refused(machine: Machine) -> None:
     target = LocalTarget(network=NetworkKind.NAMESPACES)
-    refused = [part for part in Part if part is not Part.DISKS and target.refusal(part) is not None]
-    assert refused == [Part.SPEED, Part.MEMBERS]
+    refused = [
+        part
+        for part in ClusterPart
+        if part is not ClusterPart.DISKS and target.why_unsupported(part) is not None
+    ]
+    assert refused == [ClusterPart.LINK_SPEED, ClusterPart.MEMBERS]
 
 
 @pytest.mark.parametrize(
@@ -197,21 +201,21 @@ def test_a_command_that_fails_is_named_with_its_last_line() -> None:
 
 
 def test_a_run_that_ended_and_was_not_waited_for_is_gone() -> None:
-    assert commands.runs(os.getpid())
+    assert commands.is_running(os.getpid())
     with subprocess.Popen(["sleep", "3600"]) as process:
-        assert commands.runs(process.pid)
+        assert commands.is_running(process.pid)
         process.kill()
         # Without reaping it.
         os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
         assert Path(f"/proc/{process.pid}").exists()
-        assert not commands.runs(process.pid)
-    assert not commands.runs(process.pid)
+        assert not commands.is_running(process.pid)
+    assert not commands.is_running(process.pid)
 
 
 def test_the_command_that_repeats_a_run_does_the_same() -> None:
     words = ("--seed", "7", "--duration", "1m", "--network", "namespaces", "--rate", "0.5")
     typed = parser_of("chaos").read(words)
-    program, name, *again = repeating_command(typed, ["bank"], [])
+    program, name, *again = reproduce_command(typed, ["bank"], [])
     assert (program, name) == ("kvstore", "chaos")
     assert vars(parser_of("chaos").read(again)) == {
         **vars(typed),

@@ -8,15 +8,15 @@ from ipaddress import IPv4Network
 import pytest
 
 from kvstore.errors import ConfigurationError
-from kvstore.proof.chaos.mesh import CLIENTS, Pair, both_ways
+from kvstore.proof.chaos.mesh import CLIENTS, SenderReceiver, both_ways
 from kvstore.proof.chaos.namespace_plan import (
-    Command,
+    CommandLine,
+    IptablesRule,
     NetworkPlan,
-    Remains,
-    Rule,
+    RunLeftovers,
     free_subnet,
-    grouped,
-    remains,
+    group_leftovers,
+    group_rules,
 )
 
 PLAN = NetworkPlan(42, ("n1", "n2", "n3"), IPv4Network("10.192.7.0/24"))
@@ -26,8 +26,10 @@ IN_N3 = "ip netns exec kvchaos-42-n3 iptables -w 5"
 RESET = "-p tcp ! --tcp-flags RST RST -j REJECT --reject-with tcp-reset"
 
 
-def texts(rules: list[Rule], command: Callable[[list[Rule]], Command]) -> list[str]:
-    return [" ".join(command(alike)) for alike in grouped(rules)]
+def texts(
+    rules: list[IptablesRule], command: Callable[[list[IptablesRule]], CommandLine]
+) -> list[str]:
+    return [" ".join(command(alike)) for alike in group_rules(rules)]
 
 
 @pytest.mark.parametrize(
@@ -61,10 +63,12 @@ def texts(rules: list[Rule], command: Callable[[list[Rule]], Command]) -> list[s
         ),
     ],
 )
-def test_a_cut_is_these_commands_and_their_inverse(pairs: list[Pair], lines: list[str]) -> None:
-    rules = PLAN.cutting(pairs)
-    assert texts(rules, PLAN.adding) == lines
-    assert texts(rules, PLAN.removing) == [line.replace(" -A ", " -D ") for line in lines]
+def test_a_cut_is_these_commands_and_their_inverse(
+    pairs: list[SenderReceiver], lines: list[str]
+) -> None:
+    rules = PLAN.drop_rules(pairs)
+    assert texts(rules, PLAN.add_command) == lines
+    assert texts(rules, PLAN.delete_command) == [line.replace(" -A ", " -D ") for line in lines]
 
 
 @pytest.mark.parametrize(
@@ -75,16 +79,18 @@ def test_a_cut_is_these_commands_and_their_inverse(pairs: list[Pair], lines: lis
         ((CLIENTS, "n1"), f"{IN_N1} -A INPUT -s 10.192.7.254 {RESET}"),
     ],
 )
-def test_a_reset_is_at_one_node_and_never_in_the_tools_own_namespace(pair: Pair, line: str) -> None:
-    rules = PLAN.resetting(*pair)
-    assert texts(rules, PLAN.adding) == [line]
-    assert texts(rules, PLAN.removing) == [line.replace(" -A ", " -D ")]
+def test_a_reset_is_at_one_node_and_never_in_the_tools_own_namespace(
+    pair: SenderReceiver, line: str
+) -> None:
+    rules = PLAN.reset_rules(*pair)
+    assert texts(rules, PLAN.add_command) == [line]
+    assert texts(rules, PLAN.delete_command) == [line.replace(" -A ", " -D ")]
 
 
 def test_a_network_is_a_namespace_for_each_node_and_one_for_the_bridge() -> None:
     plan = NetworkPlan(4194304, ("n1",), IPv4Network("10.192.7.0/24"))
     hub, own = "kvchaos-4194304-hub", "kvchaos-4194304-n1"
-    assert [" ".join(command) for command in plan.making()] == [
+    assert [" ".join(command) for command in plan.setup_commands()] == [
         f"ip netns add {hub}",
         f"ip -n {hub} link add hub type bridge",
         f"ip -n {hub} link set hub up",
@@ -103,15 +109,15 @@ def test_a_network_is_a_namespace_for_each_node_and_one_for_the_bridge() -> None
 
 
 def test_what_there_is_of_runs_is_known_by_its_name_alone() -> None:
-    found = remains(
+    found = group_leftovers(
         ["kvchaos-42-hub", "mine", "kvchaos-7-n1", "kvchaos-42-n1", "kvchaos-x-n1"],
         ["lo", "eth0", "kvchaos-42", "kvchaos-"],
     )
     assert found == [
-        Remains(7, ("kvchaos-7-n1",), ()),
-        Remains(42, ("kvchaos-42-hub", "kvchaos-42-n1"), ("kvchaos-42",)),
+        RunLeftovers(7, ("kvchaos-7-n1",), ()),
+        RunLeftovers(42, ("kvchaos-42-hub", "kvchaos-42-n1"), ("kvchaos-42",)),
     ]
-    assert [" ".join(command) for command in found[1].removing()] == [
+    assert [" ".join(command) for command in found[1].cleanup_commands()] == [
         "ip link delete kvchaos-42",
         "ip netns delete kvchaos-42-hub",
         "ip netns delete kvchaos-42-n1",
@@ -120,7 +126,7 @@ def test_what_there_is_of_runs_is_known_by_its_name_alone() -> None:
 
 def test_the_names_of_a_network_are_all_found_again() -> None:
     made = [PLAN.namespace(name) for name in ("hub", *PLAN.nodes)]
-    assert remains(made, [PLAN.link]) == [Remains(42, tuple(made), (PLAN.link,))]
+    assert group_leftovers(made, [PLAN.link]) == [RunLeftovers(42, tuple(made), (PLAN.link,))]
 
 
 @pytest.mark.parametrize(

@@ -62,7 +62,7 @@ class World:
     async def dial(
         self, dialler: str, to: str
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        host, _, port = self.mesh.ways(dialler)[to].rpartition(":")
+        host, _, port = self.mesh.routes_from(dialler)[to].rpartition(":")
         reader, writer = await asyncio.open_connection(host, int(port))
         self._writers.append(writer)
         return reader, writer
@@ -99,10 +99,12 @@ async def test_bytes_go_through_in_both_directions_and_in_order(world: World) ->
 
 
 async def test_each_dialler_has_a_way_of_its_own_to_each_other_node(world: World) -> None:
-    ports = [way for dialler in (*NODES, CLIENTS) for way in world.mesh.ways(dialler).values()]
+    ports = [
+        way for dialler in (*NODES, CLIENTS) for way in world.mesh.routes_from(dialler).values()
+    ]
     assert len(set(ports)) == len(ports) == 9
-    assert set(world.mesh.ways("a")) == {"b", "c"}
-    assert set(world.mesh.ways(CLIENTS)) == set(NODES)
+    assert set(world.mesh.routes_from("a")) == {"b", "c"}
+    assert set(world.mesh.routes_from(CLIENTS)) == set(NODES)
 
 
 async def test_one_direction_is_cut_and_the_other_is_not(world: World) -> None:

@@ -19,144 +19,152 @@ from kvstore.errors import (
     OutcomeUnknown,
     Unavailable,
 )
-from kvstore.proof.chaos.recorder import EVENTS_FILE, HISTORY_FILE, Recorder
+from kvstore.proof.chaos.recorder import EVENTS_FILE, HISTORY_FILE, ChaosRecorder
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.operation import Ending, Kind, Operation
-from kvstore.proof.judge.operation import Receipt as Told
-from kvstore.proof.workloads.session import Answer, Session
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
+from kvstore.proof.judge.operation import RecordedReceipt as Told
+from kvstore.proof.workloads.session import RecordedResult, WorkloadSession
 
 
 @pytest.fixture
-def recorder(tmp_path: Path) -> Iterator[Recorder]:
-    recorder = Recorder(tmp_path)
+def recorder(tmp_path: Path) -> Iterator[ChaosRecorder]:
+    recorder = ChaosRecorder(tmp_path)
     yield recorder
     recorder.close()
 
 
-def recorded(recorder: Recorder, folder: Path) -> list[Operation]:
+def recorded(recorder: ChaosRecorder, folder: Path) -> list[Operation]:
     recorder.flush()
     return History.read(folder / HISTORY_FILE).operations
 
 
-def events(recorder: Recorder, folder: Path) -> list[dict[str, Any]]:
+def events(recorder: ChaosRecorder, folder: Path) -> list[dict[str, Any]]:
     recorder.flush()
     return [json.loads(line) for line in (folder / EVENTS_FILE).read_text().splitlines()]
 
 
-def session_of(recorder: Recorder) -> Session:
+def session_of(recorder: ChaosRecorder) -> WorkloadSession:
     def open_client() -> AsyncClient:
         return AsyncClient("127.0.0.1:1")
 
-    return Session(3, open_client(), recorder, open_client)
+    return WorkloadSession(3, open_client(), recorder, open_client)
 
 
-def fail(session: Session, problem: KVStoreError, kind: Kind = Kind.PUT) -> None:
+def fail(session: WorkloadSession, problem: KVStoreError, kind: OpKind = OpKind.PUT) -> None:
     """An operation that ends with `problem`."""
-    value = None if kind is Kind.GET else b"v"
-    with pytest.raises(type(problem)), session.asking(kind, b"key", value):
+    value = None if kind is OpKind.GET else b"v"
+    with pytest.raises(type(problem)), session.recording(kind, b"key", value):
         raise problem
 
 
 async def test_an_operation_stands_in_the_file_once_it_has_ended(
-    recorder: Recorder, tmp_path: Path
+    recorder: ChaosRecorder, tmp_path: Path
 ) -> None:
     session = session_of(recorder)
-    with session.asking(Kind.PUT, b"key", b"value"):
+    with session.recording(OpKind.PUT, b"key", b"value"):
         assert recorded(recorder, tmp_path) == []
-    with session.asking(Kind.GET, b"key") as answer:
+    with session.recording(OpKind.GET, b"key") as answer:
         answer.output = b"value"
     put, get = recorded(recorder, tmp_path)
-    assert (put.op, put.input, put.outcome, put.client) == (Kind.PUT, b"value", Ending.OK, 3)
-    assert (get.op, get.output) == (Kind.GET, b"value")
+    assert (put.op, put.input, put.outcome, put.client) == (OpKind.PUT, b"value", OpOutcome.OK, 3)
+    assert (get.op, get.output) == (OpKind.GET, b"value")
     assert put.returned_ns is not None
     assert put.invoked_ns < put.returned_ns < get.invoked_ns
 
 
 @pytest.mark.parametrize(
     ("problem", "ending"),
-    [(Unavailable("no"), Ending.FAIL), (OutcomeUnknown("perhaps"), Ending.UNKNOWN)],
+    [(Unavailable("no"), OpOutcome.FAIL), (OutcomeUnknown("perhaps"), OpOutcome.UNKNOWN)],
 )
 async def test_an_error_says_whether_it_may_have_been_applied(
-    recorder: Recorder, tmp_path: Path, problem: KVStoreError, ending: Ending
+    recorder: ChaosRecorder, tmp_path: Path, problem: KVStoreError, ending: OpOutcome
 ) -> None:
     fail(session_of(recorder), problem)
     (operation,) = recorded(recorder, tmp_path)
     assert operation.outcome is ending
-    assert (operation.returned_ns is None) == (ending is Ending.UNKNOWN)
+    assert (operation.returned_ns is None) == (ending is OpOutcome.UNKNOWN)
     assert recorder.errors == {type(problem).__name__: 1}
 
 
-async def test_the_refusal_of_a_fence_is_no_error_of_the_cluster(recorder: Recorder) -> None:
+async def test_the_refusal_of_a_fence_is_no_error_of_the_cluster(recorder: ChaosRecorder) -> None:
     fail(session_of(recorder), Fenced("a later holder has written"))
     assert recorder.errors == {}
-    assert recorder.endings == {Ending.FAIL: 1}
+    assert recorder.outcomes == {OpOutcome.FAIL: 1}
 
 
 async def test_a_condition_that_fails_is_the_answer_to_a_cas(
-    recorder: Recorder, tmp_path: Path
+    recorder: ChaosRecorder, tmp_path: Path
 ) -> None:
-    with session_of(recorder).asking(Kind.CAS, b"key", b"2", expected=b"1"):
+    with session_of(recorder).recording(OpKind.CAS, b"key", b"2", expected=b"1"):
         raise ConditionFailed("it is another")
     (operation,) = recorded(recorder, tmp_path)
-    assert (operation.outcome, operation.applied) == (Ending.OK, False)
+    assert (operation.outcome, operation.applied) == (OpOutcome.OK, False)
     assert recorder.errors == {}
 
 
 async def test_an_operation_that_its_caller_gave_up_is_unknown(
-    recorder: Recorder, tmp_path: Path
+    recorder: ChaosRecorder, tmp_path: Path
 ) -> None:
     with (
         pytest.raises(asyncio.CancelledError),
-        session_of(recorder).asking(Kind.PUT, b"key", b"v"),
+        session_of(recorder).recording(OpKind.PUT, b"key", b"v"),
     ):
         raise asyncio.CancelledError
     (operation,) = recorded(recorder, tmp_path)
-    assert operation.outcome is Ending.UNKNOWN
+    assert operation.outcome is OpOutcome.UNKNOWN
 
 
 async def test_a_load_that_breaks_a_rule_is_a_mistake_and_no_error_of_the_cluster(
-    recorder: Recorder,
+    recorder: ChaosRecorder,
 ) -> None:
     with pytest.raises(Violation, match="the load breaks no rule"):
         fail(session_of(recorder), InvalidArgument("empty"))
 
 
 async def test_a_key_with_a_ttl_may_end_at_any_time_from_its_write_on(
-    recorder: Recorder, tmp_path: Path
+    recorder: ChaosRecorder, tmp_path: Path
 ) -> None:
-    with session_of(recorder).asking(Kind.PUT, b"key", b"v", ttl_s=1.0):
+    with session_of(recorder).recording(OpKind.PUT, b"key", b"v", ttl_s=1.0):
         pass
     end, put = recorded(recorder, tmp_path)
-    assert (end.op, end.outcome, end.invoked_ns) == (Kind.DELETE, Ending.UNKNOWN, put.invoked_ns)
+    assert (end.op, end.outcome, end.invoked_ns) == (
+        OpKind.DELETE,
+        OpOutcome.UNKNOWN,
+        put.invoked_ns,
+    )
 
 
-async def test_values_are_never_written_twice(recorder: Recorder) -> None:
+async def test_values_are_never_written_twice(recorder: ChaosRecorder) -> None:
     session = session_of(recorder)
     assert len({session.new_value() for _ in range(100)}) == 100
 
 
-def test_no_two_times_are_the_same(recorder: Recorder) -> None:
+def test_no_two_times_are_the_same(recorder: ChaosRecorder) -> None:
     times = [recorder.now_ns() for _ in range(1000)]
     assert sorted(set(times)) == times
 
 
-async def test_errors_are_told_once_each_by_kind(recorder: Recorder, tmp_path: Path) -> None:
+async def test_errors_are_told_once_each_by_kind(recorder: ChaosRecorder, tmp_path: Path) -> None:
     session = session_of(recorder)
     for _ in range(2):
-        fail(session, Unavailable("no"), Kind.GET)
-    recorder.tell_errors()
-    recorder.tell_errors()
-    fail(session, Unavailable("no"), Kind.GET)
-    recorder.tell_errors()
+        fail(session, Unavailable("no"), OpKind.GET)
+    recorder.record_error_counts()
+    recorder.record_error_counts()
+    fail(session, Unavailable("no"), OpKind.GET)
+    recorder.record_error_counts()
     told = [(each["event"], each["kind"], each["count"]) for each in events(recorder, tmp_path)]
     assert told == [("error", "Unavailable", 2), ("error", "Unavailable", 1)]
 
 
-def test_memory_does_not_grow_with_what_was_recorded(recorder: Recorder, tmp_path: Path) -> None:
+def test_memory_does_not_grow_with_what_was_recorded(
+    recorder: ChaosRecorder, tmp_path: Path
+) -> None:
     for number in range(5000):
-        get = Operation(1, Kind.GET, b"key", number, Ending.OK, returned_ns=number, output=b"v")
-        recorder.end(get, Answer(), None)
+        get = Operation(
+            1, OpKind.GET, b"key", number, OpOutcome.OK, returned_ns=number, output=b"v"
+        )
+        recorder.end(get, RecordedResult(), None)
     assert recorder.operations == 5000
     assert len(recorded(recorder, tmp_path)) == 5000
     assert not any(
@@ -168,24 +176,24 @@ def receipt(revision: int, level: Consistency) -> Receipt:
     return Receipt("n2", 5, 3, revision, 40, level, None)
 
 
-async def test_a_receipt_stands_with_its_operation(recorder: Recorder, tmp_path: Path) -> None:
+async def test_a_receipt_stands_with_its_operation(recorder: ChaosRecorder, tmp_path: Path) -> None:
     session = session_of(recorder)
-    with session.asking(Kind.PUT, b"key", b"value") as answer:
+    with session.recording(OpKind.PUT, b"key", b"value") as answer:
         answer.receipt = receipt(17, Consistency.LINEARIZABLE)
-    with session.asking(Kind.GET, b"key") as answer:
+    with session.recording(OpKind.GET, b"key") as answer:
         answer.output, answer.receipt = b"value", receipt(18, Consistency.SESSION)
     put, get = recorded(recorder, tmp_path)
     assert (put.node, put.partition, put.receipt) == ("n2", 5, Told(17, 3))
     assert (get.node, get.partition, get.receipt) == ("n2", 5, Told(18, 3, "session"))
 
 
-async def test_reads_that_were_answered_are_counted_by_level(recorder: Recorder) -> None:
+async def test_reads_that_were_answered_are_counted_by_level(recorder: ChaosRecorder) -> None:
     session = session_of(recorder)
     levels = (None, Consistency.LINEARIZABLE, Consistency.SESSION, Consistency.STALE)
     for level in levels:
-        with session.asking(Kind.GET, b"key") as answer:
+        with session.recording(OpKind.GET, b"key") as answer:
             answer.receipt = None if level is None else receipt(1, level)
-    fail(session, Unavailable("no"), Kind.GET)
-    with session.asking(Kind.PUT, b"key", b"value"):
+    fail(session, Unavailable("no"), OpKind.GET)
+    with session.recording(OpKind.PUT, b"key", b"value"):
         pass
     assert recorder.reads == {"linearizable": 2, "session": 1, "stale": 1}

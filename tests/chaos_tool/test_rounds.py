@@ -14,35 +14,40 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
 from kvstore.errors import Unavailable
-from kvstore.proof.chaos.faults.fault import Fault, Round
+from kvstore.proof.chaos.faults.fault import ChaosRound, Fault
 from kvstore.proof.chaos.faults.processes import Kill, LeaderPause, Pause, RestartAll
-from kvstore.proof.chaos.recorder import EVENTS_FILE, Recorder
-from kvstore.proof.chaos.rounds import Rounds, Summary, quantile
+from kvstore.proof.chaos.recorder import EVENTS_FILE, ChaosRecorder
+from kvstore.proof.chaos.rounds import ChaosSummary, FaultRunner, quantile
 from kvstore.proof.chaos.target import NodeState
-from kvstore.proof.chaos.watcher import Prober, Watch, Watcher, needless_elections
+from kvstore.proof.chaos.watcher import (
+    LeaderMonitor,
+    RecoveryProber,
+    RecoveryTimer,
+    count_needless_elections,
+)
 from tests.chaos_tool.fakes import FakeTarget
 
 
-class AtOnce(Prober):
+class AtOnce(RecoveryProber):
     """All partitions take writes at any time."""
 
     def __init__(self) -> None:
         super().__init__(AsyncClient("127.0.0.1:1"), [b"key"])
 
-    def watch(self) -> Watch:
-        watch = Watch(1, time.monotonic_ns())
+    def start_timer(self) -> RecoveryTimer:
+        watch = RecoveryTimer(1, time.monotonic_ns())
         watch.on_written(0, watch.since_ns)
         return watch
 
 
-class Whole(Watcher):
+class Whole(LeaderMonitor):
     """A cluster in which nothing is missing, and n2 leads all."""
 
-    async def look(self) -> ClusterStatus | None:
+    async def poll(self) -> ClusterStatus | None:
         nodes: Any = [NodeStatus(n, 1, "127.0.0.1:1") for n in ("n1", "n2", "n3")]  # type: ignore[arg-type]
         lag: Any = {"n1": 0, "n3": 0}
         group: Any = GroupStatus(1, ("n1", "n2", "n3"), "n2", 1, 5, 5, lag)  # type: ignore[arg-type]
-        self.leads = {"n1": 0, "n2": 1, "n3": 0}
+        self.leader_counts = {"n1": 0, "n2": 1, "n3": 0}
         return ClusterStatus("cluster", 1, tuple(nodes), group, (group,))
 
 
@@ -50,13 +55,13 @@ class World:
     def __init__(self, folder: Path, target: FakeTarget) -> None:
         self.target = target
         self.folder = folder
-        self.recorder = Recorder(folder)
-        self.summary = Summary()
+        self.recorder = ChaosRecorder(folder)
+        self.summary = ChaosSummary()
         self.watcher = Whole(AsyncClient("127.0.0.1:1"), self.recorder)
-        self.rounds = Rounds(target, self.recorder, AtOnce(), self.watcher, self.summary)
+        self.rounds = FaultRunner(target, self.recorder, AtOnce(), self.watcher, self.summary)
 
     async def run(self, kind: type[Fault]) -> None:
-        round_ = Round(4, kind, ("n3", "n1", "n2"), hold_s=0.0, calm_s=0.0, strength=0.5)
+        round_ = ChaosRound(4, kind, ("n3", "n1", "n2"), duration_s=0.0, calm_s=0.0, strength=0.5)
 
         async def wait(_wait_s: float) -> None:
             await asyncio.sleep(0)
@@ -125,7 +130,7 @@ async def test_a_node_that_ended_by_itself_ends_the_wait_for_a_whole_cluster(
 ) -> None:
     world.target.fell = "n1 exited although no fault stopped it"
     with pytest.raises(Unavailable, match="n1 exited"):
-        await world.rounds.check()
+        await world.rounds.raise_if_node_crashed()
 
 
 @pytest.mark.parametrize(
@@ -138,19 +143,19 @@ def test_an_election_in_calm_is_needless_unless_it_gives_the_lead_back(
     names: Any = ("n1", "n2", "n3")
     before = GroupStatus(1, names, names[1], 1)  # type: ignore[arg-type]
     now = GroupStatus(1, names, leader, term)  # type: ignore[arg-type]
-    assert needless_elections([before], [now]) == count
-    assert needless_elections([], [now]) == 0
+    assert count_needless_elections([before], [now]) == count
+    assert count_needless_elections([], [now]) == 0
 
 
 async def test_only_a_cluster_that_is_whole_is_in_calm(world: World) -> None:
     seen = [world.watcher.is_calm]
-    await world.rounds.whole()
+    await world.rounds.wait_until_healthy()
     seen.append(world.watcher.is_calm)
 
     async def wait(_wait_s: float) -> None:
         seen.append(world.watcher.is_calm)
 
-    await world.rounds.run(Round(4, Pause, ("n3",), 0.0, 0.0, 0.5), wait)
+    await world.rounds.run(ChaosRound(4, Pause, ("n3",), 0.0, 0.0, 0.5), wait)
     assert [*seen, world.watcher.is_calm] == [False, True, False, True]
 
 

@@ -7,17 +7,17 @@ from itertools import islice
 import pytest
 
 from kvstore.errors import ConfigurationError
-from kvstore.proof.chaos.faults import kinds_named
-from kvstore.proof.chaos.faults.fault import FAULTS, Fault, Round
+from kvstore.proof.chaos.faults import parse_fault_kinds
+from kvstore.proof.chaos.faults.fault import FAULTS, ChaosRound, Fault
 from kvstore.proof.chaos.faults.processes import Kill, Pause
-from kvstore.proof.chaos.rounds import schedule
+from kvstore.proof.chaos.rounds import draw_rounds
 
 NODES = ("n1", "n2", "n3")
 ALL = tuple(FAULTS.values())
 
 
-def rounds(seed: int, count: int = 100, kinds: tuple[type[Fault], ...] = ALL) -> list[Round]:
-    return list(islice(schedule(seed, kinds, NODES, 1.2), count))
+def rounds(seed: int, count: int = 100, kinds: tuple[type[Fault], ...] = ALL) -> list[ChaosRound]:
+    return list(islice(draw_rounds(seed, kinds, NODES, 1.2), count))
 
 
 def test_the_same_seed_gives_the_same_rounds_and_another_one_others() -> None:
@@ -26,7 +26,7 @@ def test_the_same_seed_gives_the_same_rounds_and_another_one_others() -> None:
 
 
 def test_a_seed_with_the_same_kinds_means_the_same_from_release_to_release() -> None:
-    kinds = kinds_named(
+    kinds = parse_fault_kinds(
         "kill,pause,leader-kill,leader-pause,partition,one-way,isolate,bridge,slow,drop,disk-full,"
         "restart-all,rolling-restart,wipe"
     )
@@ -47,13 +47,13 @@ def test_rounds_are_numbered_and_name_every_node_once() -> None:
     for number, each in enumerate(rounds(5), 1):
         assert each.number == number
         assert sorted(each.nodes) == list(NODES)
-        assert each.hold_s >= 0
+        assert each.duration_s >= 0
         assert each.calm_s > 0
         assert 0 <= each.strength < 1
 
 
 def test_pauses_are_shorter_and_longer_than_an_election_timeout() -> None:
-    holds_s = [each.hold_s for each in rounds(1, 60, (Pause,))]
+    holds_s = [each.duration_s for each in rounds(1, 60, (Pause,))]
     assert any(hold_s < 0.6 for hold_s in holds_s)
     assert any(hold_s > 1.2 for hold_s in holds_s)
 
@@ -63,11 +63,11 @@ def test_without_kinds_there_are_no_rounds() -> None:
 
 
 def test_kinds_are_named_once_each_or_not_at_all() -> None:
-    assert kinds_named("kill, pause,kill") == (Kill, Pause)
-    assert kinds_named("kill; pause,") == (Kill, Pause)
-    assert kinds_named("none") == ()
+    assert parse_fault_kinds("kill, pause,kill") == (Kill, Pause)
+    assert parse_fault_kinds("kill; pause,") == (Kill, Pause)
+    assert parse_fault_kinds("none") == ()
 
 
 def test_an_unknown_kind_is_named_with_those_that_there_are() -> None:
     with pytest.raises(ConfigurationError, match=r"'flood'; it must be one of .*kill, "):
-        kinds_named("kill,flood")
+        parse_fault_kinds("kill,flood")

@@ -14,41 +14,41 @@ from kvstore.cli.proof.chaos_run import choose_target
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.proof.chaos import compose_target
 from kvstore.proof.chaos.compose_target import ComposeTarget
-from kvstore.proof.chaos.faults import chosen_kinds
+from kvstore.proof.chaos.faults import select_fault_kinds
 from kvstore.proof.chaos.faults.fault import FAULTS, Fault
 from kvstore.proof.chaos.faults.machines import DiskFull
-from kvstore.proof.chaos.faults.network import Bridge
+from kvstore.proof.chaos.faults.network import BridgePartition
 from kvstore.proof.chaos.faults.processes import Kill, Wipe
 from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.running_target import RunningTarget
-from kvstore.proof.chaos.target import Target
+from kvstore.proof.chaos.target import ChaosTarget
 from tests.conftest import Command, one_sentence
 
 OTHERS = ("--endpoints", "127.0.0.1:1")
 
 
-def choose(*words: str) -> Target:
+def choose(*words: str) -> ChaosTarget:
     """The target of `kvstore chaos` with these options."""
     return choose_target(parser_of("chaos").read(words), Options())
 
 
 def test_a_cluster_of_others_is_only_loaded_by_default() -> None:
-    assert chosen_kinds(choose(*OTHERS), None) == ()
+    assert select_fault_kinds(choose(*OTHERS), None) == ()
 
 
 @pytest.mark.parametrize("kind", FAULTS.values())
 def test_a_fault_in_a_cluster_of_others_is_refused_without_leave(kind: type[Fault]) -> None:
     with pytest.raises(ConfigurationError, match="faults need --i-own-this-cluster"):
-        chosen_kinds(choose(*OTHERS), [kind])
+        select_fault_kinds(choose(*OTHERS), [kind])
 
 
 def test_with_leave_only_processes_that_are_known_may_be_harmed() -> None:
     target = choose(*OTHERS, "--i-own-this-cluster")
-    assert chosen_kinds(target, None) == ()
+    assert select_fault_kinds(target, None) == ()
     with pytest.raises(ConfigurationError, match="give --data-dir"):
-        chosen_kinds(target, [Kill])
+        select_fault_kinds(target, [Kill])
     with pytest.raises(ConfigurationError, match="not its network, clocks or data"):
-        chosen_kinds(target, [Wipe])
+        select_fault_kinds(target, [Wipe])
 
 
 def test_a_folder_of_another_cluster_is_no_leave(tmp_path: Path) -> None:
@@ -69,20 +69,20 @@ def test_one_cluster_is_named_and_not_two() -> None:
 
 def test_a_cluster_of_its_own_allows_everything_to_root(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    assert chosen_kinds(LocalTarget(), None) == tuple(FAULTS.values())
+    assert select_fault_kinds(LocalTarget(), None) == tuple(FAULTS.values())
 
 
 def test_without_root_a_full_disk_is_refused_and_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     target = LocalTarget()
-    assert set(FAULTS.values()) - set(chosen_kinds(target, None)) == {DiskFull}
+    assert set(FAULTS.values()) - set(select_fault_kinds(target, None)) == {DiskFull}
     with pytest.raises(ConfigurationError, match="disk-full cannot be injected here: only root"):
-        chosen_kinds(target, [DiskFull])
+        select_fault_kinds(target, [DiskFull])
 
 
 def test_faults_that_need_more_nodes_say_how_many() -> None:
     with pytest.raises(ConfigurationError, match="it needs 3 nodes, and there are 2"):
-        chosen_kinds(LocalTarget(nodes=2), [Bridge])
+        select_fault_kinds(LocalTarget(nodes=2), [BridgePartition])
 
 
 def test_without_docker_containers_are_refused_with_what_to_do(
@@ -117,12 +117,12 @@ def test_a_node_is_found_in_what_docker_says_of_its_container() -> None:
         },
         "NetworkSettings": {"Networks": {"project_cluster": {"IPAddress": "10.0.0.2"}}},
     }
-    node = compose_target._container(found)
+    node = compose_target._parse_container(found)
     assert node is not None
     name, container = node
     assert (name, container.address, container.ip) == ("n2", "10.0.0.2:7", "10.0.0.2")
     assert container.network == "project_cluster"
-    assert compose_target._container(found | {"Config": {"Env": []}}) is None
+    assert compose_target._parse_container(found | {"Config": {"Env": []}}) is None
 
 
 @pytest.mark.parametrize(

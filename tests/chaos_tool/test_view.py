@@ -9,12 +9,12 @@ import pytest
 
 from kvstore.cli.proof import chaos_run
 from kvstore.proof.chaos.faults.processes import Kill
-from kvstore.proof.chaos.run import Plan, Run, fresh_folder
+from kvstore.proof.chaos.run import ChaosPlan, ChaosRun, create_run_folder
 from tests.chaos_tool.fakes import FakeTarget
 
 
-def a_run(folder: Path) -> Run:
-    plan = Plan(
+def a_run(folder: Path) -> ChaosRun:
+    plan = ChaosPlan(
         command=("kvstore", "chaos"),
         version="1",
         seed=17,
@@ -26,17 +26,17 @@ def a_run(folder: Path) -> Run:
         prefix=b"",
         folder=folder,
     )
-    return Run(plan, FakeTarget())
+    return ChaosRun(plan, FakeTarget())
 
 
 async def test_a_line_tells_what_changes(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(chaos_run, "_LOOK_EVERY_S", 0.001)
+    monkeypatch.setattr(chaos_run, "_POLL_S", 0.001)
     run = a_run(tmp_path)
     run.recorder.errors["Unavailable"] = 3
     said = ""
-    async with chaos_run.watching(run), asyncio.timeout(10):
+    async with chaos_run.reporting_progress(run), asyncio.timeout(10):
         for phase in ("running", "healing"):
             run.phase = phase
             while f"kvstore: {phase}; 0 operations" not in said:
@@ -48,5 +48,5 @@ async def test_a_line_tells_what_changes(
 
 
 def test_reports_of_one_seed_stand_beside_each_other(tmp_path: Path) -> None:
-    names = [fresh_folder(tmp_path, 7).name for _ in range(3)]
+    names = [create_run_folder(tmp_path, 7).name for _ in range(3)]
     assert names == ["chaos-7", "chaos-7-2", "chaos-7-3"]

@@ -17,8 +17,8 @@ from dataclasses import replace
 from pathlib import Path
 from random import Random
 
-from kvstore.cli.files.packed_file import PackedFile
-from kvstore.cli.files.row_layout import Dump, Format, Layout
+from kvstore.cli.files.packed_file import InputFile
+from kvstore.cli.files.row_layout import DumpFormat, FileFormat, FileLayout
 from kvstore.cli.files.row_reader import read_rows
 from kvstore.cli.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
@@ -40,8 +40,8 @@ WORDS = (
     *(b"[" * 400, b"[" * 900 + b"1e400" + b"]" * 900, b'{"a":' * 2000, b'"ttl_ms":', b"\xff"),
 )
 OPTIONS: dict[str, tuple[object, ...]] = {
-    "format": tuple(Format),
-    "dump": tuple(Dump),
+    "format": tuple(FileFormat),
+    "dump": tuple(DumpFormat),
     "key": ("id", "key", "1", "u/{id}/{v}", "{v.a}", "{", "{}", "99999999999", "\udcff{id}", ""),
     "value": ("v", "value", "2", "v.b", ""),
     "encoding": ("utf-16", "utf-16-be", "latin-1", "utf-7", "idna", "unicode_escape", "\0"),
@@ -54,8 +54,8 @@ MESSAGE_CHARACTERS_MAX = 10_000
 CASE_S_MAX = 2.0
 
 
-def rows_in(path: Path, layout: Layout) -> list[tuple[bytes, bytes, int]]:
-    with PackedFile(path) as file:
+def rows_in(path: Path, layout: FileLayout) -> list[tuple[bytes, bytes, int]]:
+    with InputFile(path) as file:
         return [row[:3] for row in read_rows(file, layout)]
 
 
@@ -73,7 +73,7 @@ def case(random: Random) -> str:
         path = Path(folder, "rows")
         path.write_bytes(data)
         try:
-            rows = rows_in(path, Layout(**options))  # type: ignore[arg-type]
+            rows = rows_in(path, FileLayout(**options))  # type: ignore[arg-type]
         except ConfigurationError as problem:
             message = str(problem).replace(folder, "")
             assert len(message) < MESSAGE_CHARACTERS_MAX
@@ -85,8 +85,8 @@ def case(random: Random) -> str:
 
 
 def check_export(random: Random, path: Path, rows: list[tuple[bytes, bytes, int]]) -> None:
-    layout = Layout(format=random.choice(tuple(Format)))
-    if layout.format in (Format.CSV, Format.TSV):
+    layout = FileLayout(format=random.choice(tuple(FileFormat)))
+    if layout.format in (FileFormat.CSV, FileFormat.TSV):
         has_ttl = any(ttl_ms for _key, _value, ttl_ms in rows)
         header = has_ttl or random.random() < 0.5
         layout = replace(layout, spreadsheet=random.random() < 0.5, header=header)

@@ -31,14 +31,14 @@ def test_the_file_has_what_nobody_types(file: Path, monkeypatch: pytest.MonkeyPa
     )
     options = found()
     assert (options.endpoints, options.timeout_s) == ("10.0.0.1:7001", 120)
-    assert (options.tls_ca, *options.own_certificate) == ("/etc/kvstore/ca.pem", "a.pem", "a.key")
+    assert (options.tls_ca, *options.cert_and_key) == ("/etc/kvstore/ca.pem", "a.pem", "a.key")
     assert options.token_file == "a.token"
     monkeypatch.setenv("KVSTORE_ENDPOINTS", "10.0.0.2:7001")
     monkeypatch.setenv("KVSTORE_TLS_CERT", "b.pem")
     monkeypatch.setenv("KVSTORE_TOKEN", "secret")
     options = found()
     assert options.endpoints == "10.0.0.2:7001"
-    assert options.own_certificate == ("b.pem", None)
+    assert options.cert_and_key == ("b.pem", None)
     assert (options.token_file, options.token) == (None, "secret")
 
 

@@ -16,7 +16,7 @@ import pytest
 
 from kvstore.cli.commands import COMMANDS, is_group
 from kvstore.cli.exits import ExitCode, exit_code_of
-from kvstore.cli.options import uncollected
+from kvstore.cli.options import gc_disabled
 from kvstore.errors import (
     BatchFailed,
     ClientClosed,
@@ -45,8 +45,8 @@ NAMES = [name for name in COMMANDS if not is_group(name)]
 def test_ctrl_c_while_an_import_makes_a_dataclass_ends_like_any_other(tmp_path: Path) -> None:
     (tmp_path / "interrupted.py").write_text(
         "import sys\n"
-        "from kvstore.cli.exits import guarded\n"
-        "sys.exit(guarded(lambda: exec('raise KeyboardInterrupt')))\n"
+        "from kvstore.cli.exits import run_reporting_errors\n"
+        "sys.exit(run_reporting_errors(lambda: exec('raise KeyboardInterrupt')))\n"
     )
     finished = subprocess.run(
         (sys.executable, "-m", "interrupted"),
@@ -301,7 +301,7 @@ def test_the_collector_works_again_once_all_is_loaded(command: Command) -> None:
     for arguments in (("--version",), ("serve", "--help")):
         command(*arguments)
         assert gc.isenabled()
-    with uncollected():
+    with gc_disabled():
         assert not gc.isenabled()
         command("--version")
         assert not gc.isenabled(), "by somebody else"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from kvstore.cli.commands import SECTIONS, inside
+from kvstore.cli.commands import HELP_SECTIONS, subcommands
 from tests.conftest import Command
 
 
@@ -13,7 +13,7 @@ def test_every_command_is_listed_once_under_a_heading(command: Command) -> None:
     listed = [
         line.split()[0]
         for heading, lines in blocks
-        if heading in SECTIONS
+        if heading in HELP_SECTIONS
         for line in lines.splitlines()
     ]
-    assert sorted(listed) == sorted(inside())
+    assert sorted(listed) == sorted(subcommands())

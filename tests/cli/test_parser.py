@@ -7,8 +7,8 @@ from argparse import Namespace
 
 import pytest
 
-from kvstore.cli.parser import Parser, duration, from_argument, number, whole
-from kvstore.cli.proof.bench import size
+from kvstore.cli.parser import Parser, argument_bytes, duration, integer, number
+from kvstore.cli.proof.bench import byte_size
 from kvstore.errors import ConfigurationError
 
 
@@ -16,7 +16,7 @@ from kvstore.errors import ConfigurationError
 def parser() -> Parser:
     made = Parser("try", "Try it.")
     made.add_argument("words", metavar="WORD", nargs="+")
-    made.add_argument("-n", "--lines", type=whole())
+    made.add_argument("-n", "--lines", type=integer())
     made.add_argument("-f", "--follow", action="store_true")
     made.add_argument("--tag", action="append", default=[])
     made.add_argument("--kind", choices=("big", "small"))
@@ -73,13 +73,13 @@ def test_times_sizes_and_numbers_have_units_and_bounds() -> None:
     times = {"90": 90, "1.5s": 1.5, "250ms": 0.25, "15m": 900, "2h": 7200, "36600d": 3162240000}
     assert {text: duration()(text) for text in times} == pytest.approx(times)
     sizes = {"4096": 4096, "64KiB": 65536, "64m": 64 << 20, "1GiB": 1 << 30}
-    assert {text: size()(text) for text in sizes} == sizes
+    assert {text: byte_size()(text) for text in sizes} == sizes
     assert duration(or_zero=True)("0") == 0
     for convert, words in (
         (duration(), ("", "0", "0d", "-1", "soon", "1w", "nan", "inf", "36601d", "1msm")),
         (duration(60), ("61", "2m")),
-        (size(most=4096), ("", "-1", "1.5", "64MB", "4097", "1KB")),
-        (whole(1, 3), ("", "0", "4", "1.5", "x")),
+        (byte_size(maximum=4096), ("", "-1", "1.5", "64MB", "4097", "1KB")),
+        (integer(1, 3), ("", "0", "4", "1.5", "x")),
         (number(0, 1), ("", "-0.1", "1.1", "nan", "x")),
     ):
         for text in words:
@@ -97,5 +97,5 @@ def test_help_fits_the_terminal_but_is_never_a_column_of_words(
 
 
 def test_any_bytes_can_be_typed() -> None:
-    assert from_argument("grüße") == "grüße".encode()
-    assert from_argument(b"\xff\x00".decode(errors="surrogateescape")) == b"\xff\x00"
+    assert argument_bytes("grüße") == "grüße".encode()
+    assert argument_bytes(b"\xff\x00".decode(errors="surrogateescape")) == b"\xff\x00"

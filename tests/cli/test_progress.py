@@ -12,7 +12,7 @@ def test_lines_become_rare_where_nobody_watches(
 ) -> None:
     now_s = 0
     monkeypatch.setattr("kvstore.cli.progress.time.monotonic", lambda: now_s)
-    with progress.progress(200, lines="working") as advance:
+    with progress.progress(200, label="working") as advance:
         for now_s in range(200):
             advance(now_s, now_s)
     lines = capsys.readouterr().err.splitlines()

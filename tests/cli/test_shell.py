@@ -18,8 +18,8 @@ from pathlib import Path
 import pytest
 
 from kvstore.cli import shell as shell_module
-from kvstore.cli.commands import inside
-from kvstore.cli.shell import BUILT_IN, OUTSIDE_ONLY, PROMPT, completions
+from kvstore.cli.commands import subcommands
+from kvstore.cli.shell import BUILT_IN, NOT_IN_SHELL, PROMPT, completions
 from kvstore.local import LocalCluster
 from tests.client.background import Background
 from tests.conftest import Command, Finished
@@ -143,7 +143,7 @@ def test_help_is_that_of_the_command_line(shell: Shell, command: Command) -> Non
     assert shell("help get").out == command("get", "--help").out
     assert shell("put --help").out == command("put", "--help").out
     listed = {line.split()[0] for line in shell("help").out.decode().splitlines()}
-    assert listed == {*inside(), *BUILT_IN} - {*OUTSIDE_ONLY, "quit"}
+    assert listed == {*subcommands(), *BUILT_IN} - {*NOT_IN_SHELL, "quit"}
 
 
 def test_timing_says_how_long_each_command_took(shell: Shell) -> None:

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from kvstore.cli.keys.ranges import write_patiently
-from kvstore.cli.printing import say, write, write_json, write_table
+from kvstore.cli.keys.ranges import write_nonblocking
+from kvstore.cli.printing import print_message, write, write_json, write_table
 from kvstore.security.login import new_token
 
 Capture = pytest.CaptureFixture[str]
@@ -30,7 +30,7 @@ def terminal(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> Capture:
 @pytest.mark.parametrize(("control", "shown"), CONTROLS.items())
 def test_tables_and_messages_escape_controls(capsys: Capture, control: str, shown: str) -> None:
     write_table(["key", "zone"], [[f"a{control}b".encode(), f"c{control}d"]])
-    say(f"e{control}f")
+    print_message(f"e{control}f")
     out, err = capsys.readouterr()
     assert out.split()[-2:] == [f"a{shown}b", f"c{shown}d"]
     assert err == f"kvstore: e{shown}f\n"
@@ -59,11 +59,11 @@ def test_a_pipe_gets_the_exact_bytes(capsys: Capture) -> None:
 
 async def test_a_long_line_is_not_cut_within_a_character(terminal: Capture) -> None:
     line = "漢" * 5000 + "\n"
-    await write_patiently(bytearray(line.encode()))
+    await write_nonblocking(bytearray(line.encode()))
     assert terminal.readouterr().out == line
 
 
 def test_a_message_never_shows_a_login_token(capsys: Capture) -> None:
     token = new_token()
-    say(f"there is no file {token}")
+    print_message(f"there is no file {token}")
     assert token[-20:] not in capsys.readouterr().err

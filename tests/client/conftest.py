@@ -21,7 +21,7 @@ def without_real_clocks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Leaves the event loop's clock as the only one (see `solo_time`). Locks and near caches read
     it, and gRPC's servers, which cancel calls by the real clock, get a timeout of an hour."""
     monkeypatch.setitem(AsyncClient.__init__.__kwdefaults__, "boot_time", solo_time.boot_time)
-    monkeypatch.setattr(calls, "_coarse", lambda _timeout_ms: HOUR_MS)
+    monkeypatch.setattr(calls, "_round_down_timeout", lambda _timeout_ms: HOUR_MS)
     monkeypatch.setattr(direct, "_TIMEOUT_MS", HOUR_MS)
     monkeypatch.setattr(direct, "_CONNECT_S", 60.0)
 

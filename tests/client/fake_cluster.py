@@ -32,7 +32,7 @@ from kvstore.codec.record import HEADER_BYTES, decode_record, with_time_left
 from kvstore.codec.routing import key_hash
 from kvstore.codec.scan import Page, Scan, ViewAction, decode_scan, encode_page
 from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2, map_pb2
-from kvstore.service.rpc.handlers import ADMIN, KV, service
+from kvstore.service.rpc.handlers import ADMIN, KV, service_methods
 from tests.client.fake_events import OnEvents, honest_events
 from tests.client.fake_sessions import FakeSessions
 from tests.client.fake_state import FakeState
@@ -194,7 +194,7 @@ class FakeNode:
             ]
         )
         self.server.add_generic_rpc_handlers(
-            (generic(service(KV, self)), generic(service(ADMIN, self)))
+            (generic(service_methods(KV, self)), generic(service_methods(ADMIN, self)))
         )
         assert self.server.add_insecure_port(self.address) == self.port
         await self.server.start()
@@ -397,7 +397,7 @@ class FakeCluster:
     def partition_of(self, key: bytes) -> int:
         return partition_of_hash(key_hash(key), len(self.partitions))
 
-    def leader_of(self, key: bytes) -> FakeNode:
+    def connect_to_leader(self, key: bytes) -> FakeNode:
         return self.nodes[self.partitions[self.partition_of(key)].leader]
 
     def keys_of(self, partition: int, count: int) -> list[bytes]:

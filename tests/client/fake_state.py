@@ -10,25 +10,25 @@ from kvstore.codec.change import (
     INTEGER_MAX,
     INTEGER_MIN,
     Action,
-    ChangeAnswer,
+    ChangeResult,
     ChangeStatus,
     Mutation,
-    append_of,
     decode_change,
-    encode_answer,
-    increment_of,
+    encode_change_result,
+    unpack_append,
+    unpack_increment,
 )
 from kvstore.codec.command import Command, OperationKind, decode_command
 from kvstore.codec.record import Record, decode_record, encode_record
 from kvstore.codec.results import encode_results
 from kvstore.codec.transaction import (
     Branch,
+    BranchResult,
     Comparison,
     Relation,
     Subject,
-    TransactionAnswer,
     decode_transaction,
-    encode_transaction_answer,
+    encode_branch_result,
 )
 
 BYTES_MAX = 8 << 20
@@ -51,7 +51,7 @@ class Happened(NamedTuple):
 class Refused(Exception):
     """A change of a transaction was refused."""
 
-    def __init__(self, answer: ChangeAnswer) -> None:
+    def __init__(self, answer: ChangeResult) -> None:
         super().__init__(answer.status.name)
         self.answer = answer
 
@@ -109,7 +109,7 @@ class FakeState:
         revision, answer = self._change(key, decode_change(argument))
         if inside and answer.status not in (ChangeStatus.DONE, ChangeStatus.ABSENT):
             raise Refused(answer)
-        return revision, encode_answer(answer)
+        return revision, encode_change_result(answer)
 
     def _store(self, key: bytes, value: bytes, expiry_ms: int) -> int:
         self._note(OperationKind.PUT, key, value)
@@ -138,7 +138,7 @@ class FakeState:
 
     # --- changes
 
-    def _change(self, key: bytes, change: Mutation) -> tuple[int, ChangeAnswer]:
+    def _change(self, key: bytes, change: Mutation) -> tuple[int, ChangeResult]:
         old = self._record(key)
         refusal = self._refusal(old, change)
         if refusal is not None:
@@ -149,60 +149,60 @@ class FakeState:
         expiry_ms = 0 if change.ttl_ms is None else self.clock_ms + change.ttl_ms
         if change.action is Action.DELETE:
             status = ChangeStatus.DONE if old is not None else ChangeStatus.ABSENT
-            return self._remove(key), ChangeAnswer(status, 0, previous)
+            return self._remove(key), ChangeResult(status, 0, previous)
         if change.action is Action.TOUCH:
             if old is None:
-                return 0, ChangeAnswer(ChangeStatus.ABSENT)
-            answer = ChangeAnswer(ChangeStatus.DONE, 0, previous)
+                return 0, ChangeResult(ChangeStatus.ABSENT)
+            answer = ChangeResult(ChangeStatus.DONE, 0, previous)
             return self._store(key, old.value, expiry_ms), answer
         if change.action is Action.PUT:
-            answer = ChangeAnswer(ChangeStatus.DONE, 0, previous)
+            answer = ChangeResult(ChangeStatus.DONE, 0, previous)
             return self._store(key, change.operand, expiry_ms), answer
         if old is not None and change.ttl_ms is None:
             expiry_ms = old.expiry_ms
         value, number = self._sum(old, change)
-        answer = ChangeAnswer(ChangeStatus.DONE, number, previous)
+        answer = ChangeResult(ChangeStatus.DONE, number, previous)
         return self._store(key, value, expiry_ms), answer
 
-    def _refusal(self, old: Record | None, change: Mutation) -> ChangeAnswer | None:
+    def _refusal(self, old: Record | None, change: Mutation) -> ChangeResult | None:
         """Why `change` is not done."""
         if change.fence is not None and change.fence.token < self.fences.get(change.fence.lock, 0):
-            return ChangeAnswer(ChangeStatus.FENCED, self.fences[change.fence.lock])
+            return ChangeResult(ChangeStatus.FENCED, self.fences[change.fence.lock])
         revision = 0 if old is None else old.mod_revision
         holds = not (change.if_absent and old is not None)
         holds &= change.if_revision in (None, revision)
         if change.if_value is not None:
             holds &= old is not None and old.value == change.if_value
         if not holds:
-            return ChangeAnswer(ChangeStatus.CONDITION_FAILED, revision)
+            return ChangeResult(ChangeStatus.CONDITION_FAILED, revision)
         if change.returns_previous and old is not None:
             self.room -= len(old.value)
         if change.action in (Action.APPEND, Action.TOUCH) and old is not None:
             self.room -= len(old.value)
         if self.room < 0:
-            return ChangeAnswer(ChangeStatus.BUSY)
+            return ChangeResult(ChangeStatus.BUSY)
         if change.action is Action.INCREMENT:
             return _cannot_add(old, change)
         if change.action is Action.APPEND:
-            bytes_max, suffix = append_of(change.operand)
+            bytes_max, suffix = unpack_append(change.operand)
             size = len(suffix) + (0 if old is None else len(old.value))
             if size > bytes_max:
-                return ChangeAnswer(ChangeStatus.TOO_LARGE, size)
+                return ChangeResult(ChangeStatus.TOO_LARGE, size)
         return None
 
     def _sum(self, old: Record | None, change: Mutation) -> tuple[bytes, int]:
         if change.action is Action.INCREMENT:
-            by, initial = increment_of(change.operand)
+            by, initial = unpack_increment(change.operand)
             number = (initial if old is None else int(old.value)) + by
             return b"%d" % number, number
-        value = (b"" if old is None else old.value) + append_of(change.operand)[1]
+        value = (b"" if old is None else old.value) + unpack_append(change.operand)[1]
         return value, len(value)
 
     # --- transactions
 
     def _transact(self, argument: bytes) -> Result:
         transaction = decode_transaction(argument)
-        succeeded = all(self._holds(each) for each in transaction.comparisons)
+        succeeded = all(self._is_unchanged(each) for each in transaction.comparisons)
         branch = transaction.then if succeeded else transaction.otherwise
         before = dict(self.data), self.revision, dict(self.fences)
         happened = len(self.happened)
@@ -213,14 +213,14 @@ class FakeState:
         except Refused as refused:
             self.data, self.revision, self.fences = before
             del self.happened[happened:]
-            body = encode_answer(refused.answer)
-            failed = TransactionAnswer(Branch.FAILED, len(results), body)
-            return 0, encode_transaction_answer(failed)
+            body = encode_change_result(refused.answer)
+            failed = BranchResult(Branch.FAILED, len(results), body)
+            return 0, encode_branch_result(failed)
         body = encode_results([each for each, _ in results], [extra for _, extra in results])
-        answer = TransactionAnswer(Branch.THEN if succeeded else Branch.ELSE, 0, body)
-        return max((each for each, _ in results), default=0), encode_transaction_answer(answer)
+        answer = BranchResult(Branch.THEN if succeeded else Branch.ELSE, 0, body)
+        return max((each for each, _ in results), default=0), encode_branch_result(answer)
 
-    def _holds(self, comparison: Comparison) -> bool:
+    def _is_unchanged(self, comparison: Comparison) -> bool:
         old = self._record(comparison.key)
         there: bytes | int
         operand: bytes | int = comparison.operand
@@ -237,14 +237,14 @@ class FakeState:
         }[comparison.relation]
 
 
-def _cannot_add(old: Record | None, change: Mutation) -> ChangeAnswer | None:
-    by, initial = increment_of(change.operand)
+def _cannot_add(old: Record | None, change: Mutation) -> ChangeResult | None:
+    by, initial = unpack_increment(change.operand)
     there = initial
     if old is not None:
         digits = old.value.removeprefix(b"-")
         if not digits.isdigit() or not INTEGER_MIN <= int(old.value) <= INTEGER_MAX:
-            return ChangeAnswer(ChangeStatus.NOT_A_NUMBER)
+            return ChangeResult(ChangeStatus.NOT_A_NUMBER)
         there = int(old.value)
     if not INTEGER_MIN <= there + by <= INTEGER_MAX:
-        return ChangeAnswer(ChangeStatus.OVERFLOW, there)
+        return ChangeResult(ChangeStatus.OVERFLOW, there)
     return None

@@ -20,7 +20,7 @@ from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
-from kvstore.proof.simulation.runtime.trace import Trace
+from kvstore.proof.simulation.runtime.trace import RunTrace
 from tests.client.fake_cluster import FakeCluster, FakeNode
 
 WRITE = kv_pb2.SECTION_KIND_WRITE
@@ -68,7 +68,7 @@ class MemoryChannel:
     """See Channel: always connected."""
 
     def __init__(self, world: World, node: FakeNode) -> None:
-        self._world = world
+        self._environment = world
         self._node = node
 
     def is_ready(self) -> bool:
@@ -85,9 +85,9 @@ class MemoryChannel:
 
     async def call(self, method: Method[Any, Any], request: Any, timeout_s: float) -> Any:
         if method is BATCH:
-            return await self._world.batch(self._node, request, timeout_s)
+            return await self._environment.batch(self._node, request, timeout_s)
         assert method is GET_MAP
-        return admin_pb2.GetMapResponse(map=self._world.cluster.map_message())
+        return admin_pb2.GetMapResponse(map=self._environment.cluster.map_message())
 
 
 class World:
@@ -106,7 +106,7 @@ class World:
         self.forced = 0
         """Sections that were applied although their call failed."""
         self._nodes = {node.address: node for node in self.cluster.nodes.values()}
-        self._kernel = Kernel(seed, Trace())
+        self._kernel = Kernel(seed, RunTrace())
         self.loop = ProcessLoop(self._kernel, "client")
 
     def client(self, timeout_s: float = 60.0, **options: Any) -> AsyncClient:
@@ -125,7 +125,7 @@ class World:
             assert self._kernel.run_until(RUN_S_MAX * NS_PER_S, task.done), "it does not end"
             self._kernel.run_until(self._kernel.now_ns + int(2 * LATE_S * NS_PER_S))
         finally:
-            self._kernel.end()
+            self._kernel.shut_down()
 
     async def batch(
         self, node: FakeNode, request: kv_pb2.BatchRequest, timeout_s: float
@@ -138,9 +138,9 @@ class World:
         await asyncio.sleep(0.001)
         match fate:
             case Fate.REFUSED:
-                return self._all(request, kv_pb2.SECTION_STATUS_UNAVAILABLE)
+                return self._all_groups(request, kv_pb2.SECTION_STATUS_UNAVAILABLE)
             case Fate.INVALID:
-                return self._all(request, kv_pb2.SECTION_STATUS_INVALID)
+                return self._all_groups(request, kv_pb2.SECTION_STATUS_INVALID)
             case Fate.FULL:
                 return self._refuse(request, CommandOutcome.WINDOW_FULL)
             case Fate.GIVEN_UP:
@@ -165,7 +165,7 @@ class World:
                 self.loop.call_later(delay_s, self._apply, self._done(request, response))
             case Fate.UNKNOWN:
                 self.forced += sum(s == kv_pb2.SECTION_STATUS_OK for s in response.statuses)
-                return self._all(request, kv_pb2.SECTION_STATUS_UNKNOWN)
+                return self._all_groups(request, kv_pb2.SECTION_STATUS_UNKNOWN)
             case Fate.LOST | Fate.LOST_AND_FORGOTTEN:
                 self.forced += sum(s == kv_pb2.SECTION_STATUS_OK for s in response.statuses)
                 if fate is Fate.LOST_AND_FORGOTTEN:
@@ -177,7 +177,7 @@ class World:
         return response
 
     @staticmethod
-    def _all(request: kv_pb2.BatchRequest, status: int) -> kv_pb2.BatchResponse:
+    def _all_groups(request: kv_pb2.BatchRequest, status: int) -> kv_pb2.BatchResponse:
         count = len(request.bodies)
         return kv_pb2.BatchResponse(
             statuses=[status] * count,  # type: ignore[list-item]  # an enum's number
@@ -189,7 +189,7 @@ class World:
     def _refuse(
         self, request: kv_pb2.BatchRequest, outcome: CommandOutcome
     ) -> kv_pb2.BatchResponse:
-        response = self._all(request, kv_pb2.SECTION_STATUS_OK)
+        response = self._all_groups(request, kv_pb2.SECTION_STATUS_OK)
         response.results[:] = [encode_refusal(outcome, 1)] * len(request.bodies)
         return response
 

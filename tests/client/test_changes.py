@@ -288,7 +288,7 @@ async def test_an_answer_that_cannot_be_read_leaves_the_outcome_unknown(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "1")
-    node = cluster.leader_of(b"key")
+    node = cluster.connect_to_leader(b"key")
 
     async def garbled(
         node: FakeNode, request: kv_pb2.BatchRequest, context: Context

@@ -235,8 +235,8 @@ async def test_a_client_ends_though_the_event_loop_has_cancelled_a_call_before_i
     while not (calls := [call for lane in fake.dispatcher_of(kv).lanes for call in lane._calls]):
         await asyncio.sleep(0)
     for call in calls:
-        assert call.answer is not None
-        call.answer.cancel()
+        assert call.response is not None
+        call.response.cancel()
     await kv.aclose()
     with pytest.raises(OutcomeUnknown, match="then the client was closed"):
         await write

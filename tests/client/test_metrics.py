@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from kvstore.client import AsyncClient
-from kvstore.client.admin.node_metrics import NodeMetrics, figures_in
+from kvstore.client.admin.node_metrics import NodeMetrics, parse_metrics
 from kvstore.client.metrics import ClientMetrics
 from kvstore.cluster.ids import NodeId
-from kvstore.system.exposition import MetricKind, lines_of
+from kvstore.system.exposition import MetricKind, metric_lines
 from kvstore.system.histogram import Histogram
 from tests.client.fake_cluster import FakeCluster
 
@@ -28,7 +28,7 @@ def test_refusals_and_failures_have_their_reasons() -> None:
     metrics = ClientMetrics()
     metrics.failures["write", "unavailable"] += 2
     metrics.refusals["not_leader",] += 3
-    figures = NodeMetrics(NodeId("n1"), None, figures_in(metrics.text()))
+    figures = NodeMetrics(NodeId("n1"), None, parse_metrics(metrics.text()))
     assert figures.by("code", "kvstore_client_failed_calls_total") == {"unavailable": 2}
     assert figures.total("kvstore_client_refusals_total", reason="not_leader") == 3
     assert figures.total("kvstore_client_refusals_total", reason="other") == 0
@@ -38,14 +38,14 @@ def test_figures_are_read_as_they_were_written() -> None:
     slow, quick = Histogram(), Histogram()
     slow.observe(2.0, 3)
     quick.observe(0.001, 7)
-    lines = lines_of(
+    lines = metric_lines(
         "f_seconds",
         MetricKind.HISTOGRAM,
         "Help.",
         ("kind", "who"),
         {("a", 'x"\\\n'): slow, ("b", ""): quick},
     )
-    figures = NodeMetrics(NodeId("n1"), None, figures_in("\n".join(lines)))
+    figures = NodeMetrics(NodeId("n1"), None, parse_metrics("\n".join(lines)))
     read = figures.histogram("f_seconds", kind="a", who='x"\\\n')
     assert (read.counts, read.sum_s) == (slow.counts, slow.sum_s)
     together = figures.histogram("f_seconds")

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.client.dispatch.deadlines import RESOLUTION_S, Deadlines
+from kvstore.client.dispatch.deadlines import RESOLUTION_S, DeadlineTimer
 from kvstore.client.dispatch.outbox import Outbox
 from kvstore.client.dispatch.sections import OPERATION_COST_BYTES, WriteSection
 from kvstore.client.transport.retry import BACKOFF_S_FIRST, BACKOFF_S_MAX, backoff_s
@@ -46,9 +46,9 @@ class TestDeadlines:
             waiting[:] = [deadline for deadline in waiting if deadline > now_s]
             return min(waiting, default=math.inf)
 
-        deadlines = Deadlines(loop, sweep)
+        deadlines = DeadlineTimer(loop, sweep)
         for deadline in reversed(waiting):
-            deadlines.note(deadline)
+            deadlines.schedule(deadline)
         await until(lambda: not waiting)
         assert start + 0.03 <= sweeps[0]
         assert all(b - a >= RESOLUTION_S for a, b in pairwise(sweeps))
@@ -56,8 +56,8 @@ class TestDeadlines:
 
     async def test_none_comes_after_the_close(self) -> None:
         loop = asyncio.get_running_loop()
-        deadlines = Deadlines(loop, lambda _: pytest.fail("swept"))
-        deadlines.note(loop.time() + 0.001)
+        deadlines = DeadlineTimer(loop, lambda _: pytest.fail("swept"))
+        deadlines.schedule(loop.time() + 0.001)
         deadlines.close()
         await asyncio.sleep(0.005)
 
@@ -76,7 +76,7 @@ class TestOutbox:
         for value, is_gone in wanted:
             add(box, value, is_gone, loop)
         taken: list[bytes] = []
-        while (section := queue.take(cost_max, count_max)) is not None:
+        while (section := queue.dequeue(cost_max, count_max)) is not None:
             assert len(section) <= count_max
             assert section.cost_bytes() <= cost_max or len(section) == 1
             assert list(decode_command(section.body()).arguments) == section.arguments
@@ -94,12 +94,12 @@ class TestOutbox:
         (queue,) = box.queues
         for value, is_gone in first:
             add(box, value, is_gone, loop)
-        section = queue.take(1 << 20, 1000)
+        section = queue.dequeue(1 << 20, 1000)
         for value, is_gone in second:
             add(box, value, is_gone, loop)
         if section is not None:
-            queue.give_back(section)
-        last = queue.take(1 << 20, 1000)
+            queue.requeue(section)
+        last = queue.dequeue(1 << 20, 1000)
         values = [] if last is None else last.arguments
         assert values == [value for value, is_gone in first + second if not is_gone]
         assert box.cost_bytes == 0
@@ -126,5 +126,5 @@ async def test_an_answer_of_another_length_settles_nobody() -> None:
     add(box, b"", False, asyncio.get_running_loop())
     section = box.queues[0].section
     with pytest.raises(CodecError, match="2 results answer 1 operations"):
-        section.answer(encode_results([1, 2]))
+        section.complete(encode_results([1, 2]))
     assert not section.futures[0].done()

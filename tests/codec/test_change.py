@@ -14,19 +14,19 @@ from kvstore.codec.change import (
     INTEGER_MIN,
     TTL_MS_MAX,
     Action,
-    ChangeAnswer,
+    ChangeResult,
     ChangeStatus,
     Fence,
     Mutation,
-    append_of,
     append_operand,
-    decode_answer,
     decode_change,
-    encode_answer,
+    decode_change_result,
     encode_change,
-    increment_of,
+    encode_change_result,
     increment_operand,
     needs_clock,
+    unpack_append,
+    unpack_increment,
 )
 from tests.codec.robustness import (
     assert_every_truncation_is_refused,
@@ -69,7 +69,7 @@ def changes_of(actions: st.SearchStrategy[Action]) -> st.SearchStrategy[Mutation
 changes = changes_of(st.sampled_from(Action))
 of_fixed_length = changes_of(st.sampled_from([Action.DELETE, Action.INCREMENT, Action.TOUCH]))
 answers = st.builds(
-    ChangeAnswer, st.sampled_from(ChangeStatus), i64s, st.none() | st.binary(max_size=40)
+    ChangeResult, st.sampled_from(ChangeStatus), i64s, st.none() | st.binary(max_size=40)
 )
 
 EVERYTHING = Mutation(Action.PUT, b"new", True, 7, b"old", 1500, True, Fence(b"lk", 9))
@@ -96,15 +96,15 @@ def test_the_bytes_of_a_change_are_as_documented(golden: str, change: Mutation) 
 @pytest.mark.parametrize(
     ("golden", "answer"),
     [
-        ("00 0500000000000000 00", ChangeAnswer(ChangeStatus.DONE, 5)),
-        ("03 ffffffffffffffff 00", ChangeAnswer(ChangeStatus.OVERFLOW, -1)),
-        ("01 0900000000000000 01 7265", ChangeAnswer(ChangeStatus.CONDITION_FAILED, 9, b"re")),
-        ("00 0000000000000000 01", ChangeAnswer(ChangeStatus.DONE, 0, b"")),
+        ("00 0500000000000000 00", ChangeResult(ChangeStatus.DONE, 5)),
+        ("03 ffffffffffffffff 00", ChangeResult(ChangeStatus.OVERFLOW, -1)),
+        ("01 0900000000000000 01 7265", ChangeResult(ChangeStatus.CONDITION_FAILED, 9, b"re")),
+        ("00 0000000000000000 01", ChangeResult(ChangeStatus.DONE, 0, b"")),
     ],
 )
-def test_the_bytes_of_an_answer_are_as_documented(golden: str, answer: ChangeAnswer) -> None:
-    assert encode_answer(answer) == bytes.fromhex(golden)
-    assert decode_answer(bytes.fromhex(golden)) == answer
+def test_the_bytes_of_an_answer_are_as_documented(golden: str, answer: ChangeResult) -> None:
+    assert encode_change_result(answer) == bytes.fromhex(golden)
+    assert decode_change_result(bytes.fromhex(golden)) == answer
 
 
 def test_the_numbers_of_actions_and_statuses_are_forever() -> None:
@@ -124,17 +124,17 @@ def test_a_change_comes_back(change: Mutation) -> None:
 
 @given(i64s, i64s)
 def test_the_operand_of_an_increment_comes_back(by: int, initial: int) -> None:
-    assert increment_of(increment_operand(by, initial)) == (by, initial)
+    assert unpack_increment(increment_operand(by, initial)) == (by, initial)
 
 
 @given(st.integers(0, 2**32 - 1), byte_strings)
 def test_the_operand_of_an_append_comes_back(bytes_max: int, suffix: bytes) -> None:
-    assert append_of(append_operand(bytes_max, suffix)) == (bytes_max, suffix)
+    assert unpack_append(append_operand(bytes_max, suffix)) == (bytes_max, suffix)
 
 
 @given(answers)
-def test_an_answer_comes_back(answer: ChangeAnswer) -> None:
-    assert decode_answer(encode_answer(answer)) == answer
+def test_an_answer_comes_back(answer: ChangeResult) -> None:
+    assert decode_change_result(encode_change_result(answer)) == answer
 
 
 @given(of_fixed_length)
@@ -158,10 +158,10 @@ def test_only_the_bytes_that_are_put_or_appended_may_be_cut(change: Mutation) ->
 
 
 @given(answers)
-def test_a_truncated_answer_is_refused_but_for_its_record(answer: ChangeAnswer) -> None:
+def test_a_truncated_answer_is_refused_but_for_its_record(answer: ChangeResult) -> None:
     bare = replace(answer, record=None)
-    assert_every_truncation_is_refused(decode_answer, encode_answer(bare))
-    assert_more_bytes_are_refused(decode_answer, encode_answer(bare))
+    assert_every_truncation_is_refused(decode_change_result, encode_change_result(bare))
+    assert_more_bytes_are_refused(decode_change_result, encode_change_result(bare))
 
 
 @given(st.binary(max_size=60), st.sampled_from(Action), st.integers(0, 63))
@@ -169,7 +169,7 @@ def test_any_bytes_are_refused_by_codec_error_alone(
     data: bytes, action: Action, options: int
 ) -> None:
     decodes(decode_change, data)
-    decodes(decode_answer, data)
+    decodes(decode_change_result, data)
     data = bytes((action, options)) + data
     if decodes(decode_change, data):
         assert encode_change(decode_change(data)) == data
@@ -206,7 +206,7 @@ def test_what_makes_no_sense_is_refused(data: str) -> None:
 )
 def test_an_answer_that_makes_no_sense_is_refused(data: str) -> None:
     with pytest.raises(CodecError):
-        decode_answer(bytes.fromhex(data))
+        decode_change_result(bytes.fromhex(data))
 
 
 def test_the_longest_ttl_is_taken_and_one_more_is_not() -> None:

@@ -14,11 +14,11 @@ from kvstore.codec.byteslist import CodecError, encode_list
 from kvstore.codec.command import (
     CLIENT_KINDS,
     Command,
-    Keys,
+    KeyUsage,
     OperationKind,
     Origin,
     RequestId,
-    Right,
+    RequiredPermission,
     decode_command,
     encode_command,
     is_timed,
@@ -126,8 +126,8 @@ def test_the_numbers_of_operations_are_forever() -> None:
 def test_every_operation_has_a_row_and_only_leaders_need_no_permission() -> None:
     assert list(codec.OPERATIONS) == list(OperationKind)
     for row in codec.OPERATIONS.values():
-        assert (row.right is Right.NOBODY) is (row.origin is Origin.LEADER)
-        assert (row.right is Right.PARTS) is (row.keys is Keys.TRANSACTION)
+        assert (row.right is RequiredPermission.NOBODY) is (row.origin is Origin.LEADER)
+        assert (row.right is RequiredPermission.PARTS) is (row.keys is KeyUsage.TRANSACTION)
 
 
 def test_clients_do_not_expire_keys_nor_read_in_commands() -> None:

@@ -35,32 +35,32 @@ def test_no_key_of_an_allowed_range_is_beyond_the_prefixes(
     prefixes: list[bytes], start: bytes, end: bytes | None, key: bytes
 ) -> None:
     spans = KeyRangeSet.of_prefixes(prefixes)
-    if spans.have_all(start, end) and start <= key and (end is None or key < end):
+    if spans.has_range(start, end) and start <= key and (end is None or key < end):
         assert spans.has(key)
 
 
 @given(st.lists(BYTES, max_size=4), KEYS)
 def test_the_range_of_an_allowed_key_is_allowed(prefixes: list[bytes], key: bytes) -> None:
     spans = KeyRangeSet.of_prefixes(prefixes)
-    assert spans.have_all(key, key + b"\0") == spans.has(key)
+    assert spans.has_range(key, key + b"\0") == spans.has(key)
 
 
 def test_prefixes_that_touch_allow_ranges_over_both() -> None:
     spans = KeyRangeSet.of_prefixes([b"b", b"a"])
-    assert spans.have_all(b"a", b"c")
-    assert not spans.have_all(b"a", b"c\0")
-    assert not spans.have_all(b"a", None)
+    assert spans.has_range(b"a", b"c")
+    assert not spans.has_range(b"a", b"c\0")
+    assert not spans.has_range(b"a", None)
 
 
 def test_the_empty_prefix_means_all_keys_and_no_prefix_none() -> None:
-    assert KeyRangeSet.of_prefixes([b"x", b""]).are_all
-    assert KeyRangeSet.of_prefixes([b""]).have_all(b"", None)
-    assert not KeyRangeSet([]).are_all
+    assert KeyRangeSet.of_prefixes([b"x", b""]).has_all_keys
+    assert KeyRangeSet.of_prefixes([b""]).has_range(b"", None)
+    assert not KeyRangeSet([]).has_all_keys
     assert not KeyRangeSet([]).has(b"x")
-    assert not KeyRangeSet([]).have_all(b"x", b"y")
+    assert not KeyRangeSet([]).has_range(b"x", b"y")
 
 
 def test_a_range_that_can_have_no_key_is_open_to_all() -> None:
-    assert KeyRangeSet([]).have_all(b"", b"\0")
-    assert KeyRangeSet([]).have_all(b"x", b"x")
-    assert not KeyRangeSet([]).have_all(b"", b"\0\0")
+    assert KeyRangeSet([]).has_range(b"", b"\0")
+    assert KeyRangeSet([]).has_range(b"x", b"x")
+    assert not KeyRangeSet([]).has_range(b"", b"\0\0")

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.codec.byteslist import CodecError, checksum
-from kvstore.codec.peer.snapshot import RECORD_BYTES_MAX, encode_records, whole_records
+from kvstore.codec.peer.snapshot import RECORD_BYTES_MAX, decode_complete_records, encode_records
 
 RECORDS = st.lists(st.tuples(st.binary(max_size=20), st.binary(max_size=40)), max_size=8)
 
@@ -32,7 +32,7 @@ def test_records_come_back_however_the_stream_is_cut(
         cut = data.draw(st.integers(1, len(stream)))
         buffer += stream[:cut]
         stream = stream[cut:]
-        keys, values, end = whole_records(buffer)
+        keys, values, end = decode_complete_records(buffer)
         found += zip(keys, values, strict=True)
         del buffer[:end]
     assert found == records
@@ -42,6 +42,10 @@ def test_records_come_back_however_the_stream_is_cut(
 def test_a_record_larger_than_any_is_refused_before_it_has_arrived() -> None:
     too_large = bytearray(RECORD_BYTES_MAX.to_bytes(4, "little") * 2)
     with pytest.raises(CodecError, match="is too large"):
-        whole_records(too_large)
+        decode_complete_records(too_large)
     after_another = bytearray(encode_records(0, [b"k"], [b"v"])) + too_large
-    assert whole_records(after_another) == ([b"k"], [b"v"], len(after_another) - len(too_large))
+    assert decode_complete_records(after_another) == (
+        [b"k"],
+        [b"v"],
+        len(after_another) - len(too_large),
+    )

@@ -15,16 +15,16 @@ from kvstore.codec.results import encode_results
 from kvstore.codec.transaction import (
     OPERATIONS_MAX,
     Branch,
+    BranchResult,
     Comparison,
     Operations,
     Relation,
     Subject,
     Transaction,
-    TransactionAnswer,
+    decode_branch_result,
     decode_transaction,
-    decode_transaction_answer,
+    encode_branch_result,
     encode_transaction,
-    encode_transaction_answer,
     number_operand,
 )
 from tests.codec.robustness import (
@@ -100,16 +100,16 @@ def test_the_bytes_of_a_transaction_are_as_documented() -> None:
     ("answer", "golden"),
     [
         (
-            TransactionAnswer(Branch.THEN, 0, encode_results([7])),
+            BranchResult(Branch.THEN, 0, encode_results([7])),
             "01 0000 02 00 00 01000000 0700000000000000",
         ),
-        (TransactionAnswer(Branch.ELSE, 0, b""), "00 0000"),
-        (TransactionAnswer(Branch.FAILED, 3, b"why"), "02 0300 776879"),
+        (BranchResult(Branch.ELSE, 0, b""), "00 0000"),
+        (BranchResult(Branch.FAILED, 3, b"why"), "02 0300 776879"),
     ],
 )
-def test_the_bytes_of_an_answer_are_as_documented(answer: TransactionAnswer, golden: str) -> None:
-    assert encode_transaction_answer(answer) == bytes.fromhex(golden)
-    assert decode_transaction_answer(bytes.fromhex(golden)) == answer
+def test_the_bytes_of_an_answer_are_as_documented(answer: BranchResult, golden: str) -> None:
+    assert encode_branch_result(answer) == bytes.fromhex(golden)
+    assert decode_branch_result(bytes.fromhex(golden)) == answer
 
 
 def test_the_numbers_are_forever() -> None:
@@ -168,7 +168,7 @@ def test_a_changed_byte_is_refused_or_gives_another_whole_transaction(at: int, b
 @given(st.binary(max_size=80), st.sampled_from([b"", b"\1", b"\1\0\0", b"\1\1\0"]))
 def test_any_bytes_are_refused_by_codec_error_alone(data: bytes, head: bytes) -> None:
     decodes(decode_transaction, head + data)
-    decodes(decode_transaction_answer, data)
+    decodes(decode_branch_result, data)
 
 
 def with_operation(kind: int, argument: bytes) -> bytes:
@@ -199,10 +199,10 @@ def test_what_makes_no_sense_is_refused(data: bytes) -> None:
 
 def test_an_answer_of_an_unknown_branch_is_refused() -> None:
     with pytest.raises(CodecError):
-        decode_transaction_answer(b"\3\0\0")
+        decode_branch_result(b"\3\0\0")
     for length in range(3):
         with pytest.raises(CodecError):
-            decode_transaction_answer(bytes(length))
+            decode_branch_result(bytes(length))
 
 
 def test_the_most_operations_are_taken_and_one_more_is_not() -> None:

@@ -103,8 +103,8 @@ class Fuzzer:
         file = BytesFile(data)
         found: list[tuple[LogRecord, LogPosition]] = []
         reader = SegmentReader(file, header)
-        walk = reader.walk(lambda record, position: found.append((record, position)), None)
-        tail = reader.tail(walk)
+        walk = reader.scan(lambda record, position: found.append((record, position)), None)
+        tail = reader.inspect_tail(walk)
         assert file.asked_max <= max(header.payload_bytes_max, PIECE_BYTES)
         assert SEGMENT_HEADER_BYTES <= walk.end <= walk.stopped
         assert walk.end < len(data) + ALIGNMENT, "at most the padding is missing"
@@ -115,7 +115,7 @@ class Fuzzer:
             assert decode_payload(header, data[position.offset : end], position) is not None
             if written is not None:
                 assert written[position.offset, position.length] == record
-        self.outcomes["damage" if tail.proof is not None else "a log"] += 1
+        self.outcomes["damage" if tail.sync_proof_offset is not None else "a log"] += 1
         self.outcomes["records"] += len(found)
 
     # Inputs

@@ -164,7 +164,7 @@ END = st.sampled_from(["power", "power", "process", "close", "failed sync", "fai
 def take(files: MemoryFileSystem, log: CommitLog, model: Model, step: Step) -> None:
     match step:
         case str():
-            log.prepare()
+            log.preallocate()
             check_space(log, files)
         case int():
             release(log, model, step)

@@ -265,7 +265,7 @@ def test_in_want_of_room_for_a_plain_segment_a_short_one_is_made() -> None:
 
 
 def has_room(log: CommitLog) -> bool:
-    return log.has_room
+    return log.has_space
 
 
 def test_a_log_knows_that_it_runs_out_of_room_before_it_has() -> None:
@@ -275,11 +275,11 @@ def test_a_log_knows_that_it_runs_out_of_room_before_it_has() -> None:
     log.append([record("x" * 600)])
     assert not has_room(log), "more than half of the segment is used, and no other is ready"
     files.capacity_bytes = files.used_bytes
-    log.prepare()
+    log.preallocate()
     assert not has_room(log)
     log.append([record("vote")])
     files.capacity_bytes = None
-    log.prepare()
+    log.preallocate()
     assert has_room(log)
 
 

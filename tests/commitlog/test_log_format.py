@@ -24,7 +24,7 @@ from kvstore.commitlog.log_format import (
     encode_segment_header,
     frame_bytes,
 )
-from kvstore.commitlog.log_reader import SegmentReader, words_between
+from kvstore.commitlog.log_reader import SegmentReader, find_u64s_in_range
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 
@@ -128,10 +128,10 @@ def test_a_segment_of_random_bytes_holds_no_record(data: bytes) -> None:
     files = MemoryFileSystem()
     files.put("/segment", encode_segment_header(HEADER) + data)
     reader = SegmentReader(files.open("/segment"), HEADER)
-    walk = reader.walk(lambda _record, _position: pytest.fail("a record of random bytes"), None)
+    walk = reader.scan(lambda _record, _position: pytest.fail("a record of random bytes"), None)
     assert (walk.end, walk.next_batch, walk.records) == (56, 10, 0)
-    tail = reader.tail(walk)
-    assert (tail.proof, tail.bytes_torn) == (None, len(data.rstrip(b"\0")))
+    tail = reader.inspect_tail(walk)
+    assert (tail.sync_proof_offset, tail.bytes_torn) == (None, len(data.rstrip(b"\0")))
 
 
 @given(st.lists(st.tuples(st.integers(0, 99), st.integers(0, 255), st.binary(max_size=50))))
@@ -141,7 +141,7 @@ def test_any_batch_comes_back(fields: list[tuple[int, int, bytes]]) -> None:
     files = MemoryFileSystem()
     files.put("/segment", encode_segment_header(HEADER) + b"".join(parts))
     found: list[LogRecord] = []
-    walk = SegmentReader(files.open("/segment"), HEADER).walk(
+    walk = SegmentReader(files.open("/segment"), HEADER).scan(
         lambda record, position: found.append(record), None
     )
     assert found == records
@@ -155,7 +155,7 @@ def test_a_length_beyond_the_limit_is_not_read() -> None:
     parts, _, _ = encode_batch(small, 56, 10, [LogRecord(1, 1, b"x" * 101)])
     files = MemoryFileSystem()
     files.put("/segment", encode_segment_header(small) + b"".join(parts))
-    walk = SegmentReader(files.open("/segment"), small).walk(
+    walk = SegmentReader(files.open("/segment"), small).scan(
         lambda _record, _position: pytest.fail("beyond the limit"), None
     )
     assert walk.records == 0
@@ -182,9 +182,9 @@ def test_a_batch_out_of_turn_is_not_handed_over(batch: int) -> None:
     parts, _, _ = encode_batch(HEADER, 56, batch, RECORDS)
     reader = segment_of(parts)
     found: list[LogRecord] = []
-    walk = reader.walk(lambda record, position: found.append(record), None)
+    walk = reader.scan(lambda record, position: found.append(record), None)
     assert (found, walk.next_batch) == ([], 10)
-    assert (reader.tail(walk).proof is not None) == (batch > 10)
+    assert (reader.inspect_tail(walk).sync_proof_offset is not None) == (batch > 10)
 
 
 def test_a_batch_whose_frames_do_not_follow_each_other_is_not_handed_over() -> None:
@@ -193,7 +193,7 @@ def test_a_batch_whose_frames_do_not_follow_each_other_is_not_handed_over() -> N
     first, _, _ = encode_batch(HEADER, 56, 10, three)
     rest, _, _ = encode_batch(HEADER, 56 + frame_bytes(1), 10, three)
     found: list[LogRecord] = []
-    walk = segment_of(first[:3], rest).walk(lambda record, position: found.append(record), None)
+    walk = segment_of(first[:3], rest).scan(lambda record, position: found.append(record), None)
     assert (found, walk.next_batch, walk.stopped) == ([], 10, 56 + frame_bytes(1))
 
 
@@ -220,4 +220,4 @@ def test_words_in_a_range_are_found_like_by_a_loop(
 ) -> None:
     data = b"".join(word.to_bytes(8, "little") for word in words) + rest
     expected = [8 * place for place, word in enumerate(words) if low <= word <= low + span]
-    assert list(words_between(data, low, low + span)) == expected
+    assert list(find_u64s_in_range(data, low, low + span)) == expected

@@ -107,13 +107,13 @@ def test_the_files_of_released_segments_are_closed(monkeypatch: pytest.MonkeyPat
     for position in positions:
         log.read(position)
     forgotten: list[int] = []
-    forget = SegmentFiles.forget
+    forget = SegmentFiles.close_segment
 
     def noted(self: SegmentFiles, segment: int) -> None:
         forgotten.append(segment)
         forget(self, segment)
 
-    monkeypatch.setattr(SegmentFiles, "forget", noted)
+    monkeypatch.setattr(SegmentFiles, "close_segment", noted)
     log.release(3)
     log.append([record(FULL)])
     assert forgotten == [1, 2]
@@ -234,11 +234,11 @@ def test_only_files_of_a_segments_usual_size_are_kept() -> None:
 def test_a_segment_is_prepared_once_the_last_one_is_half_full() -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files)
-    log.prepare()
+    log.preallocate()
     assert log.spares == 0
     log.append([record("x" * 500)])
-    log.prepare()
-    log.prepare()
+    log.preallocate()
+    log.preallocate()
     assert log.spares == 1
     assert log.bytes_on_disk == bytes_of(files) == 2 * OPTIONS.segment_bytes
     before = files.operations
@@ -255,7 +255,7 @@ def test_a_prepared_segment_is_as_good_as_a_new_one() -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files)
     log.append([record("x" * 500)])
-    log.prepare()
+    log.preallocate()
     log.append([record(FULL)])
     log.close()
     log, _ = open_log(files)
@@ -267,7 +267,7 @@ def test_a_disk_without_room_for_a_spare_is_no_failure() -> None:
     files = MemoryFileSystem(capacity_bytes=OPTIONS.segment_bytes + 100)
     log, _ = open_log(files)
     log.append([record("x" * 600)])
-    log.prepare()
+    log.preallocate()
     assert log.spares == 0
     assert log_files(files) == ["0000000000000001.segment"]
     log.append([record("small")])
@@ -279,10 +279,10 @@ def test_a_disk_that_fails_while_a_spare_is_made_stops_the_log() -> None:
     log.append([record("x" * 600)])
     files.fail("sync")
     with pytest.raises(CommitLogFailed):
-        log.prepare()
+        log.preallocate()
     with pytest.raises(CommitLogFailed, match="accepts no more"):
         log.append([record("a")])
-    log.prepare()
+    log.preallocate()
 
 
 def test_a_large_batch_beside_a_spare_gets_a_file_of_its_own() -> None:
@@ -290,7 +290,7 @@ def test_a_large_batch_beside_a_spare_gets_a_file_of_its_own() -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files)
     log.append([record("x" * 600)])
-    log.prepare()
+    log.preallocate()
     log.append([record("y" * 3000)])
     assert (log.spares, log.segments) == (1, 2)
     assert log.bytes_on_disk == bytes_of(files)
@@ -320,7 +320,7 @@ def test_beyond_the_bound_appends_are_refused_before_anything_is_written() -> No
         with pytest.raises(ResourceExhausted, match="7168 bytes of at most 8192") as refusal:
             log.append([record(FULL)])
         assert refusal.value.outcome is Outcome.DEFINITE
-        log.prepare()
+        log.preallocate()
     assert log.spares == 1
     assert log.bytes_on_disk == bytes_of(files) == BOUND
     assert files.operations - before == 3, "but for the spare, in the space that is kept back"
@@ -333,7 +333,7 @@ def test_beyond_the_bound_appends_are_refused_before_anything_is_written() -> No
 def test_a_full_log_takes_appends_again_once_segments_are_released(is_prepared: bool) -> None:
     files, log, _ = filled(7, BOUNDED)
     if is_prepared:
-        log.prepare()
+        log.preallocate()
     with pytest.raises(ResourceExhausted):
         log.append([record(FULL)])
     log.release(2)
@@ -376,7 +376,7 @@ def test_disk_use_never_exceeds_the_bound_whatever_is_appended() -> None:
             refused += 1
             log.release(max(log.active_segment - number % 3, 1))
         if number % 5 == 0:
-            log.prepare()
+            log.preallocate()
         assert log.bytes_on_disk == bytes_of(files) <= BOUND
     assert 10 < refused < 300
     assert log.active_segment > 40
@@ -420,7 +420,7 @@ def test_on_a_full_disk_a_small_segment_lets_old_ones_go(operation: str) -> None
 
 def test_with_a_spare_a_full_disk_goes_on_for_a_segment() -> None:
     files, log, _ = filled(2)
-    log.prepare()
+    log.preallocate()
     files.capacity_bytes = bytes_of(files)
     log.append([record(FULL)])
     with pytest.raises(ResourceExhausted):
@@ -454,11 +454,11 @@ def test_what_was_released_goes_at_once_if_asked_for() -> None:
         log.append([record(f"{number}" * 900)])
     log.append([record("waits")])
     active = log.active_segment
-    log.let_go()
+    log.reclaim_space()
     assert (log.segments, log.active_segment) == (active, active), "nothing was released"
     log.release(active)
-    log.let_go()
-    log.let_go()
+    log.reclaim_space()
+    log.reclaim_space()
     assert (log.segments, log.active_segment) == (2, active + 1), "once"
     assert log.spares == 1
     log.append([record("on")])
@@ -478,9 +478,9 @@ def test_a_disk_without_any_room_lets_nothing_go_and_goes_on(operation: str) -> 
     log.append([record("y" * 900)])
     log.release(2)
     files.fail(operation, errno.ENOSPC)
-    log.let_go()
+    log.reclaim_space()
     assert log.segments == 2
-    log.let_go()
+    log.reclaim_space()
     assert log.segments == 2
     assert log.oldest_segment == 2
 

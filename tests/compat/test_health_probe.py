@@ -19,6 +19,6 @@ async def test_a_health_check_comes_as_from_any_client() -> None:
     async with await asyncio.start_server(listen, "127.0.0.1", 0) as server:
         address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
         with HealthProbe() as probe:
-            assert await asyncio.to_thread(probe.ask, address, 10.0) is None
+            assert await asyncio.to_thread(probe.check, address, 10.0) is None
     assert said[0].startswith(frames.PREFACE)
     assert Setting.DIRECT.to_bytes(2, "big") not in said[0]

@@ -61,14 +61,14 @@ def test_a_log_keeps_what_anybody_needs(
 
 def test_more_log_is_kept_for_a_larger_snapshot_unless_space_is_short() -> None:
     policy = CompactionPolicy(2, lagging_segments=8, segment_bytes=100)
-    assert policy.lowest_waited_for(50, snapshot_bytes=1000) == 50 - 8 - 20
-    assert policy.lowest_waited_for(50, snapshot_bytes=1000, is_short=True) == 48
+    assert policy.lowest_kept_for_lagging(50, snapshot_bytes=1000) == 50 - 8 - 20
+    assert policy.lowest_kept_for_lagging(50, snapshot_bytes=1000, is_space_low=True) == 48
 
 
 def test_where_space_is_short_nobody_far_behind_is_waited_for() -> None:
     policy = CompactionPolicy(2, lagging_segments=8)
-    assert policy.lowest_waited_for(20) == 12
-    assert policy.lowest_waited_for(20, is_short=True) == policy.lowest_kept(20) == 18
+    assert policy.lowest_kept_for_lagging(20) == 12
+    assert policy.lowest_kept_for_lagging(20, is_space_low=True) == policy.lowest_kept(20) == 18
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,7 @@ def world() -> World:
 
 
 def leader(world: World, group: GroupId) -> Member:
-    me = world.leader_of(group)
+    me = world.connect_to_leader(group)
     assert me is not None
     return world.members[me]
 

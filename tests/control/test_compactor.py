@@ -52,7 +52,7 @@ def strain(world: World, member: Member) -> None:
 
 
 def leads(world: World, key: bytes) -> bool:
-    return world.leader_of(group_of(world.partition_of(key))) is not None
+    return world.connect_to_leader(group_of(world.partition_of(key))) is not None
 
 
 def segments(world: World) -> list[int]:

@@ -19,7 +19,7 @@ from kvstore.storage.engine.engine import WriteBatch
 from tests.replica.world import RAFT, Member, World, value_of
 
 ONE, TWO, THREE = ReplicaId(1), ReplicaId(2), ReplicaId(3)
-TIMEOUT = DiskTimeout.of_elections(RAFT.election_ticks_max)
+TIMEOUT = DiskTimeout.from_election_timeout(RAFT.election_ticks_max)
 GROUP = GroupId(1)
 
 
@@ -41,13 +41,13 @@ def world() -> World:
 
 def settled(world: World) -> World:
     world.until(world.serves)
-    world.until(lambda: world.leader_of(GROUP) is not None)
+    world.until(lambda: world.connect_to_leader(GROUP) is not None)
     world.tick(4)
     return world
 
 
 def leader(world: World) -> ReplicaId:
-    found = world.leader_of(GROUP)
+    found = world.connect_to_leader(GROUP)
     assert found is not None
     return found
 
@@ -144,7 +144,7 @@ def test_where_all_are_full_writes_are_refused_for_certain_and_reads_go_on(world
     assert "free some space" in refused.answer.detail
     assert get(world, b"k") == b"1"
     world.crash(leader(world))  # an election, and what the new leader begins its term with
-    world.until(lambda: world.leader_of(GROUP) is not None)
+    world.until(lambda: world.connect_to_leader(GROUP) is not None)
     assert get(world, b"k") == b"1"
     assert put(world, b"k", b"3") is Status.OVERLOADED
     assert world.members[leader(world)].host.replicas[GROUP].core.last_index <= last + 2
@@ -163,7 +163,7 @@ def test_writes_that_were_not_proposed_are_refused_when_space_runs_short(world: 
     waiting = world.put(b"k", b"waits")
     world.run()
     assert waiting.status is None
-    member.host.space.measured(0, log_has_room=True)
+    member.host.space.record_measurement(0, log_has_space=True)
     world.tick()
     assert waiting.status is Status.OVERLOADED
 
@@ -186,7 +186,7 @@ def test_a_log_without_room_takes_up_where_it_was_and_nothing_is_written_past_a_
         member.worker.is_holding = False
         member.worker.release()
     for number in range(40, 60):
-        at = world.leader_of(GROUP)
+        at = world.connect_to_leader(GROUP)
         if at is not None:
             answers.append(world.put(b"%d" % number, bytes(200), at))
         world.tick()
@@ -194,7 +194,7 @@ def test_a_log_without_room_takes_up_where_it_was_and_nothing_is_written_past_a_
     acknowledged = [n for n, each in enumerate(answers) if each.status is Status.OK]
     empty(*world.nodes)
     world.until(lambda: not any(member.host.pipeline.is_refused for member in world.nodes))
-    world.until(lambda: world.leader_of(GROUP) is not None)
+    world.until(lambda: world.connect_to_leader(GROUP) is not None)
     world.until(lambda: put(world, b"last", b"x") is Status.OK)
     acknowledged = [n for n, each in enumerate(answers) if each.status is Status.OK]
     assert len(acknowledged) >= 3
@@ -259,7 +259,7 @@ def test_a_leader_whose_disk_is_stuck_hands_all_it_leads_over_and_wins_nothing_b
     assert leads()
     world.until(lambda: not leads(), TIMEOUT.step_down_ticks)
     world.until(
-        lambda: all(world.leader_of(GroupId(g)) not in (None, old) for g in range(7)),
+        lambda: all(world.connect_to_leader(GroupId(g)) not in (None, old) for g in range(7)),
         2 * RAFT.election_ticks_max,
     )
     for _ in range(10 * RAFT.election_ticks_max):
@@ -268,7 +268,7 @@ def test_a_leader_whose_disk_is_stuck_hands_all_it_leads_over_and_wins_nothing_b
     term = world.members[leader(world)].host.replicas[GROUP].core.term
     member.worker.is_holding = False
     member.worker.release()
-    world.until(lambda: old in {world.leader_of(GroupId(g)) for g in range(7)}, 1000)
+    world.until(lambda: old in {world.connect_to_leader(GroupId(g)) for g in range(7)}, 1000)
     assert world.members[leader(world)].host.replicas[GROUP].core.term <= term + 1
     assert world.problems() == []
 
@@ -284,10 +284,10 @@ def test_a_leader_whose_disk_is_stuck_steps_down_where_nobody_takes_over(world: 
         if not member.host.replicas[GROUP].is_leader:
             break
         for peer in world.members_ids:
-            member.host.contacts.says_unfit(peer, takes_entries=True, for_ticks=10)
+            member.host.contacts.record_unfit(peer, accepts_entries=True, for_ticks=10)
         world.tick()
     assert not member.host.replicas[GROUP].is_leader
-    world.until(lambda: world.leader_of(GROUP) not in (None, old))
+    world.until(lambda: world.connect_to_leader(GROUP) not in (None, old))
 
 
 def test_a_leader_that_nobody_could_replace_goes_on_and_serves_reads(world: World) -> None:
@@ -297,8 +297,8 @@ def test_a_leader_that_nobody_could_replace_goes_on_and_serves_reads(world: Worl
     world.crash(down)
     member = world.members[at]
     member.worker.is_holding = True
-    member.host.contacts.says_unfit(
-        next(me for me in world.members if me != at), takes_entries=True, for_ticks=10_000
+    member.host.contacts.record_unfit(
+        next(me for me in world.members if me != at), accepts_entries=True, for_ticks=10_000
     )
     world.put(b"k", b"2")
     world.tick(2 * TIMEOUT.step_down_ticks)

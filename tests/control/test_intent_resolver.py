@@ -66,5 +66,5 @@ async def test_a_transaction_is_aborted_in_time_whatever_it_asks_for(
     keeper._client, keeper._host = None, SimpleNamespace(clock_ms=lambda _replica: age_ms)
     part = Transaction([], Operations(), Operations())
     intent = Intent(1, 0, Prepare(b"T" * 16, 3_600_000, b"home", part), claims_of(part))
-    await keeper._ask_primary(SimpleNamespace(is_leader=True), intent)
+    await keeper._check_and_resolve(SimpleNamespace(is_leader=True), intent)
     assert aborted == aborts

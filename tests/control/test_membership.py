@@ -56,7 +56,7 @@ class Regrouped(World):
                 self.regroupings[me].tick()
 
     def leader(self, group: GroupId = GROUP) -> Member:
-        found = self.leader_of(group)
+        found = self.connect_to_leader(group)
         assert found is not None
         return self.members[found]
 
@@ -124,7 +124,7 @@ def world() -> Regrouped:
 
 
 def a_follower(world: Regrouped, group: GroupId = GROUP) -> ReplicaId:
-    leader = world.leader_of(group)
+    leader = world.connect_to_leader(group)
     return next(me for me in world.members if me != leader)
 
 
@@ -224,7 +224,7 @@ def test_a_learner_of_the_meta_group_votes_only_when_it_has_the_newest_map(
 def test_only_the_leader_of_a_group_asks(world: Regrouped) -> None:
     lost = a_follower(world)
     world.set_members(wanted(world) - {lost})
-    led_by = world.leader_of(GROUP)
+    led_by = world.connect_to_leader(GROUP)
     assert led_by is not None
     del world.regroupings[led_by]
     for _ in range(4 * PERIOD_TICKS):
@@ -289,7 +289,7 @@ def test_the_next_leader_goes_on_where_the_last_one_stopped(world: Regrouped) ->
     world.regroup_until_asked()
     world.until(lambda: world.has(everybody - {lost}, {lost}))
     (other,) = everybody - {lost, world.leader().replica_id}
-    world.leader().host.transfer(GROUP, other)
-    world.until(lambda: world.leader_of(GROUP) == other)
+    world.leader().host.transfer_leadership(GROUP, other)
+    world.until(lambda: world.connect_to_leader(GROUP) == other)
     world.is_regrouping = True
     world.until(lambda: world.has(everybody))

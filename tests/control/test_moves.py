@@ -22,10 +22,10 @@ from kvstore.cluster.ids import (
 from kvstore.cluster.partition.map import PartitionInfo
 from kvstore.cluster.partition.meta import CancelMove, EndMove, MetaCommand, Move, RaiseLevel
 from kvstore.cluster.raft.messages import AppendRequest, AppendResponse
-from kvstore.codec.peer.host_messages import ReadIndexResponse, StateChunk
+from kvstore.codec.peer.host_messages import ReadIndexResponse, SnapshotChunk
 from kvstore.control.compactor import CompactionPolicy
 from kvstore.control.membership import MembershipReconciler
-from kvstore.control.moves import Moves
+from kvstore.control.moves import MoveTracker
 from kvstore.control.replica_gc import has_state
 from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
@@ -48,7 +48,7 @@ class Moving(World):
 
     def __post_init__(self) -> None:
         self.regroupings: dict[ReplicaId, MembershipReconciler] = {}
-        self.moves: dict[ReplicaId, Moves] = {}
+        self.moves: dict[ReplicaId, MoveTracker] = {}
         self.ended: list[EndMove] = []
         self.propose_ends = True
         super().__post_init__()
@@ -58,8 +58,8 @@ class Moving(World):
     def start(self, me: ReplicaId, files: MemoryFileSystem, engine: MemoryEngine) -> None:
         super().start(me, files, engine)
         host = self.members[me].host
-        moves = self.moves[me] = Moves(host, self.end)
-        self.regroupings[me] = MembershipReconciler(host, moves.may_follow)
+        moves = self.moves[me] = MoveTracker(host, self.end)
+        self.regroupings[me] = MembershipReconciler(host, moves.is_map_fresh)
 
     def end(self, command: EndMove) -> None:
         self.ended.append(command)
@@ -67,7 +67,7 @@ class Moving(World):
             self.propose(command)
 
     def propose(self, command: MetaCommand) -> None:
-        leader = self.leader_of(META_GROUP)
+        leader = self.connect_to_leader(META_GROUP)
         if leader is not None:
             with contextlib.suppress(ProposalRefused):
                 self.members[leader].host.propose_meta(command)
@@ -169,11 +169,11 @@ def member_epoch_of(member: MemberId) -> int:
 
 
 def test_the_leader_can_be_the_one_that_leaves(world: Moving) -> None:
-    old = world.leader_of(GROUP)
+    old = world.connect_to_leader(GROUP)
     assert old is not None
     world.move(old, world.spare())
     world.until(world.serves)
-    assert world.leader_of(GROUP) != old
+    assert world.connect_to_leader(GROUP) != old
     world.check_all(b"first ")
 
 
@@ -197,7 +197,7 @@ def test_what_an_earlier_stay_had_acknowledged_does_not_count(world: Moving) -> 
     world.move(old, new)
     wire.lose = lambda message: isinstance(message, AppendRequest) and replica_of(message.to) == old
     world.command(Move(PARTITION, world.member(new), old))
-    leader = world.leader_of(GROUP)
+    leader = world.connect_to_leader(GROUP)
     assert leader is not None
     replica = world.members[leader].host.replicas[GROUP]
     world.until(lambda: world.member(old) in replica.members)
@@ -243,16 +243,18 @@ def test_a_move_to_a_node_that_is_down_can_be_taken_back(world: Moving) -> None:
 def test_a_leader_changes_no_member_before_it_knows_that_its_map_is_new(world: Moving) -> None:
     wire = Wire(world)
     wire.lose = lambda message: isinstance(message, ReadIndexResponse)
-    leader = world.leader_of(GROUP)
+    leader = world.connect_to_leader(GROUP)
     assert leader is not None
-    asks = next(me for me in world.info.replicas if me not in (leader, world.leader_of(META_GROUP)))
-    world.members[leader].host.transfer(GROUP, asks)
-    world.until(lambda: world.leader_of(GROUP) == asks)
+    asks = next(
+        me for me in world.info.replicas if me not in (leader, world.connect_to_leader(META_GROUP))
+    )
+    world.members[leader].host.transfer_leadership(GROUP, asks)
+    world.until(lambda: world.connect_to_leader(GROUP) == asks)
     world.balancers_rest = True
     world.command(Move(PARTITION, world.member(leader), world.spare()))
     before = world.members[asks].host.replicas[GROUP].members
     world.tick(LONG_TICKS)
-    assert world.leader_of(GROUP) == asks
+    assert world.connect_to_leader(GROUP) == asks
     assert world.members[asks].host.replicas[GROUP].members == before
     wire.lose = lambda _message: False
     world.until_moved()
@@ -303,7 +305,7 @@ def test_a_leader_that_hears_nobody_ends_no_move(world: Moving) -> None:
     world.propose_ends = False
     world.command(Move(PARTITION, world.info.members[2], world.spare()))
     world.until(lambda: bool(world.ended))
-    leader = world.leader_of(GROUP)
+    leader = world.connect_to_leader(GROUP)
     assert leader is not None
     world.isolate(leader)
     world.ended.clear()
@@ -316,7 +318,7 @@ def test_a_leader_that_hears_nobody_ends_no_move(world: Moving) -> None:
 
 
 def test_whoever_waits_for_a_replica_that_is_closed_is_answered(world: Moving) -> None:
-    leader = world.leader_of(GROUP)
+    leader = world.connect_to_leader(GROUP)
     assert leader is not None
     world.isolate(leader)
     waiting = [
@@ -403,7 +405,7 @@ def test_nothing_is_lost_whoever_crashes_while_old_messages_come_again(seed: int
             world.tick()
             echo.repeat()
         world.start(me, crashed.files, crashed.engine)
-        world.until(lambda: world.leader_of(META_GROUP) is not None)
+        world.until(lambda: world.connect_to_leader(META_GROUP) is not None)
         world.until_moved()
         world.until(world.serves)
     world.check_all(value)
@@ -428,7 +430,7 @@ def test_the_partial_snapshot_of_a_cancelled_move_is_resumed_or_expires(
         world.put_all(bytes(200))
     old, new, wire = world.info.replicas[-1], world.spare(), Wire(world)
     world.command(Move(PARTITION, world.member(old), new))
-    world.until(lambda: len(wire.heard_of(StateChunk)) > 10)
+    world.until(lambda: len(wire.heard_of(SnapshotChunk)) > 10)
     world.command(CancelMove(PARTITION, world.info.coming))
     world.until(lambda: not world.info.is_moving and GROUP not in world.members[new].host.replicas)
     crashed = world.crash(new)

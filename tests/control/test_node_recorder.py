@@ -12,7 +12,7 @@ from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import MetaCommand, RaiseLevel, RecordIncarnations
 from kvstore.control.node_recorder import NodeRecorder
-from kvstore.net.wire.peer import Introduction
+from kvstore.net.wire.peer import PeerHandshake
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from tests.replica.world import RAFT, Member, World
@@ -25,7 +25,7 @@ class Counted(World):
     """A world whose nodes have all heard the same of each other; keeps what was proposed."""
 
     def __post_init__(self) -> None:
-        self.met: dict[ReplicaId, Introduction] = {}
+        self.met: dict[ReplicaId, PeerHandshake] = {}
         self.censuses: dict[ReplicaId, NodeRecorder] = {}
         self.proposed: list[MetaCommand] = []
         super().__post_init__()
@@ -43,7 +43,7 @@ class Counted(World):
         self.censuses[me] = NodeRecorder(host, self.met)
 
     def says(self, replica: ReplicaId, incarnation: int = 0, level: int = 0) -> None:
-        self.met[replica] = Introduction("c", incarnation, 0, f"n{replica}:7001", level)
+        self.met[replica] = PeerHandshake("c", incarnation, 0, f"n{replica}:7001", level)
 
     def count(self, ticks: int = A_WHILE_TICKS) -> None:
         for _ in range(ticks):
@@ -54,7 +54,7 @@ class Counted(World):
 
     @property
     def leader(self) -> Member:
-        found = self.leader_of(META_GROUP)
+        found = self.connect_to_leader(META_GROUP)
         assert found is not None
         return self.members[found]
 

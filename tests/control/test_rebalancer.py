@@ -14,7 +14,7 @@ from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import MetaCommand
 from kvstore.cluster.partition.outlook import GroupReport, NodeReport
-from kvstore.control.rebalancer import Planning
+from kvstore.control.rebalancer import Rebalancer
 from kvstore.replica.host import Host
 from tests.partition.elastic import SETTINGS, ElasticCluster, elastic, loads, settled
 
@@ -35,7 +35,7 @@ class Leader:
         self.config = SimpleNamespace(heartbeat_ticks=2)
         self.contacts = SimpleNamespace(suspects=lambda: sorted(cluster.silent_s))
         self.replicas = {META_GROUP: self}
-        self.planning = Planning(cast("Host", self), self, SETTINGS, TICKS_PER_S)
+        self.planning = Rebalancer(cast("Host", self), self, SETTINGS, TICKS_PER_S)
 
     @property
     def core(self) -> Leader:
@@ -54,7 +54,7 @@ class Leader:
             raise ProposalRefused("not now")
         self.cluster.change(command)
 
-    def ask(self) -> bool:
+    def start_poll(self) -> bool:
         self.asked_at.append(self.ticks)
         self.count += 1
         return True
@@ -131,11 +131,11 @@ def test_what_waits_is_logged_once_and_kept() -> None:
         leader.wait(60)
     (line,) = [line for line in lines if line["event"] == "waiting"]
     assert (line["node"], line["log_level"]) == ("n3", "warning")
-    assert line["reason"] == leader.planning.last.waiting[ReplicaId(3)]
+    assert line["reason"] == leader.planning.last_plan.waiting[ReplicaId(3)]
     assert "unreachable" in line["reason"]
     leader.is_leader = False
     leader.wait()
-    assert leader.planning.last.waiting == {}, "another leader knows better"
+    assert leader.planning.last_plan.waiting == {}, "another leader knows better"
 
 
 def test_an_older_cluster_stays_as_it_is() -> None:

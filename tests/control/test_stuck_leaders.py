@@ -9,7 +9,7 @@ from kvstore.replica.requests import Status
 from tests.replica.world import RAFT, World
 
 GROUP = GroupId(1)
-TIMEOUT = DiskTimeout.of_elections(RAFT.election_ticks_max)
+TIMEOUT = DiskTimeout.from_election_timeout(RAFT.election_ticks_max)
 
 
 def stuck(world: World, nodes: list[ReplicaId]) -> None:
@@ -25,13 +25,13 @@ def settled() -> tuple[World, ReplicaId, list[ReplicaId]]:
     world = World(partitions=1)
     world.until(world.serves)
     world.tick(RAFT.election_ticks_max)
-    leader = world.leader_of(GROUP)
+    leader = world.connect_to_leader(GROUP)
     assert leader is not None
     return world, leader, [me for me in world.members_ids if me != leader]
 
 
 def assert_reads_are_served(world: World, leader: ReplicaId) -> None:
-    assert world.leader_of(GROUP) == leader
+    assert world.connect_to_leader(GROUP) == leader
     read = world.get(b"key")
     world.run()
     assert read.status is Status.OK

@@ -12,12 +12,12 @@ from typing import cast
 
 from kvstore.client import AsyncClient
 from kvstore.client.admin.hot_keys import HotKey
-from kvstore.client.admin.node_metrics import NodeMetrics, figures_in
+from kvstore.client.admin.node_metrics import NodeMetrics, parse_metrics
 from kvstore.client.admin.status import ClusterStatus
 from kvstore.cluster.ids import NodeId, PartitionId
-from kvstore.dashboard.server import serving
+from kvstore.dashboard.server import serve_dashboard
 from kvstore.errors import Unavailable
-from kvstore.system.exposition import MetricKind, lines_of
+from kvstore.system.exposition import MetricKind, metric_lines
 from kvstore.system.histogram import Histogram
 from tests.dashboard.clusters import cluster_of
 from tests.support.turns import settled
@@ -79,13 +79,15 @@ class Canned:
         family = "kvstore_operation_duration_seconds"
         log_writes = "kvstore_log_write_duration_seconds"
         lines = [
-            *lines_of(family, MetricKind.HISTOGRAM, "Help.", ("operation", "level"), histograms),
-            *lines_of(log_writes, MetricKind.HISTOGRAM, "Help.", (), {(): synced}),
+            *metric_lines(
+                family, MetricKind.HISTOGRAM, "Help.", ("operation", "level"), histograms
+            ),
+            *metric_lines(log_writes, MetricKind.HISTOGRAM, "Help.", (), {(): synced}),
             f"process_cpu_seconds_total {passed_s * (0.3 + place % 7 / 50)}",
             f"process_resident_memory_bytes {(180 + place) << 20}",
             f"kvstore_connections {70 + place}",
         ]
-        return NodeMetrics(name, None, figures_in("\n".join(lines)))
+        return NodeMetrics(name, None, parse_metrics("\n".join(lines)))
 
 
 @contextmanager
@@ -97,7 +99,7 @@ def served(
 
     async def serve() -> None:
         ended, loop = asyncio.Event(), asyncio.get_running_loop()
-        async with serving(cast("AsyncClient", client), listen, secret) as address:
+        async with serve_dashboard(cast("AsyncClient", client), listen, secret) as address:
             started.set_result((address, lambda: loop.call_soon_threadsafe(ended.set)))
             await ended.wait()
         # A browser may have connected right before, and only a connection that is served is closed.

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from kvstore.client.admin.status import ClusterStatus
 from kvstore.dashboard.event_log import EventLog
-from kvstore.dashboard.observer import View
+from kvstore.dashboard.observer import PollResult
 from tests.dashboard.clusters import cluster_of
 
 
@@ -17,7 +17,7 @@ def told(*seen: ClusterStatus | None) -> list[str]:
     for at_s, status in enumerate(seen):
         last = status or last
         problem = None if status is not None else "no connection"
-        event_log.note(View(at_s, last, problem, (), None))
+        event_log.record_poll(PollResult(at_s, last, problem, (), None))
     return [event.text for event in event_log.events]
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.client.admin.node_metrics import NodeMetrics, figures_in
+from kvstore.client.admin.node_metrics import NodeMetrics, parse_metrics
 from kvstore.cluster.ids import NodeId
-from kvstore.dashboard.moments import Answers, moment_between
-from kvstore.system.exposition import MetricKind, lines_of
+from kvstore.dashboard.moments import MetricsSample, activity_between
+from kvstore.system.exposition import MetricKind, metric_lines
 from kvstore.system.histogram import Histogram
 
 N1, N2 = NodeId("n1"), NodeId("n2")
@@ -20,7 +20,7 @@ def node(
     done = Histogram()
     done.observe(took_s, writes)
     lines = [
-        *lines_of(
+        *metric_lines(
             "kvstore_operation_duration_seconds",
             MetricKind.HISTOGRAM,
             "Help.",
@@ -30,33 +30,37 @@ def node(
         f"process_cpu_seconds_total {cpu_s}",
         f'kvstore_refusals_total{{reason="overloaded"}} {refused}',
     ]
-    return NodeMetrics(node_id, None, figures_in("\n".join(lines)))
+    return NodeMetrics(node_id, None, parse_metrics("\n".join(lines)))
 
 
 def test_rates_and_durations_are_those_of_the_time_in_between() -> None:
-    before = Answers(100.0, {N1: node(N1, writes=50, cpu_s=1.0, refused=4)})
-    now = Answers(102.0, {N1: node(N1, writes=250, cpu_s=2.0, refused=10)})
-    moment = moment_between(before, now, at_s=5.0)
+    before = MetricsSample(100.0, {N1: node(N1, writes=50, cpu_s=1.0, refused=4)})
+    now = MetricsSample(102.0, {N1: node(N1, writes=250, cpu_s=2.0, refused=10)})
+    moment = activity_between(before, now, at_s=5.0)
     own = moment.nodes[N1]
-    assert own.paces["write"].per_s == pytest.approx(100)
-    assert own.paces["write"].p99_ms == pytest.approx(1.0, rel=0.1)
-    assert own.paces["read"].p99_ms is None
+    assert own.rates["write"].per_s == pytest.approx(100)
+    assert own.rates["write"].p99_ms == pytest.approx(1.0, rel=0.1)
+    assert own.rates["read"].p99_ms is None
     assert own.cpu == pytest.approx(0.5)
     assert own.refused_per_s == {"overloaded": pytest.approx(3)}
 
 
 def test_the_cluster_does_what_its_nodes_do_together() -> None:
-    before = Answers(0.0, {each: node(each, writes=0, cpu_s=1.0) for each in (N1, N2)})
+    before = MetricsSample(0.0, {each: node(each, writes=0, cpu_s=1.0) for each in (N1, N2)})
     quick = node(N1, writes=99, cpu_s=2.0)
     slow = node(N2, writes=1, took_s=1.0, cpu_s=2.0)
-    together = moment_between(before, Answers(1.0, {N1: quick, N2: slow}), 5.0).paces["write"]
+    together = activity_between(before, MetricsSample(1.0, {N1: quick, N2: slow}), 5.0).rates[
+        "write"
+    ]
     assert together.per_s == pytest.approx(100)
     assert together.p50_ms == pytest.approx(1.0, rel=0.5)
 
 
 def test_a_node_that_has_restarted_counts_from_its_second_answer() -> None:
-    before = Answers(0.0, {N1: node(N1, writes=1000, cpu_s=9.0)})
-    again = Answers(1.0, {N1: node(N1, writes=5, cpu_s=0.5), N2: node(N2, writes=7, cpu_s=0.1)})
-    moment = moment_between(before, again, 5.0)
+    before = MetricsSample(0.0, {N1: node(N1, writes=1000, cpu_s=9.0)})
+    again = MetricsSample(
+        1.0, {N1: node(N1, writes=5, cpu_s=0.5), N2: node(N2, writes=7, cpu_s=0.1)}
+    )
+    moment = activity_between(before, again, 5.0)
     assert not moment.nodes
-    assert moment.paces["write"].per_s == 0
+    assert moment.rates["write"].per_s == 0

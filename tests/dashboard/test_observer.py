@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 
 from kvstore.client import AsyncClient
-from kvstore.dashboard.observer import Observer
+from kvstore.dashboard.observer import ClusterObserver
 from tests.client.fake_cluster import running
 
 
@@ -13,7 +13,7 @@ async def test_nobody_answers() -> None:
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))  # and never listens
         async with AsyncClient(f"127.0.0.1:{silent.getsockname()[1]}", timeout_s=0.2) as kv:
-            view = await Observer(kv).look()
+            view = await ClusterObserver(kv).poll()
     assert view.status is None
     assert view.problem
     assert view.hot_keys == ()
@@ -21,10 +21,10 @@ async def test_nobody_answers() -> None:
 
 async def test_nodes_of_an_older_release_have_a_status_and_no_metrics() -> None:
     async with running() as cluster, AsyncClient(cluster.endpoints) as kv:
-        observer = Observer(kv)
-        view = await observer.look()
-        await observer.look()
+        observer = ClusterObserver(kv)
+        view = await observer.poll()
+        await observer.poll()
     assert view.status is not None
     assert view.problem is None
     assert view.hot_keys_problem
-    assert not observer.moments
+    assert not observer.intervals

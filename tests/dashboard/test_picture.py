@@ -8,27 +8,33 @@ import pytest
 
 from kvstore.client.admin.hot_keys import HotKey
 from kvstore.cluster.ids import NodeId, PartitionId
-from kvstore.dashboard.moments import KINDS, Moment, NodeMoment, Pace
-from kvstore.dashboard.observer import View
-from kvstore.dashboard.picture import hot_keys_in, picture_of, refusals_in, rows_of, why_silent
+from kvstore.dashboard.moments import OPERATION_KINDS, ClusterActivity, NodeActivity, RateAndLatency
+from kvstore.dashboard.observer import PollResult
+from kvstore.dashboard.picture import (
+    chart_rows,
+    count_refusals,
+    explain_unreachable,
+    hot_keys_to_json,
+    page_state,
+)
 from tests.dashboard.clusters import cluster_of
 
-IDLE = dict.fromkeys(KINDS, Pace())
+IDLE = dict.fromkeys(OPERATION_KINDS, RateAndLatency())
 
 
-def moment(at_s: float, **refused_per_s: float) -> Moment:
-    node = NodeMoment(IDLE, refused_per_s, 0.5, 1 << 20, 7, Pace())
-    return Moment(at_s, IDLE, {NodeId("n1"): node}, took_s=2.0)
+def moment(at_s: float, **refused_per_s: float) -> ClusterActivity:
+    node = NodeActivity(IDLE, refused_per_s, 0.5, 1 << 20, 7, RateAndLatency())
+    return ClusterActivity(at_s, IDLE, {NodeId("n1"): node}, duration_s=2.0)
 
 
 def test_a_large_cluster_takes_little() -> None:
-    view = View(1.0, cluster_of(64, 1024), None, (), None)
-    assert len(json.dumps(picture_of(view, (), ()), separators=(",", ":"))) < 64 << 10
+    view = PollResult(1.0, cluster_of(64, 1024), None, (), None)
+    assert len(json.dumps(page_state(view, (), ()), separators=(",", ":"))) < 64 << 10
 
 
 def test_a_node_that_is_down_has_no_figures_and_a_reason() -> None:
-    view = View(100.0, cluster_of(down="n2"), None, (), None)
-    up, down, _ = picture_of(view, [moment(99.0)], ())["nodes"]
+    view = PollResult(100.0, cluster_of(down="n2"), None, (), None)
+    up, down, _ = page_state(view, [moment(99.0)], ())["nodes"]
     assert (up["state"], up["cpu"], up["connections"], up["notes"]) == ("up", 0.5, 7, [])
     assert (down["state"], down["cpu"], down["notes"]) == ("down", None, ["cannot connect"])
 
@@ -53,29 +59,29 @@ def test_a_node_that_is_down_has_no_figures_and_a_reason() -> None:
     ],
 )
 def test_the_reason_for_silence_is_in_plain_words(problem: str, reason: str) -> None:
-    assert why_silent(problem) == reason
+    assert explain_unreachable(problem) == reason
 
 
 def test_old_figures_are_not_shown_as_new_ones() -> None:
-    view = View(100.0, cluster_of(), None, (), None)
-    assert picture_of(view, [moment(20.0)], ())["nodes"][0]["cpu"] is None
+    view = PollResult(100.0, cluster_of(), None, (), None)
+    assert page_state(view, [moment(20.0)], ())["nodes"][0]["cpu"] is None
 
 
 def test_nobody_counts_as_up_while_nobody_answers() -> None:
-    picture = picture_of(View(100.0, cluster_of(), "no connection", (), None), (), ())
+    picture = page_state(PollResult(100.0, cluster_of(), "no connection", (), None), (), ())
     assert {node["state"] for node in picture["nodes"]} == {"down"}
 
 
 def test_a_page_asks_for_the_moments_that_it_lacks() -> None:
-    rows = rows_of([moment(1.0), moment(3.0), moment(5.0, overloaded=2.0)], after_s=1.0)
+    rows = chart_rows([moment(1.0), moment(3.0), moment(5.0, overloaded=2.0)], after_s=1.0)
     assert [row[:3] for row in rows] == [[3.0, 2.0, 0.0], [5.0, 2.0, 2.0]]
 
 
 def test_refusals_are_counted_by_reason() -> None:
     moments = [moment(1.0, not_leader=1.0), moment(3.0, overloaded=3.0, not_leader=0.5)]
-    assert list(refusals_in(moments).items()) == [("overloaded", 6), ("not_leader", 3)]
+    assert list(count_refusals(moments).items()) == [("overloaded", 6), ("not_leader", 3)]
 
 
 def test_any_key_can_be_read_and_asked_for_again() -> None:
-    (key,) = hot_keys_in([HotKey(b"\x00\xff/<b>", PartitionId(1), 10.0, 0.5)])
+    (key,) = hot_keys_to_json([HotKey(b"\x00\xff/<b>", PartitionId(1), 10.0, 0.5)])
     assert (key["text"], key["query"]) == ("\\x00\\xff/<b>", "%00%FF%2F%3Cb%3E")

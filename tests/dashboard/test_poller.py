@@ -9,7 +9,7 @@ import pytest
 
 from kvstore.client import AsyncClient
 from kvstore.dashboard import poller
-from kvstore.dashboard.observer import Observer
+from kvstore.dashboard.observer import ClusterObserver
 from kvstore.dashboard.poller import Poller
 from tests.client.fake_cluster import until
 from tests.dashboard.canned import Canned
@@ -17,16 +17,16 @@ from tests.dashboard.clusters import cluster_of
 
 
 async def test_it_rests_until_a_page_asks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(poller, "_EVERY_S", 0.01)
+    monkeypatch.setattr(poller, "_INTERVAL_S", 0.01)
     monkeypatch.setattr(poller, "_OPEN_FOR_S", 0.05)
     canned = Canned(cluster_of())
-    watching = Poller(Observer(cast("AsyncClient", canned)))
+    watching = Poller(ClusterObserver(cast("AsyncClient", canned)))
     task = asyncio.create_task(watching.run())
     await until(lambda: watching.is_idle)
     looks = canned.looks
     await asyncio.sleep(0.1)
     assert canned.looks == looks
-    watching.ask()
+    watching.on_page_request()
     await until(lambda: canned.looks > looks)
     task.cancel()
 
@@ -34,15 +34,15 @@ async def test_it_rests_until_a_page_asks(monkeypatch: pytest.MonkeyPatch) -> No
 async def test_a_node_that_is_late_once_is_not_said_to_be_down(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(poller, "_EVERY_S", 0.01)
-    monkeypatch.setattr(poller, "_SECOND_LOOK_S", 0.0)
+    monkeypatch.setattr(poller, "_INTERVAL_S", 0.01)
+    monkeypatch.setattr(poller, "_RECHECK_DELAY_S", 0.0)
     canned = Canned(cluster_of())
-    watching = Poller(Observer(cast("AsyncClient", canned)))
+    watching = Poller(ClusterObserver(cast("AsyncClient", canned)))
     task = asyncio.create_task(watching.run())
-    await until(lambda: watching.number > 0)
+    await until(lambda: watching.poll_count > 0)
     canned.late = "n2"
     await until(lambda: not canned.late)
-    seen = watching.number
-    await until(lambda: watching.number > seen)
+    seen = watching.poll_count
+    await until(lambda: watching.poll_count > seen)
     assert not watching.event_log.events
     task.cancel()

@@ -7,9 +7,9 @@ from urllib.parse import unquote
 from kvstore.client.admin.hot_keys import HotKey
 from kvstore.client.admin.status import ClusterStatus
 from kvstore.cluster.ids import PartitionId
-from kvstore.dashboard.picture import hot_keys_in
-from kvstore.dashboard.security import Security, security_of
-from kvstore.dashboard.verdict import Mood, verdict_on
+from kvstore.dashboard.picture import hot_keys_to_json
+from kvstore.dashboard.security import SecuritySummary, security_of
+from kvstore.dashboard.verdict import Severity, summarize_health
 from tests.dashboard.clusters import cluster_of
 
 SECURE = {"tls": "required", "auth": "on"}
@@ -21,8 +21,10 @@ def three(n3: dict[str, str], down: str = "") -> ClusterStatus:
 
 
 def test_nodes_that_agree_need_no_warning() -> None:
-    assert security_of(three(SECURE)) == Security("required", "on", "encrypted, users required")
-    assert verdict_on(three(SECURE)).mood is Mood.GOOD
+    assert security_of(three(SECURE)) == SecuritySummary(
+        "required", "on", "encrypted, users required"
+    )
+    assert summarize_health(three(SECURE)).mood is Severity.GOOD
 
 
 def test_the_weakest_node_counts_and_is_named() -> None:
@@ -35,10 +37,10 @@ def test_the_weakest_node_counts_and_is_named() -> None:
 
 
 def test_a_difference_is_a_warning_also_beside_other_trouble() -> None:
-    verdict = verdict_on(three(OPEN))
-    assert verdict.mood is Mood.WARNING
+    verdict = summarize_health(three(OPEN))
+    assert verdict.mood is Severity.WARNING
     assert verdict.more[0].startswith("Nodes differ in --auth")
-    verdict = verdict_on(three(OPEN, down="n1"))
+    verdict = summarize_health(three(OPEN, down="n1"))
     assert verdict.sentence.startswith("n1 is down")
     assert verdict.more[-1].startswith("Nodes differ in --auth")
 
@@ -54,11 +56,11 @@ def test_an_open_older_node_that_its_peers_have_found_is_a_warning() -> None:
     peer = {**SECURE, "warnings": (found,)}
     status = cluster_of(about={"n1": peer, "n2": peer})
     assert security_of(status).warnings == (found,)
-    assert verdict_on(status).mood is Mood.WARNING
+    assert summarize_health(status).mood is Severity.WARNING
 
 
 def test_a_key_cannot_reorder_the_text_of_the_page() -> None:
     key = HotKey("a\u202eb\u2028c".encode(), PartitionId(0), 1.0, 1.0)
-    (shown,) = hot_keys_in([key])
+    (shown,) = hot_keys_to_json([key])
     assert shown["text"].isprintable()
     assert unquote(shown["query"]).encode() == key.key

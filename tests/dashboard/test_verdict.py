@@ -9,7 +9,7 @@ import pytest
 from kvstore.client.admin.hot_keys import HotSpot
 from kvstore.client.admin.status import ClusterStatus
 from kvstore.cluster.ids import NodeId, PartitionId
-from kvstore.dashboard.verdict import Mood, verdict_on
+from kvstore.dashboard.verdict import Severity, summarize_health
 from tests.dashboard.clusters import NODE_SHAPE, cluster_of
 
 SPOT = HotSpot(PartitionId(3), 0.6, (), "use finer tags")
@@ -18,65 +18,69 @@ SPOT = HotSpot(PartitionId(3), 0.6, (), "use finer tags")
 @pytest.mark.parametrize(
     ("status", "mood", "sentence"),
     [
-        (cluster_of(), Mood.GOOD, "All is well"),
+        (cluster_of(), Severity.GOOD, "All is well"),
         (
             cluster_of(down="n2"),
-            Mood.WARNING,
+            Severity.WARNING,
             "n2 is down; nothing was lost; 16 partitions are served by 2 of 3 replicas",
         ),
         (
             cluster_of(nodes=6, partitions=6, down="n2"),
-            Mood.WARNING,
+            Severity.WARNING,
             "n2 is down; nothing was lost; 3 partitions are served by 2 of 3 replicas",
         ),
         (
             cluster_of(nodes=7, partitions=7, replicas=5, down="n1 n2"),
-            Mood.WARNING,
+            Severity.WARNING,
             "n1 and n2 are down; nothing was lost; 6 partitions are served by at least 3 of 5"
             " replicas",
         ),
         (
             cluster_of(down="n3", leaderless=1),
-            Mood.WARNING,
+            Severity.WARNING,
             "n3 is down; nothing was lost; 1 partition chooses a new leader",
         ),
         (
             cluster_of(nodes=4, partitions=4, down="n1 n2"),
-            Mood.TROUBLE,
+            Severity.TROUBLE,
             "n1 and n2 are down; 2 of 4 partitions cannot be used",
         ),
-        (cluster_of(down="n1 n2"), Mood.TROUBLE, "n1 and n2 are down; no partition can be used"),
+        (
+            cluster_of(down="n1 n2"),
+            Severity.TROUBLE,
+            "n1 and n2 are down; no partition can be used",
+        ),
         (
             cluster_of(nodes=3, replicas=1, partitions=3, down="n1"),
-            Mood.TROUBLE,
+            Severity.TROUBLE,
             "n1 is down; 1 of 3 partitions cannot be used",
         ),
-        (cluster_of(leaderless=2), Mood.WARNING, "2 partitions choose new leaders"),
+        (cluster_of(leaderless=2), Severity.WARNING, "2 partitions choose new leaders"),
         (
             cluster_of(about={"n1": {"short_of_space": True}}),
-            Mood.WARNING,
+            Severity.WARNING,
             "The disk of n1 is full, and it takes no writes",
         ),
         (
             cluster_of(about={"n1": {"warnings": ("its certificate ends in 3 days",)}}),
-            Mood.NOTICE,
+            Severity.NOTICE,
             "All is well; n1 has a warning",
         ),
         (
             replace(cluster_of(), hot_spots=(SPOT,)),
-            Mood.NOTICE,
+            Severity.NOTICE,
             "All is well; partition 3 does 60% of all operations",
         ),
     ],
 )
-def test_the_worst_is_said_first(status: ClusterStatus, mood: Mood, sentence: str) -> None:
-    verdict = verdict_on(status)
+def test_the_worst_is_said_first(status: ClusterStatus, mood: Severity, sentence: str) -> None:
+    verdict = summarize_health(status)
     assert (verdict.mood, verdict.sentence) == (mood, sentence)
     assert verdict.more
 
 
 def test_many_nodes_are_not_all_named() -> None:
-    verdict = verdict_on(cluster_of(nodes=64, partitions=8, down="n20 n30 n40 n50 n60"))
+    verdict = summarize_health(cluster_of(nodes=64, partitions=8, down="n20 n30 n40 n50 n60"))
     assert (
         verdict.sentence
         == "n20, n30, n40 and 2 more are down; nothing was lost; no partition lacks a replica"
@@ -88,28 +92,30 @@ def test_moves_are_no_reason_to_worry() -> None:
     assert status.shape is not None
     nodes = {**status.shape.nodes, NodeId("n3"): replace(NODE_SHAPE, is_draining=True)}
     moving = replace(status, shape=replace(status.shape, nodes=nodes, moves=5))
-    verdict = verdict_on(moving)
-    assert verdict.mood is Mood.GOOD
+    verdict = summarize_health(moving)
+    assert verdict.mood is Severity.GOOD
     assert verdict.sentence == "All is well; n3 is draining; partitions move between nodes"
 
 
 def test_a_follower_that_lacks_much_catches_up() -> None:
     first, *others = cluster_of().partitions
     behind = replace(first, lag={NodeId("n2"): 9_000, NodeId("n3"): 3})
-    verdict = verdict_on(replace(cluster_of(), partitions=(behind, *others)))
+    verdict = summarize_health(replace(cluster_of(), partitions=(behind, *others)))
     assert verdict.sentence == "All is well; n2 catches up"
 
 
 def test_silence_is_not_called_a_loss() -> None:
-    assert verdict_on(None, "nobody there").mood is Mood.UNKNOWN
-    verdict = verdict_on(cluster_of(), "no connection")
-    assert (verdict.mood, verdict.sentence) == (Mood.UNKNOWN, "None of the 3 nodes answers")
+    assert summarize_health(None, "nobody there").mood is Severity.UNKNOWN
+    verdict = summarize_health(cluster_of(), "no connection")
+    assert (verdict.mood, verdict.sentence) == (Severity.UNKNOWN, "None of the 3 nodes answers")
     assert "What was acknowledged is on their disks" in verdict.more[0]
 
 
 def test_removing_a_dead_node_is_advised_only_if_another_can_take_its_replicas() -> None:
-    of_three = verdict_on(cluster_of(3, down="n2")).more[1]
+    of_three = summarize_health(cluster_of(3, down="n2")).more[1]
     assert "with --rejoin, or add a node with --join and then kvstore node remove n2" in of_three
     assert (
-        verdict_on(cluster_of(4, down="n2")).more[1].endswith("back: kvstore node remove n2 --dead")
+        summarize_health(cluster_of(4, down="n2"))
+        .more[1]
+        .endswith("back: kvstore node remove n2 --dead")
     )

@@ -45,7 +45,7 @@ class Operator:
         self._ports = free_ports(HOST, _ADDRESSES_MAX)
         self._addresses: dict[str, str] = {}
         self._command_lines: dict[str, str] = {}
-        self._running: dict[str, ProcessIdentity] = {}
+        self._require_process: dict[str, ProcessIdentity] = {}
         self._node = ""
         """On whose machine the operator is."""
         inherited = {name: value for name, value in os.environ.items() if "KVSTORE_" not in name}
@@ -110,7 +110,7 @@ class Operator:
         log.unlink(missing_ok=True)
         command = re.sub(r"(?= /(etc|var/lib)/kvstore) ", f" {home}", self._command_lines[node])
         argv = [sys.executable, "-P", "-m", *shlex.split(self._local(command))]
-        process = self._running[node] = launch.spawn(argv, self._node_environment, log)
+        process = self._require_process[node] = launch.spawn(argv, self._node_environment, log)
         deadline_s = time.monotonic() + _TIMEOUT_S
         while not log.exists() or "event=serving" not in log.read_text():
             has_ended = wait_until(process, ProcessState.DOWN, 0.05)
@@ -120,7 +120,7 @@ class Operator:
 
     def stop(self, node: str, how: signal.Signals = signal.SIGTERM) -> str:
         """Ends a node if it runs. Like systemctl, it prints nothing."""
-        if process := self._running.pop(node, None):
+        if process := self._require_process.pop(node, None):
             send_signal(process, how)
             assert wait_until(process, ProcessState.DOWN, _TIMEOUT_S)
         return ""
@@ -129,7 +129,7 @@ class Operator:
         self.type("until kvstore status | grep ': healthy'; do sleep 0.2; done")
 
     def close(self) -> None:
-        for node in list(self._running):
+        for node in list(self._require_process):
             self.stop(node, signal.SIGKILL)
 
     def _local(self, text: str) -> str:

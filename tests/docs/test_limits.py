@@ -20,7 +20,7 @@ from kvstore.replica.watch import feeds
 from kvstore.security import access
 from kvstore.service import request_limits
 from kvstore.service.admin import revision_service
-from kvstore.service.admin.backup_service import BACKUPS_MAX, BACKUPS_OF_ALL_MAX
+from kvstore.service.admin.backup_service import BACKUPS_PER_NODE_MAX, BACKUPS_PER_USER_MAX
 from kvstore.service.kv import batch, events, gateway, gateway_watch
 from kvstore.service.kv.watch_messages import UnreadMessages
 from kvstore.service.rpc import handlers
@@ -60,7 +60,7 @@ LIMITS = {
     "views": read_server.VIEWS_MAX,
     "time for which an unused view": read_server.IDLE_TICKS_MAX * TICK_S,
     "open snapshots of one user": cluster_snapshots.SNAPSHOTS_MAX,
-    "open snapshots of all users": cluster_snapshots.SNAPSHOTS_OF_ALL_MAX,
+    "open snapshots of all users": cluster_snapshots.SNAPSHOTS_TOTAL_MAX,
     "time for which a snapshot pauses": cluster_snapshots.PAUSE_S_MAX * 1000,
     "time for which an unused snapshot": cluster_snapshots.IDLE_S_MAX,
     "`floor` of": revision_service.FLOOR_MAX,
@@ -74,7 +74,7 @@ LIMITS = {
     "keys in the ranges": range_check.RANGE_KEYS_MAX,
     "size of these keys": range_check.RANGE_BYTES_MAX,
     "pages of these ranges": range_check.RANGES_MAX,
-    "ranges that prepared": intents.HELD_RANGES_MAX,
+    "ranges that prepared": intents.LOCKED_RANGES_MAX,
     "time for which a prepared": steps.INTENT_MS_MAX,
     "`key` or `prefix` of a watch": limits.KEY_BYTES_MAX,
     "`start` or `end` of a watch": events._BOUND_BYTES_MAX,
@@ -88,16 +88,16 @@ LIMITS = {
     "section that writes": DEFAULTS.batch_bytes_max,
     "keys or operations of a section": limits.SECTION_OPERATIONS_MAX,
     "operations and parts": weight.COMPLEX_WEIGHT_MAX,
-    "records in the response to a section": read_server.ANSWER_BYTES_MAX,
+    "records in the response to a section": read_server.RESPONSE_BYTES_MAX,
     "page in the response": partition_view.PAGE_BYTES_MAX,
-    "results of all sections": batch.ANSWERS_BYTES_MAX,
+    "results of all sections": batch.RESULTS_BYTES_MAX,
     "unanswered sections": AdmissionLimits().requests_max,
     "traced sections": TRACED_MAX,
     "name of a user": max(size for size in range(999) if access._NAME.fullmatch("a" * size)),
     "users": access.USERS_MAX,
     "roles": access.ROLES_MAX,
-    "roles of a user": access.ROLES_OF_USER_MAX,
-    "login tokens": access.TOKENS_OF_USER_MAX,
+    "roles of a user": access.ROLES_PER_USER_MAX,
+    "login tokens": access.TOKENS_PER_USER_MAX,
     "prefixes that a role": access.PREFIXES_MAX,
     "prefix of a role": access.PREFIX_BYTES_MAX,
     "prefixes of all roles": access.ALL_PREFIXES_BYTES_MAX,
@@ -105,8 +105,8 @@ LIMITS = {
     "name or zone": NAME_LENGTH_MAX,
     "weight": WEIGHT_MAX,
     "`group_ids`": request_limits.ENTRIES_MAX["group_ids"],
-    "backups of one user": BACKUPS_MAX,
-    "backups": BACKUPS_OF_ALL_MAX,
+    "backups of one user": BACKUPS_PER_USER_MAX,
+    "backups": BACKUPS_PER_NODE_MAX,
 }
 """By the beginning of each row."""
 

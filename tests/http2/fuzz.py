@@ -135,7 +135,7 @@ class Fuzzer:
         stream.write(bytes(70_000))
         self._feed(link, data)
         self._conclude(link, pipe, "client")
-        link.lose("the input ended")
+        link.disconnect("the input ended")
         assert len(ends) == 1
         for future in futures:
             assert future.done()

@@ -190,7 +190,7 @@ class Service:
                 raise CallFailed(Code.DATA_LOSS, "that is wrong")
             self.read.append(message)
 
-        await context.take_all(note)
+        await context.for_each_message(note)
         return b"%d" % len(self.read)
 
     async def many(self, request: bytes, context: Any) -> None:
@@ -329,13 +329,14 @@ def generic(methods: Mapping[str, Handler]) -> grpc.GenericRpcHandler[Any, Any]:
     def served_there(handler: Handler) -> Any:
         async def answer(request: Any, context: Any) -> Any:
             try:
-                return await handler.answer(request, _GenuineCall(context))
+                return await handler.serve(request, _GenuineCall(context))
             except CallFailed as end:
                 trailers = tuple(end.trailers.items())
                 await context.abort(grpc.StatusCode[end.code.name], end.details, trailers)
 
         many = {False: "unary", True: "stream"}
-        kind = f"{many[handler.reads_many]}_{many[handler.writes_many]}_rpc_method_handler"
+        request, response = many[handler.is_client_streaming], many[handler.is_server_streaming]
+        kind = f"{request}_{response}_rpc_method_handler"
         return getattr(grpc, kind)(answer, handler.decode, handler.encode)
 
     handlers = {each.rpartition("/")[2]: served_there(methods[each]) for each in methods}

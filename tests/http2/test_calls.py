@@ -22,7 +22,7 @@ def dialer_to(address: str) -> Dialer:
         backoff_s_min=0.01,
         backoff_s_max=0.05,
         idle_s=20,
-        answer_s=20,
+        ping_timeout_s=20,
     )
 
 
@@ -194,6 +194,6 @@ async def test_nothing_is_read_from_the_peer_while_answers_wait_for_their_reader
 ) -> None:
     large = bytes(5 << 20)
     call = link.read_stream(path("Many"), large, bytes)
-    await until(link.is_deaf)
+    await until(link.is_reading_paused)
     assert [await call.read() for _ in range(4)] == [large] * 3 + [None]
-    assert not link.is_deaf()
+    assert not link.is_reading_paused()

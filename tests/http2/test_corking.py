@@ -43,7 +43,7 @@ async def test_corked_responses_are_sent_before_the_connection_closes() -> None:
     service.go.set()
     await asyncio.sleep(0)
     assert not pipe.written
-    server.lose("the node has stopped")
+    server.disconnect("the node has stopped")
     assert responses(pipe) == 3
     await asyncio.sleep(0)
 

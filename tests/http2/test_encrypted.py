@@ -13,7 +13,7 @@ from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.encrypted import EncryptedTransport
 from kvstore.net.http2.serving import ServerLink
 from kvstore.net.status import CallFailed, Code
-from kvstore.security.tls_contexts import objection_to_node
+from kvstore.security.tls_contexts import node_certificate_error
 from tests.http2.support import Pipe, Service, path
 from tests.support.certs import Certs
 
@@ -32,9 +32,9 @@ class Wire:
         self.server = ServerLink(self.service.handler(), {})
         caller, answerer = certs.of("ada"), certs.of("n1")
         self.ends = (
-            EncryptedTransport(self.client, caller.calling(), objection_to_node),
+            EncryptedTransport(self.client, caller.client_context(), node_certificate_error),
             EncryptedTransport(
-                self.server, answerer.serving(), self.server.identify, is_server=True
+                self.server, answerer.server_context(), self.server.identify, is_server=True
             ),
         )
         self.pipes = Pipe(), Pipe()
@@ -42,7 +42,7 @@ class Wire:
         for end, pipe in zip(reversed(self.ends), reversed(self.pipes), strict=True):
             end.connection_made(pipe)
 
-    def carry(self) -> int:
+    def relay(self) -> int:
         """How many bytes it has carried."""
         count = 0
         while any(pipe.written for pipe in self.pipes):
@@ -57,7 +57,7 @@ class Wire:
 
     async def result(self, call: asyncio.Future[Any]) -> Any:
         while not call.done():
-            self.carry()
+            self.relay()
             await asyncio.sleep(0)
         return call.result()
 
@@ -67,7 +67,7 @@ async def test_messages_are_whole_wherever_the_bytes_are_cut(certs: Certs, seed:
     random = Random(seed)
     most = 1 if seed == 0 else random.choice([3, 100, 5000, 40_000])
     wire = Wire(certs, lambda: random.randint(1, most))
-    wire.carry()
+    wire.relay()
     assert wire.client.opened.done()
     assert wire.server.caller.user == "ada"
     for size in (0, 1, 3000, 16_384, 50_000 if seed else 100):
@@ -81,7 +81,7 @@ async def test_nothing_is_said_before_the_node_has_proven_itself(certs: Certs) -
     hello = bytes(wire.pipes[0].written)
     assert hello[0] == 22
     assert b"PRI * HTTP/2" not in hello
-    wire.carry()
+    wire.relay()
     call = wire.client.unary(path("Echo"), b"a secret of many bytes", 30, bytes)
     assert b"a secret" not in wire.pipes[0].written
     await wire.result(call)
@@ -89,10 +89,10 @@ async def test_nothing_is_said_before_the_node_has_proven_itself(certs: Certs) -
 
 async def test_a_changed_byte_ends_the_connection(certs: Certs) -> None:
     wire = Wire(certs, lambda: 1 << 20)
-    wire.carry()
+    wire.relay()
     call = wire.client.unary(path("Echo"), b"pay 10", 30, bytes)
     wire.pipes[0].written[-1] ^= 1
-    wire.carry()
+    wire.relay()
     assert wire.server.is_closed
     assert wire.service.running == 0
     with pytest.raises(CallFailed) as caught:
@@ -103,10 +103,10 @@ async def test_a_changed_byte_ends_the_connection(certs: Certs) -> None:
 async def test_each_end_hears_that_the_other_has_closed(certs: Certs) -> None:
     for closing in (0, 1):
         wire = Wire(certs, lambda: 1 << 20)
-        wire.carry()
+        wire.relay()
         links = wire.client, wire.server
-        links[closing].lose("enough")
-        wire.carry()
+        links[closing].disconnect("enough")
+        wire.relay()
         assert links[1 - closing].is_closed
         assert all(pipe.is_shut for pipe in wire.pipes)
 
@@ -121,7 +121,7 @@ async def test_a_connection_that_is_cut_in_the_handshake_is_lost(certs: Certs) -
 @pytest.mark.timeout(20)
 async def test_bytes_behind_the_closing_alert_are_ignored(certs: Certs) -> None:
     wire = Wire(certs, lambda: 1 << 20)
-    wire.carry()
+    wire.relay()
     wire.ends[0].close()
     wire.ends[1].data_received(bytes(wire.pipes[0].written) + b"more")
     assert wire.server.is_closed

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.client.transport.retry import Verdict, judge
+from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import ErrorCode, FrameType
 from kvstore.net.http2.headers import encode
@@ -36,36 +36,36 @@ async def failure_of(said: bytes) -> CallFailed:
 @pytest.mark.parametrize(
     ("status", "code", "verdict"),
     [
-        ("301", Code.UNKNOWN, Verdict.REFUSED),
-        ("400", Code.INTERNAL, Verdict.AGAIN),
-        ("401", Code.UNAUTHENTICATED, Verdict.REFUSED),
-        ("403", Code.PERMISSION_DENIED, Verdict.REFUSED),
-        ("404", Code.UNIMPLEMENTED, Verdict.REFUSED),
-        ("408", Code.UNKNOWN, Verdict.UNKNOWN),
-        ("413", Code.UNKNOWN, Verdict.REFUSED),
-        ("429", Code.UNAVAILABLE, Verdict.AGAIN),
-        ("500", Code.UNKNOWN, Verdict.UNKNOWN),
-        ("502", Code.UNAVAILABLE, Verdict.UNKNOWN),
-        ("503", Code.UNAVAILABLE, Verdict.UNKNOWN),
-        ("504", Code.UNAVAILABLE, Verdict.UNKNOWN),
-        ("599", Code.UNKNOWN, Verdict.UNKNOWN),
+        ("301", Code.UNKNOWN, RetryVerdict.REFUSED),
+        ("400", Code.INTERNAL, RetryVerdict.AGAIN),
+        ("401", Code.UNAUTHENTICATED, RetryVerdict.REFUSED),
+        ("403", Code.PERMISSION_DENIED, RetryVerdict.REFUSED),
+        ("404", Code.UNIMPLEMENTED, RetryVerdict.REFUSED),
+        ("408", Code.UNKNOWN, RetryVerdict.UNKNOWN),
+        ("413", Code.UNKNOWN, RetryVerdict.REFUSED),
+        ("429", Code.UNAVAILABLE, RetryVerdict.AGAIN),
+        ("500", Code.UNKNOWN, RetryVerdict.UNKNOWN),
+        ("502", Code.UNAVAILABLE, RetryVerdict.UNKNOWN),
+        ("503", Code.UNAVAILABLE, RetryVerdict.UNKNOWN),
+        ("504", Code.UNAVAILABLE, RetryVerdict.UNKNOWN),
+        ("599", Code.UNKNOWN, RetryVerdict.UNKNOWN),
     ],
 )
 async def test_a_proxy_s_page_says_whether_a_write_may_have_been_applied(
-    status: str, code: Code, verdict: Verdict, body: bytes
+    status: str, code: Code, verdict: RetryVerdict, body: bytes
 ) -> None:
     problem = await failure_of(page(status, body))
     assert problem.code is code
     assert f"HTTP status {status}" in (problem.details or "")
     assert "from nginx" in (problem.details or "")
-    assert judge(problem, "n1").verdict is verdict
+    assert classify_error(problem, "n1").verdict is verdict
 
 
 async def test_a_page_where_an_answer_should_be_is_no_answer() -> None:
     problem = await failure_of(page("200", PAGE))
     assert problem.code is Code.UNKNOWN
     assert "text/html" in (problem.details or "")
-    assert judge(problem, "n1").verdict is Verdict.UNKNOWN
+    assert classify_error(problem, "n1").verdict is RetryVerdict.UNKNOWN
 
 
 async def test_what_comes_before_the_answer_is_passed_over() -> None:
@@ -80,14 +80,14 @@ async def test_what_comes_before_the_answer_is_passed_over() -> None:
 @pytest.mark.parametrize(
     ("said", "verdict"),
     [
-        (frames.reset_stream(1, ErrorCode.REFUSED_STREAM), Verdict.AGAIN),
-        (frames.reset_stream(1, ErrorCode.CANCEL), Verdict.UNKNOWN),
-        (frames.reset_stream(1, ErrorCode.INTERNAL_ERROR), Verdict.UNKNOWN),
+        (frames.reset_stream(1, ErrorCode.REFUSED_STREAM), RetryVerdict.AGAIN),
+        (frames.reset_stream(1, ErrorCode.CANCEL), RetryVerdict.UNKNOWN),
+        (frames.reset_stream(1, ErrorCode.INTERNAL_ERROR), RetryVerdict.UNKNOWN),
     ],
     ids=["refused", "cancelled", "failed"],
 )
-async def test_a_stream_that_was_refused_was_not_read(said: bytes, verdict: Verdict) -> None:
-    assert judge(await failure_of(said), "n1").verdict is verdict
+async def test_a_stream_that_was_refused_was_not_read(said: bytes, verdict: RetryVerdict) -> None:
+    assert classify_error(await failure_of(said), "n1").verdict is verdict
 
 
 async def test_calls_above_the_last_of_a_goaway_may_be_sent_again_and_others_are_unknown() -> None:
@@ -100,5 +100,5 @@ async def test_calls_above_the_last_of_a_goaway_may_be_sent_again_and_others_are
     for future in futures:
         with pytest.raises(CallFailed) as caught:
             await future
-        verdicts.append(judge(caught.value, "n1").verdict)
-    assert verdicts == [Verdict.UNKNOWN, Verdict.AGAIN, Verdict.AGAIN]
+        verdicts.append(classify_error(caught.value, "n1").verdict)
+    assert verdicts == [RetryVerdict.UNKNOWN, RetryVerdict.AGAIN, RetryVerdict.AGAIN]

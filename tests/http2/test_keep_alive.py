@@ -44,7 +44,7 @@ async def test_a_peer_that_answers_is_kept() -> None:
         await until(lambda: pipe.kinds() == [FrameType.PING])
         client.data_received(frames.frame(FrameType.PING, frames.ACK, 0, bytes(8)))
     assert not client.is_closed
-    client.lose("done")
+    client.disconnect("done")
 
 
 async def test_without_calls_a_caller_does_not_ask_and_a_server_does() -> None:
@@ -56,7 +56,7 @@ async def test_without_calls_a_caller_does_not_ask_and_a_server_does() -> None:
     assert server_pipe.kinds()[0] == FrameType.PING
     assert client_pipe.taken() == []
     assert not client.is_closed
-    client.lose("done")
+    client.disconnect("done")
 
 
 async def test_a_peer_that_takes_what_is_written_is_not_given_up() -> None:
@@ -109,6 +109,6 @@ async def test_what_is_written_at_the_end_has_a_bounded_time_to_go_out(
     monkeypatch.setattr(link, "_LINGER_S", 0.01)
     server, pipe = served(Service())
     pipe.unwritten_bytes = 100
-    server.lose("done")
+    server.disconnect("done")
     assert not pipe.is_aborted
     await until(lambda: pipe.is_aborted)

@@ -36,29 +36,29 @@ def test_messages_come_out_whole_wherever_they_are_cut(sent: list[bytes], cuts: 
     data = b"".join(map(with_prefix, sent))
     edges = sorted({0, len(data), *(cut for cut in cuts if cut < len(data))})
     for start, end in pairwise(edges):
-        stream.take_data(data[start:end], 1000)
+        stream.feed_data(data[start:end], 1000)
     assert stream.found == sent
     assert not stream.partial
 
 
 def test_what_is_kept_is_what_has_come_of_the_message_that_is_not_whole() -> None:
     stream = Messages()
-    stream.take_data(with_prefix(b"first") + b"\0\0\0", 1000)
+    stream.feed_data(with_prefix(b"first") + b"\0\0\0", 1000)
     assert (stream.found, len(stream.partial)) == ([b"first"], 3)
-    stream.take_data(b"\0\x04ab", 1000)
+    stream.feed_data(b"\0\x04ab", 1000)
     assert (len(stream.partial), stream.wanted_bytes) == (7, 9)
-    stream.take_data(b"cd" + with_prefix(b"more")[:2], 1000)
+    stream.feed_data(b"cd" + with_prefix(b"more")[:2], 1000)
     assert (stream.found, len(stream.partial)) == ([b"first", b"abcd"], 2)
 
 
 def test_a_message_beyond_the_limit_is_refused_by_its_length_alone() -> None:
     stream = Messages()
     with pytest.raises(CallFailed, match="has 1001 bytes; the limit is 1000"):
-        stream.take_data(b"\0\0\0\x03\xe9", 1000)
-    stream.take_data(with_prefix(bytes(1000)), 1000)
+        stream.feed_data(b"\0\0\0\x03\xe9", 1000)
+    stream.feed_data(with_prefix(bytes(1000)), 1000)
     assert stream.found == [bytes(1000)]
 
 
 def test_a_compressed_message_is_refused() -> None:
     with pytest.raises(CallFailed, match="compressed"):
-        Messages().take_data(b"\x01\0\0\0\0", 1000)
+        Messages().feed_data(b"\x01\0\0\0\0", 1000)

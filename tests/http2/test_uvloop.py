@@ -31,7 +31,7 @@ class Room(Door):
     async def __aexit__(self, *_exception: object) -> None:
         await self.caller.close()
         await super().__aexit__()
-        await until(lambda: not self.server.links and not self.server._arrivals)
+        await until(lambda: not self.server.links and not self.server._setup_tasks)
 
     async def link(self) -> ClientLink:
         return await link_of(self.caller)
@@ -74,7 +74,7 @@ async def callers_leave_at_any_moment() -> None:
             link.transport.abort()
             await until(lambda link=link: link.is_closed)  # type: ignore[misc]
         await until(lambda: room.service.running == 0)
-        await until(lambda: not room.server.links and not room.server._arrivals)
+        await until(lambda: not room.server.links and not room.server._setup_tasks)
     ends = await asyncio.gather(*futures, return_exceptions=True)
     assert {type(end) for end in ends} == {CallFailed}
 

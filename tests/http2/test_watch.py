@@ -12,7 +12,7 @@ from typing import Any
 
 from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import FrameType
-from kvstore.net.http2.keep_alive import LOOK_S, PONG_S, Watch
+from kvstore.net.http2.keep_alive import CHECK_INTERVAL_S, PONG_WAIT_S, ClientKeepAlive
 from tests.http2.support import answer, calling, path
 from tests.support import virtual_time
 
@@ -27,7 +27,7 @@ class Watched:
     def __init__(self) -> None:
         self.link, self.pipe = calling()
         self.silences = 0
-        self.watch = Watch(self.link, IDLE_S, ANSWER_S, self._on_silence)
+        self.watch = ClientKeepAlive(self.link, IDLE_S, ANSWER_S, self._on_silence)
 
     def _on_silence(self) -> None:
         self.silences += 1
@@ -35,7 +35,7 @@ class Watched:
     def call(self) -> asyncio.Future[bytes]:
         """As a channel does it."""
         future = self.link.unary(path("Wait"), b"", None, bytes)
-        if self.watch.is_resting:
+        if self.watch.is_idle:
             self.watch.wake()
         return future
 
@@ -54,7 +54,7 @@ async def test_a_ping_goes_with_the_first_call_after_a_rest() -> None:
     watched.call()
     assert FrameType.PING not in watched.pipe.kinds()
     watched.link.data_received(answer(1, b""))
-    await asyncio.sleep(3 * LOOK_S)
+    await asyncio.sleep(3 * CHECK_INTERVAL_S)
     watched.call()
     assert FrameType.PING in watched.pipe.kinds()
     watched.call()
@@ -64,9 +64,9 @@ async def test_a_ping_goes_with_the_first_call_after_a_rest() -> None:
 @in_virtual_time
 async def test_silence_is_told_soon_although_the_call_was_given_up_before() -> None:
     watched = Watched()
-    await asyncio.sleep(3 * LOOK_S)
+    await asyncio.sleep(3 * CHECK_INTERVAL_S)
     watched.call().cancel()
-    await asyncio.sleep(PONG_S + 0.01)
+    await asyncio.sleep(PONG_WAIT_S + 0.01)
     assert watched.silences == 1
     await asyncio.sleep(ANSWER_S)
     assert watched.link.is_closed
@@ -137,6 +137,6 @@ async def test_another_call_beside_a_slow_one_is_checked_as_soon_as_ever() -> No
     slow = slow_call(watched)
     await asyncio.sleep(1.0)
     watched.call().cancel()
-    await asyncio.sleep(PONG_S + 0.01)
+    await asyncio.sleep(PONG_WAIT_S + 0.01)
     assert watched.silences == 1
     slow.cancel()

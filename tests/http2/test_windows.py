@@ -36,7 +36,7 @@ async def test_what_has_no_room_waits_and_goes_out_in_order_and_the_end_with_its
     assert b"".join(payload for *_, payload in out) == with_prefix(request)
     assert [len(payload) for *_, payload in out] == [10, *[7] * 13, 1]
     assert [flags for _, flags, _, _ in out] == [0] * 14 + [frames.END_STREAM]
-    client.lose("done")
+    client.disconnect("done")
 
 
 async def test_a_frame_is_no_larger_than_the_peer_takes() -> None:
@@ -51,7 +51,7 @@ async def test_a_frame_is_no_larger_than_the_peer_takes() -> None:
     pipe.taken()
     client.unary(path("Echo"), bytes(99_995), None, bytes)
     assert [len(each[3]) for each in of_kind(pipe.taken(), FrameType.DATA)] == [50_000, 50_000]
-    client.lose("done")
+    client.disconnect("done")
 
 
 async def test_the_window_of_the_connection_bounds_all_streams_together() -> None:
@@ -65,7 +65,7 @@ async def test_the_window_of_the_connection_bounds_all_streams_together() -> Non
     client.data_received(frames.window_update(0, 30_000))
     sent += sum(len(each[3]) for each in of_kind(pipe.taken(), FrameType.DATA))
     assert sent == 3 * 30_005 if client.outflow.is_full is False else frames.WINDOW_DEFAULT + 30_000
-    client.lose("done")
+    client.disconnect("done")
 
 
 async def test_a_window_that_settings_shrink_below_nothing_is_waited_for() -> None:
@@ -80,7 +80,7 @@ async def test_a_window_that_settings_shrink_below_nothing_is_waited_for() -> No
     assert [len(each[3]) for each in of_kind(pipe.taken(), FrameType.DATA)] == [20]
     small_window(client, 1000)
     assert [len(each[3]) for each in of_kind(pipe.taken(), FrameType.DATA)] == [30]
-    client.lose("done")
+    client.disconnect("done")
 
 
 async def test_trailers_come_behind_a_response_that_had_to_wait() -> None:
@@ -132,7 +132,7 @@ async def test_whoever_waits_for_room_is_told_when_a_blocked_call_ends() -> None
     small_window(client, 10)
     told: list[bool] = []
     future = client.unary(path("Echo"), bytes(100), None, bytes)
-    client.outflow.on_room = lambda: told.append(client.outflow.is_full)
+    client.outflow.on_writable = lambda: told.append(client.outflow.is_full)
     assert client.outflow.is_full
     future.cancel()
     await until(lambda: told)

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kvstore.proof.judge.operation import Ending, Kind, Operation
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 
 _IMPOSSIBLE = b"not a value"
 
 
 def is_linearizable(operations: Sequence[Operation]) -> bool:
     """Whether some order of all that certainly took effect, and of any of the unknown, is valid."""
-    left = [each for each in operations if each.outcome is not Ending.FAIL]
+    left = [each for each in operations if each.outcome is not OpOutcome.FAIL]
     return _can_go_on(left, None)
 
 
@@ -29,7 +29,7 @@ def is_valid_order(order: Sequence[Operation]) -> bool:
 
 
 def _can_go_on(left: list[Operation], value: bytes | None) -> bool:
-    if all(each.outcome is Ending.UNKNOWN for each in left):
+    if all(each.outcome is OpOutcome.UNKNOWN for each in left):
         return True
     for operation in left:
         others = [each for each in left if each is not operation]
@@ -49,14 +49,14 @@ def _after(operation: Operation, value: bytes | None) -> bytes | None:
     """The value after `operation` took effect on `value`; _IMPOSSIBLE if it cannot have."""
     ok = operation.is_ok
     match operation.op:
-        case Kind.GET:
+        case OpKind.GET:
             return value if not ok or operation.output == value else _IMPOSSIBLE
-        case Kind.PUT:
+        case OpKind.PUT:
             return operation.input
-        case Kind.DELETE:
+        case OpKind.DELETE:
             found = value is not None
             return None if operation.applied in (None, found) else _IMPOSSIBLE
-        case Kind.CAS:
+        case OpKind.CAS:
             matches = value == operation.expected
             if ok and matches != operation.applied:
                 return _IMPOSSIBLE

@@ -13,9 +13,9 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.operation import Ending, Kind, Operation
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 
-REGISTER = (Kind.GET, Kind.GET, Kind.PUT, Kind.PUT, Kind.DELETE, Kind.CAS)
+REGISTER = (OpKind.GET, OpKind.GET, OpKind.PUT, OpKind.PUT, OpKind.DELETE, OpKind.CAS)
 
 
 @dataclass(frozen=True)
@@ -25,7 +25,7 @@ class Shape:
     operations: int = 2000
     keys: int = 1
     clients: int = 20
-    kinds: tuple[Kind, ...] = REGISTER
+    kinds: tuple[OpKind, ...] = REGISTER
     unique_values: bool = True
     unknown: float = 0.03
     """The share of operations whose client never learns what became of them."""
@@ -74,11 +74,11 @@ def _ask(
     if not shape.unique_values:
         value = b"%d" % random.randrange(4)
     expected: bytes | None = None
-    if kind is Kind.CAS:
+    if kind is OpKind.CAS:
         wrong = value if shape.unique_values else b"%d" % random.randrange(4)
         expected = registers.get(key) if random.random() < 0.6 else wrong
-    written = value if kind in (Kind.PUT, Kind.CAS) else None
-    return Operation(0, kind, key, 0, Ending.UNKNOWN, input=written, expected=expected)
+    written = value if kind in (OpKind.PUT, OpKind.CAS) else None
+    return Operation(0, kind, key, 0, OpOutcome.UNKNOWN, input=written, expected=expected)
 
 
 def _take_effect(
@@ -90,26 +90,26 @@ def _take_effect(
 ) -> Operation:
     fate = random.random()
     if fate < shape.failed:
-        return replace(asked, outcome=Ending.FAIL, returned_ns=returned_ns)
+        return replace(asked, outcome=OpOutcome.FAIL, returned_ns=returned_ns)
     is_unknown = fate < shape.failed + shape.unknown
     before = registers.get(asked.key)
-    applies = asked.op in (Kind.PUT, Kind.DELETE) or (
-        asked.op is Kind.CAS and asked.expected == before
+    applies = asked.op in (OpKind.PUT, OpKind.DELETE) or (
+        asked.op is OpKind.CAS and asked.expected == before
     )
     if applies and not (is_unknown and random.random() < 0.5):
         registers[asked.key] = asked.input
     if is_unknown:
         return asked
     applied: bool | None = None
-    if asked.op is Kind.CAS:
+    if asked.op is OpKind.CAS:
         applied = applies
-    elif asked.op is Kind.DELETE:
+    elif asked.op is OpKind.DELETE:
         applied = random.choice([None, before is not None])
     return replace(
         asked,
-        outcome=Ending.OK,
+        outcome=OpOutcome.OK,
         returned_ns=returned_ns,
-        output=before if asked.op is Kind.GET else None,
+        output=before if asked.op is OpKind.GET else None,
         applied=applied,
     )
 
@@ -126,11 +126,11 @@ def _of_some_key(random: Random, history: History) -> list[Operation]:
 
 
 def _is_put(operation: Operation) -> bool:
-    return operation.is_ok and operation.op is Kind.PUT
+    return operation.is_ok and operation.op is OpKind.PUT
 
 
 def _is_get(operation: Operation) -> bool:
-    return operation.is_ok and operation.op is Kind.GET
+    return operation.is_ok and operation.op is OpKind.GET
 
 
 def _after(operations: list[Operation], first: Operation) -> Iterator[Operation]:
@@ -185,7 +185,7 @@ def plant_resurrected_delete(random: Random, history: History) -> bool:
     """put a; delete; get → a."""
     operations = _of_some_key(random, history)
     put = _random_put(random, operations)
-    delete = _first(_after(operations, put), lambda each: each.is_ok and each.op is Kind.DELETE)
+    delete = _first(_after(operations, put), lambda each: each.is_ok and each.op is OpKind.DELETE)
     _first(_after(operations, delete), _is_get).output = put.input
     return True
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from random import Random
 
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.operation import SEPARATOR, Ending, Kind, Operation
+from kvstore.proof.judge.operation import SEPARATOR, Operation, OpKind, OpOutcome
 
 
 @dataclass(frozen=True)
@@ -43,14 +43,16 @@ def _schedule(random: Random, shape: ObjectShape) -> list[Times]:
     return sorted(times)
 
 
-def _ends(random: Random, shape: ObjectShape, returned_ns: int) -> tuple[Ending, int | None, bool]:
+def _ends(
+    random: Random, shape: ObjectShape, returned_ns: int
+) -> tuple[OpOutcome, int | None, bool]:
     """How a write ends, and whether it takes effect."""
     fate = random.random()
     if fate < shape.failed:
-        return Ending.FAIL, returned_ns, False
+        return OpOutcome.FAIL, returned_ns, False
     if fate < shape.failed + shape.unknown:
-        return Ending.UNKNOWN, None, random.random() < 0.5
-    return Ending.OK, returned_ns, True
+        return OpOutcome.UNKNOWN, None, random.random() < 0.5
+    return OpOutcome.OK, returned_ns, True
 
 
 def good_counters(random: Random, shape: ObjectShape) -> History:
@@ -63,7 +65,7 @@ def good_counters(random: Random, shape: ObjectShape) -> History:
             output = b"%d" % held.get(key, 0)
             history.add(
                 Operation(
-                    *(client, Kind.GET, key, invoked_ns, Ending.OK, returned_ns), output=output
+                    *(client, OpKind.GET, key, invoked_ns, OpOutcome.OK, returned_ns), output=output
                 )
             )
             continue
@@ -73,7 +75,7 @@ def good_counters(random: Random, shape: ObjectShape) -> History:
             held[key] = held.get(key, 0) + amount
         history.add(
             Operation(
-                *(client, Kind.INCREMENT, key, invoked_ns, ending, end_ns), input=b"%d" % amount
+                *(client, OpKind.INCREMENT, key, invoked_ns, ending, end_ns), input=b"%d" % amount
             )
         )
     return history
@@ -91,7 +93,7 @@ def good_lists(random: Random, shape: ObjectShape) -> History:
             output = SEPARATOR.join(held.get(key, [])) or None
             history.add(
                 Operation(
-                    *(client, Kind.GET, key, invoked_ns, Ending.OK, returned_ns), output=output
+                    *(client, OpKind.GET, key, invoked_ns, OpOutcome.OK, returned_ns), output=output
                 )
             )
             continue
@@ -100,7 +102,7 @@ def good_lists(random: Random, shape: ObjectShape) -> History:
         if happens:
             held.setdefault(key, []).append(element)
         history.add(
-            Operation(*(client, Kind.APPEND, key, invoked_ns, ending, end_ns), input=element)
+            Operation(*(client, OpKind.APPEND, key, invoked_ns, ending, end_ns), input=element)
         )
     return history
 
@@ -119,7 +121,7 @@ def good_sets(random: Random, shape: ObjectShape) -> History:
             outputs = tuple(sorted(members))
             history.add(
                 Operation(
-                    *(client, Kind.MEMBERS, key, invoked_ns, Ending.OK, returned_ns),
+                    *(client, OpKind.MEMBERS, key, invoked_ns, OpOutcome.OK, returned_ns),
                     outputs=outputs,
                 )
             )
@@ -131,7 +133,7 @@ def good_sets(random: Random, shape: ObjectShape) -> History:
             members.discard(element)
         elif happens:
             members.add(element)
-        kind = Kind.REMOVE if is_removal else Kind.ADD
+        kind = OpKind.REMOVE if is_removal else OpKind.ADD
         history.add(Operation(*(client, kind, key, invoked_ns, ending, end_ns), input=element))
     return history
 
@@ -141,13 +143,13 @@ def good_sets(random: Random, shape: ObjectShape) -> History:
 Plant = Callable[[Random, History], None]
 
 
-def _last_read(random: Random, history: History, kind: Kind) -> Operation:
+def _last_read(random: Random, history: History, kind: OpKind) -> Operation:
     """Of some key that is read late enough for much to have come before."""
     reads = [e for e in history.operations if e.op is kind and (e.output or e.outputs)]
     return random.choice(reads[-20:])
 
 
-def _done_before(history: History, read: Operation, kind: Kind) -> list[Operation]:
+def _done_before(history: History, read: Operation, kind: OpKind) -> list[Operation]:
     return [
         each
         for each in history.operations
@@ -160,59 +162,59 @@ def _done_before(history: History, read: Operation, kind: Kind) -> list[Operatio
 
 def lose_an_increment(random: Random, history: History) -> None:
     """A read holds less than all that was acknowledged before it."""
-    read = _last_read(random, history, Kind.GET)
-    done = _done_before(history, read, Kind.INCREMENT)
+    read = _last_read(random, history, OpKind.GET)
+    done = _done_before(history, read, OpKind.INCREMENT)
     read.output = b"%d" % (sum(int(each.input or b"0") for each in done) - 1)
 
 
 def count_twice(random: Random, history: History) -> None:
     """A read holds more than all that had begun."""
-    read = _last_read(random, history, Kind.GET)
-    every = [e for e in history.operations if e.key == read.key and e.op is Kind.INCREMENT]
+    read = _last_read(random, history, OpKind.GET)
+    every = [e for e in history.operations if e.key == read.key and e.op is OpKind.INCREMENT]
     read.output = b"%d" % (sum(int(each.input or b"0") for each in every) + 1)
 
 
 def lose_an_append(random: Random, history: History) -> None:
     """A read lacks an element whose append had been acknowledged."""
-    read = _last_read(random, history, Kind.GET)
-    gone = random.choice(_done_before(history, read, Kind.APPEND)).input
+    read = _last_read(random, history, OpKind.GET)
+    gone = random.choice(_done_before(history, read, OpKind.APPEND)).input
     left = [each for each in (read.output or b"").split(SEPARATOR) if each != gone]
     read.output = SEPARATOR.join(left)
 
 
 def append_twice(random: Random, history: History) -> None:
     """A read has an element twice."""
-    read = _last_read(random, history, Kind.GET)
+    read = _last_read(random, history, OpKind.GET)
     elements = (read.output or b"").split(SEPARATOR)
     read.output = SEPARATOR.join([*elements, random.choice(elements)])
 
 
 def fork_a_list(random: Random, history: History) -> None:
     """Two reads have the same elements in different orders."""
-    read = _last_read(random, history, Kind.GET)
+    read = _last_read(random, history, OpKind.GET)
     elements = (read.output or b"").split(SEPARATOR)
     read.output = SEPARATOR.join([*elements[:-2], elements[-1], elements[-2]])
 
 
 def lose_an_element(random: Random, history: History) -> None:
     """A read lacks an element that was added before, and that nobody removes."""
-    read = _last_read(random, history, Kind.MEMBERS)
-    removed = {each.input for each in history.operations if each.op is Kind.REMOVE}
-    added = [e.input for e in _done_before(history, read, Kind.ADD) if e.input not in removed]
+    read = _last_read(random, history, OpKind.MEMBERS)
+    removed = {each.input for each in history.operations if each.op is OpKind.REMOVE}
+    added = [e.input for e in _done_before(history, read, OpKind.ADD) if e.input not in removed]
     gone = random.choice(added)
     read.outputs = tuple([each for each in read.outputs or () if each != gone])
 
 
 def resurrect_an_element(random: Random, history: History) -> None:
     """A read has an element whose removal had been acknowledged."""
-    read = _last_read(random, history, Kind.MEMBERS)
-    gone = random.choice(_done_before(history, read, Kind.REMOVE)).input or b""
+    read = _last_read(random, history, OpKind.MEMBERS)
+    gone = random.choice(_done_before(history, read, OpKind.REMOVE)).input or b""
     read.outputs = (*[each for each in read.outputs or () if each != gone], gone)
 
 
 def double_an_element(random: Random, history: History) -> None:
     """A read has an element twice."""
-    read = _last_read(random, history, Kind.MEMBERS)
+    read = _last_read(random, history, OpKind.MEMBERS)
     read.outputs = (*(read.outputs or ()), random.choice(read.outputs or ()))
 
 

@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.operation import Ending, Kind, Operation, Receipt
-from kvstore.proof.judge.stream import Change, ChangeKind, Stream
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
+from kvstore.proof.judge.stream import ChangeKind, RecordedChange, RecordedStream
 
 PREFIX = b"w/"
 PUT, DELETE, EXPIRY = ChangeKind.PUT, ChangeKind.DELETE, ChangeKind.EXPIRY
@@ -39,8 +39,8 @@ class Store:
     def __init__(self, random: Random, shape: StreamShape) -> None:
         self.random, self.shape = random, shape
         self.history = History()
-        self.logs: list[list[Change]] = [[] for _ in range(shape.partitions)]
-        self.held: dict[bytes, Change] = {}
+        self.logs: list[list[RecordedChange]] = [[] for _ in range(shape.partitions)]
+        self.held: dict[bytes, RecordedChange] = {}
         self.now_ns = 10
 
     def write(self) -> None:
@@ -56,35 +56,35 @@ class Store:
         self.now_ns += 10
         begins_ns, ends_ns = self.now_ns - random.randrange(8), self.now_ns + random.randrange(8)
         client = random.randrange(self.shape.clients)
-        asked = Operation(client, Kind.TRANSFER, key, begins_ns, Ending.OK, ends_ns)
+        asked = Operation(client, OpKind.TRANSFER, key, begins_ns, OpOutcome.OK, ends_ns)
         if kind == "c":
             by = random.randint(1, 3)
             total = by + (0 if held is None else int(held.value or b"0"))
-            asked.op, asked.input, asked.output = Kind.INCREMENT, b"%d" % by, b"%d" % total
+            asked.op, asked.input, asked.output = OpKind.INCREMENT, b"%d" % by, b"%d" % total
             change = (PUT, asked.output)
         elif kind == "r" and held is not None and random.random() < 0.4:
-            asked.op, asked.applied = Kind.DELETE, True
+            asked.op, asked.applied = OpKind.DELETE, True
             change = (DELETE, None)
         else:
-            asked.op, asked.input = Kind.PUT, b"%d.%d" % (client, self.now_ns)
+            asked.op, asked.input = OpKind.PUT, b"%d.%d" % (client, self.now_ns)
             change = (PUT, asked.input)
         if kind == "m":  # it may end at any time from now on
-            self.history.add(Operation(0, Kind.DELETE, key, begins_ns, Ending.UNKNOWN))
+            self.history.add(Operation(0, OpKind.DELETE, key, begins_ns, OpOutcome.UNKNOWN))
         is_unknown = random.random() < self.shape.unknown
         if not is_unknown or random.random() < 0.5:
             revision = self._happen(partition, *change[:1], key, change[1])
-            if asked.op is Kind.PUT:
-                asked.partition, asked.receipt = partition, Receipt(revision)
+            if asked.op is OpKind.PUT:
+                asked.partition, asked.receipt = partition, RecordedReceipt(revision)
         if is_unknown:
             asked = replace(
-                *(asked,), outcome=Ending.UNKNOWN, returned_ns=None, output=None, applied=None
+                *(asked,), outcome=OpOutcome.UNKNOWN, returned_ns=None, output=None, applied=None
             )
             asked.partition = asked.receipt = None
         self.history.add(asked)
 
     def _happen(self, partition: int, kind: ChangeKind, key: bytes, value: bytes | None) -> int:
         log = self.logs[partition]
-        change = Change(partition, len(log) + 1, kind, key, value)
+        change = RecordedChange(partition, len(log) + 1, kind, key, value)
         log.append(change)
         if kind is PUT:
             self.held[key] = change
@@ -99,9 +99,9 @@ class Store:
             key = PREFIX + b"%dnever" % partition
             self.history.add(
                 Operation(
-                    *(90, Kind.GET, key, self.now_ns, Ending.OK, self.now_ns + 1),
+                    *(90, OpKind.GET, key, self.now_ns, OpOutcome.OK, self.now_ns + 1),
                     partition=partition,
-                    receipt=Receipt(len(log)),
+                    receipt=RecordedReceipt(len(log)),
                 )
             )
 
@@ -117,9 +117,9 @@ class Store:
             given = [replace(each, is_snapshot=True) for each in self.held.values()]
         else:
             given = [each for p, log in enumerate(self.logs) for each in log[after[p] :]]
-        stream = Stream(after or {}, through, tuple(given))
-        times = (self.now_ns, Ending.OK, self.now_ns + 5)
-        self.history.add(Operation(client, Kind.WATCH, PREFIX, *times, stream=stream))
+        stream = RecordedStream(after or {}, through, tuple(given))
+        times = (self.now_ns, OpOutcome.OK, self.now_ns + 5)
+        self.history.add(Operation(client, OpKind.WATCH, PREFIX, *times, stream=stream))
         return through
 
 
@@ -148,7 +148,9 @@ def good_streams(random: Random, shape: StreamShape) -> History:
 Plant = Callable[[Random, History], None]
 
 
-def _part(random: Random, history: History, kind: ChangeKind = PUT) -> tuple[Operation, Change]:
+def _part(
+    random: Random, history: History, kind: ChangeKind = PUT
+) -> tuple[Operation, RecordedChange]:
     """A stream that goes on from a cursor, and a change in it."""
     parts = [each for each in history.operations if each.stream and each.stream.after]
     choices = [
@@ -160,12 +162,12 @@ def _part(random: Random, history: History, kind: ChangeKind = PUT) -> tuple[Ope
     return random.choice(choices)
 
 
-def _give(part: Operation, changes: list[Change]) -> None:
+def _give(part: Operation, changes: list[RecordedChange]) -> None:
     assert part.stream is not None
     part.stream = replace(part.stream, changes=tuple(changes))
 
 
-def _changes(part: Operation) -> list[Change]:
+def _changes(part: Operation) -> list[RecordedChange]:
     assert part.stream is not None
     return list(part.stream.changes)
 
@@ -189,9 +191,9 @@ def lose_a_delete(random: Random, history: History) -> None:
         _give(part, [each for each in _changes(part) if each != gone])
 
 
-def _is_acknowledged(history: History, gone: Change) -> bool:
+def _is_acknowledged(history: History, gone: RecordedChange) -> bool:
     """Whether no delete of its key was left without an answer."""
-    deletes = [e for e in history.operations if e.op is Kind.DELETE and e.key == gone.key]
+    deletes = [e for e in history.operations if e.op is OpKind.DELETE and e.key == gone.key]
     return all(each.is_ok for each in deletes)
 
 
@@ -277,7 +279,7 @@ def tell_something_else(random: Random, history: History) -> None:
 
 def replace_an_older_record(random: Random, history: History) -> None:
     """A change says that it replaced what was replaced before."""
-    by_key: dict[bytes, list[Change]] = {}
+    by_key: dict[bytes, list[RecordedChange]] = {}
     for each in history.operations:
         for change in _changes(each) if each.stream and each.stream.after else ():
             by_key.setdefault(change.key, []).append(change)

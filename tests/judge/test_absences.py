@@ -10,15 +10,15 @@ import pytest
 
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import judge
-from kvstore.proof.judge.judgement import Ruling
-from kvstore.proof.judge.operation import Ending, Kind, Operation
-from kvstore.proof.judge.scans import AnsweredScans, Time
+from kvstore.proof.judge.judgement import Verdict
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
+from kvstore.proof.judge.scans import ScanIndex, TimeInterval
 
-WRITES = (Kind.PUT, Kind.DELETE), (Kind.INCREMENT,), (Kind.APPEND,)
+WRITES = (OpKind.PUT, OpKind.DELETE), (OpKind.INCREMENT,), (OpKind.APPEND,)
 
 
 def scan(begin_ns: int, end_ns: int, *found: bytes) -> Operation:
-    return Operation(1, Kind.SCAN, b"k", begin_ns, Ending.OK, end_ns, outputs=found)
+    return Operation(1, OpKind.SCAN, b"k", begin_ns, OpOutcome.OK, end_ns, outputs=found)
 
 
 @pytest.mark.parametrize(
@@ -31,10 +31,10 @@ def scan(begin_ns: int, end_ns: int, *found: bytes) -> Operation:
     ],
 )
 def test_between_two_operations_the_first_scan_tells_all(
-    busy: list[Time], told: list[Time]
+    busy: list[TimeInterval], told: list[TimeInterval]
 ) -> None:
-    scans = AnsweredScans([scan(begin_ns, begin_ns + 1) for begin_ns in (8, 4, 0, 6, 2)])
-    assert [(each.invoked_ns, each.returned_ns) for each in scans.telling(busy)] == told
+    scans = ScanIndex([scan(begin_ns, begin_ns + 1) for begin_ns in (8, 4, 0, 6, 2)])
+    assert [(each.invoked_ns, each.returned_ns) for each in scans.relevant_scans(busy)] == told
 
 
 def random_history(random: Random) -> History:
@@ -50,9 +50,11 @@ def random_history(random: Random) -> History:
             found = () if value is None else (b"k=" + value,)
             history.add(scan(begin_ns, end_ns, *found))
             continue
-        kind, ending = random.choice(writes), random.choice((Ending.OK, Ending.UNKNOWN))
-        data = None if kind is Kind.DELETE else b"1" if kind is not Kind.APPEND else b"%d" % client
-        returned_ns = end_ns if ending is Ending.OK else None
+        kind, ending = random.choice(writes), random.choice((OpOutcome.OK, OpOutcome.UNKNOWN))
+        data = (
+            None if kind is OpKind.DELETE else b"1" if kind is not OpKind.APPEND else b"%d" % client
+        )
+        returned_ns = end_ns if ending is OpOutcome.OK else None
         history.add(Operation(client, kind, b"k", begin_ns, ending, returned_ns, input=data))
     return history
 
@@ -61,12 +63,12 @@ def test_the_verdict_is_that_of_all_scans(monkeypatch: pytest.MonkeyPatch) -> No
     histories = [random_history(Random(seed)) for seed in range(2000)]
     found = [judge(history).verdict for history in histories]
 
-    def all_of_them(scans: AnsweredScans, _busy: Iterable[Time]) -> list[Operation]:
+    def all_of_them(scans: ScanIndex, _busy: Iterable[TimeInterval]) -> list[Operation]:
         return scans._scans
 
-    monkeypatch.setattr(AnsweredScans, "telling", all_of_them)
+    monkeypatch.setattr(ScanIndex, "relevant_scans", all_of_them)
     assert found == [judge(history).verdict for history in histories]
-    assert min(Counter(found)[each] for each in (Ruling.FINE, Ruling.VIOLATION)) > 500
+    assert min(Counter(found)[each] for each in (Verdict.FINE, Verdict.VIOLATION)) > 500
 
 
 @pytest.mark.timeout(30)
@@ -75,7 +77,7 @@ def test_many_scans_of_a_queue_take_time_in_proportion() -> None:
     for number in range(5000):
         at_ns = 10 * number
         key = b"k%d" % number
-        history.add(Operation(0, Kind.PUT, key, at_ns, Ending.OK, at_ns + 1, input=b"x"))
+        history.add(Operation(0, OpKind.PUT, key, at_ns, OpOutcome.OK, at_ns + 1, input=b"x"))
         history.add(scan(at_ns + 2, at_ns + 3, key + b"=x"))
-        history.add(Operation(0, Kind.DELETE, key, at_ns + 4, Ending.OK, at_ns + 5))
-    assert judge(history).verdict is Ruling.FINE
+        history.add(Operation(0, OpKind.DELETE, key, at_ns + 4, OpOutcome.OK, at_ns + 5))
+    assert judge(history).verdict is Verdict.FINE

@@ -10,8 +10,8 @@ import pytest
 
 from kvstore.errors import ConfigurationError
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.operation import Ending, Kind, Operation, Receipt, Step
-from kvstore.proof.judge.stream import Change, ChangeKind, Stream
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt, TxnStep
+from kvstore.proof.judge.stream import ChangeKind, RecordedChange, RecordedStream
 from tests.judge.histories import Shape, good_history
 
 LINE: dict[str, object] = {
@@ -42,34 +42,40 @@ def step(**changes: object) -> dict[str, object]:
 
 
 def test_a_line_is_an_operation() -> None:
-    assert parse() == Operation(3, Kind.PUT, b"a", 1200, Ending.OK, 2100, input=b"1")
+    assert parse() == Operation(3, OpKind.PUT, b"a", 1200, OpOutcome.OK, 2100, input=b"1")
 
 
 def test_what_is_known_of_the_server_may_be_told() -> None:
     told = parse(node="n1", partition=5, receipt={"revision": 17, "term": 2, "level": "session"})
     assert (told.node, told.partition) == ("n1", 5)
-    assert told.receipt == Receipt(17, 2, "session")
-    assert parse(receipt={"revision": 17}).receipt == Receipt(17)
+    assert told.receipt == RecordedReceipt(17, 2, "session")
+    assert parse(receipt={"revision": 17}).receipt == RecordedReceipt(17)
 
 
 def test_a_history_survives_its_file(tmp_path: Path) -> None:
     history = good_history(Random(1), Shape(operations=200, unknown=0.1))
-    history.add(Operation(1, Kind.PUT, b"\xff", 1, Ending.OK, 2, input=b"\x00\xfe"))
-    history.add(Operation(1, Kind.MEMBERS, b"s", 1, Ending.OK, 2, outputs=(b"a", b"\xff")))
+    history.add(Operation(1, OpKind.PUT, b"\xff", 1, OpOutcome.OK, 2, input=b"\x00\xfe"))
+    history.add(Operation(1, OpKind.MEMBERS, b"s", 1, OpOutcome.OK, 2, outputs=(b"a", b"\xff")))
     history.add(
         Operation(
-            *(1, Kind.GET, b"k", 1, Ending.OK, 2),
+            *(1, OpKind.GET, b"k", 1, OpOutcome.OK, 2),
             output=b"line\nend",
             node="n2",
             partition=0,
-            receipt=Receipt(4, 1, "linearizable"),
+            receipt=RecordedReceipt(4, 1, "linearizable"),
         )
     )
-    change = Change(2, 7, ChangeKind.PUT, b"\xff", b"v", (5, b"\xfe"), is_snapshot=True)
-    stream = Stream({2: 4}, {2: 9, 3: 1}, (change, Change(2, 8, ChangeKind.EXPIRY, b"k")))
-    history.add(Operation(1, Kind.WATCH, b"", 1, Ending.OK, 2, stream=stream))
-    steps = (Step(Kind.GET, b"k"), Step(Kind.PUT, b"\xff", b""), Step(Kind.APPEND, b"l", b"\xfe"))
-    history.add(Operation(1, Kind.TXN, b"", 1, Ending.OK, 2, steps=steps))
+    change = RecordedChange(2, 7, ChangeKind.PUT, b"\xff", b"v", (5, b"\xfe"), is_snapshot=True)
+    stream = RecordedStream(
+        {2: 4}, {2: 9, 3: 1}, (change, RecordedChange(2, 8, ChangeKind.EXPIRY, b"k"))
+    )
+    history.add(Operation(1, OpKind.WATCH, b"", 1, OpOutcome.OK, 2, stream=stream))
+    steps = (
+        TxnStep(OpKind.GET, b"k"),
+        TxnStep(OpKind.PUT, b"\xff", b""),
+        TxnStep(OpKind.APPEND, b"l", b"\xfe"),
+    )
+    history.add(Operation(1, OpKind.TXN, b"", 1, OpOutcome.OK, 2, steps=steps))
     path = tmp_path / "history.jsonl"
     history.write(path)
     assert History.read(path) == history

@@ -9,63 +9,69 @@ import pytest
 
 from kvstore.errors import ConfigurationError
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.judge import Limits, judge
-from kvstore.proof.judge.judgement import Judgement, Promise, Ruling
-from kvstore.proof.judge.operation import Ending, Kind, Operation, Receipt
+from kvstore.proof.judge.judge import SearchLimits, judge
+from kvstore.proof.judge.judgement import Guarantee, Judgement, Verdict
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
 from tests.judge.histories import PLANTS, Shape, bad_history, good_history
 from tests.judge.objects import OBJECTS, ObjectShape
 
 
-def done(kind: Kind, key: bytes, begin: int, end: int, **more: object) -> Operation:
-    operation = Operation(1, Kind.TRANSFER, key, begin, Ending.OK, end)
+def done(kind: OpKind, key: bytes, begin: int, end: int, **more: object) -> Operation:
+    operation = Operation(1, OpKind.TRANSFER, key, begin, OpOutcome.OK, end)
     return replace(operation, op=kind, **more)  # type: ignore[arg-type]
 
 
-def verdicts(judgement: Judgement) -> dict[Promise, Ruling]:
-    return {each.promise: each.ruling for each in judgement.promises}
+def verdicts(judgement: Judgement) -> dict[Guarantee, Verdict]:
+    return {each.guarantee: each.verdict for each in judgement.guarantees}
 
 
 ONE_OF_EACH = (
-    done(Kind.PUT, b"r", 0, 1, input=b"1"),
-    done(Kind.GET, b"r", 2, 3, output=b"1"),
-    done(Kind.INCREMENT, b"c", 0, 1, input=b"2"),
-    done(Kind.GET, b"c", 2, 3, output=b"2"),
-    done(Kind.APPEND, b"l", 0, 1, input=b"x"),
-    done(Kind.GET, b"l", 2, 3, output=b"x"),
-    done(Kind.ADD, b"s", 0, 1, input=b"x"),
-    done(Kind.MEMBERS, b"s", 2, 3, outputs=(b"x",)),
-    done(Kind.TRANSFER, b"b", 0, 1),
-    done(Kind.BALANCES, b"b", 2, 3, outputs=(b"4", b"6")),
+    done(OpKind.PUT, b"r", 0, 1, input=b"1"),
+    done(OpKind.GET, b"r", 2, 3, output=b"1"),
+    done(OpKind.INCREMENT, b"c", 0, 1, input=b"2"),
+    done(OpKind.GET, b"c", 2, 3, output=b"2"),
+    done(OpKind.APPEND, b"l", 0, 1, input=b"x"),
+    done(OpKind.GET, b"l", 2, 3, output=b"x"),
+    done(OpKind.ADD, b"s", 0, 1, input=b"x"),
+    done(OpKind.MEMBERS, b"s", 2, 3, outputs=(b"x",)),
+    done(OpKind.TRANSFER, b"b", 0, 1),
+    done(OpKind.BALANCES, b"b", 2, 3, outputs=(b"4", b"6")),
 )
 
 
 def test_what_is_done_to_a_key_says_what_is_promised_of_it() -> None:
     judgement = judge(History(list(ONE_OF_EACH)))
-    assert judgement.verdict is Ruling.FINE
-    kept = (Promise.REGISTERS, Promise.COUNTERS, Promise.LISTS, Promise.SETS, Promise.BANKS)
-    assert verdicts(judgement) == dict.fromkeys(kept, Ruling.FINE)
-    assert {each.operations for each in judgement.promises} == {2}
+    assert judgement.verdict is Verdict.FINE
+    kept = (
+        Guarantee.REGISTERS,
+        Guarantee.COUNTERS,
+        Guarantee.LISTS,
+        Guarantee.SETS,
+        Guarantee.BANKS,
+    )
+    assert verdicts(judgement) == dict.fromkeys(kept, Verdict.FINE)
+    assert {each.operations for each in judgement.guarantees} == {2}
     assert judgement.operations == 10
 
 
 @pytest.mark.parametrize(
     ("place", "change", "promise"),
     [
-        (1, {"output": b"0"}, Promise.REGISTERS),
-        (3, {"output": b"1"}, Promise.COUNTERS),
-        (5, {"output": b""}, Promise.LISTS),
-        (7, {"outputs": ()}, Promise.SETS),
-        (9, {"outputs": (b"4", b"5")}, Promise.BANKS),
+        (1, {"output": b"0"}, Guarantee.REGISTERS),
+        (3, {"output": b"1"}, Guarantee.COUNTERS),
+        (5, {"output": b""}, Guarantee.LISTS),
+        (7, {"outputs": ()}, Guarantee.SETS),
+        (9, {"outputs": (b"4", b"5")}, Guarantee.BANKS),
     ],
 )
 def test_one_wrong_answer_breaks_the_promise_that_it_belongs_to(
-    place: int, change: dict[str, object], promise: Promise
+    place: int, change: dict[str, object], promise: Guarantee
 ) -> None:
     operations = list(ONE_OF_EACH)
     operations[place] = replace(operations[place], **change)  # type: ignore[arg-type]
     judgement = judge(History(operations), bank_total=10)
-    assert judgement.verdict is Ruling.VIOLATION
-    assert [p for p, ruling in verdicts(judgement).items() if ruling is not Ruling.FINE] == [
+    assert judgement.verdict is Verdict.VIOLATION
+    assert [p for p, ruling in verdicts(judgement).items() if ruling is not Verdict.FINE] == [
         promise
     ]
     (finding,) = judgement.findings
@@ -76,37 +82,37 @@ def test_one_wrong_answer_breaks_the_promise_that_it_belongs_to(
 
 def test_a_scan_is_held_against_the_keys_that_it_reads() -> None:
     def scan(*outputs: bytes) -> Judgement:
-        read = done(Kind.SCAN, b"", 4, 5, outputs=outputs)
+        read = done(OpKind.SCAN, b"", 4, 5, outputs=outputs)
         return judge(History([*ONE_OF_EACH, read]))
 
-    assert scan(b"c=2", b"l=x", b"r=1").verdict is Ruling.FINE
+    assert scan(b"c=2", b"l=x", b"r=1").verdict is Verdict.FINE
     stale = scan(b"c=2", b"l=x", b"r=0")
-    assert verdicts(stale)[Promise.REGISTERS] is Ruling.VIOLATION
-    assert verdicts(scan(b"c=2", b"r=1"))[Promise.LISTS] is Ruling.VIOLATION
-    assert verdicts(scan(b"c=1", b"l=x", b"r=1"))[Promise.COUNTERS] is Ruling.VIOLATION
-    assert verdicts(scan(b"c=2", b"l=x", b"r=1", b"u=1"))[Promise.REGISTERS] is Ruling.VIOLATION
+    assert verdicts(stale)[Guarantee.REGISTERS] is Verdict.VIOLATION
+    assert verdicts(scan(b"c=2", b"r=1"))[Guarantee.LISTS] is Verdict.VIOLATION
+    assert verdicts(scan(b"c=1", b"l=x", b"r=1"))[Guarantee.COUNTERS] is Verdict.VIOLATION
+    assert verdicts(scan(b"c=2", b"l=x", b"r=1", b"u=1"))[Guarantee.REGISTERS] is Verdict.VIOLATION
     twice = scan(b"c=2", b"l=x", b"r=1", b"r=1")
-    assert verdicts(twice)[Promise.SCANS] is Ruling.VIOLATION
+    assert verdicts(twice)[Guarantee.SCANS] is Verdict.VIOLATION
 
 
 def test_a_key_that_is_several_objects_is_undecided() -> None:
-    mixed = done(Kind.PUT, b"c", 4, 5, input=b"0")
+    mixed = done(OpKind.PUT, b"c", 4, 5, input=b"0")
     judgement = judge(History([*ONE_OF_EACH, mixed]))
-    assert judgement.verdict is Ruling.UNDECIDED
+    assert judgement.verdict is Verdict.UNDECIDED
     (undecided,) = judgement.undecided
     assert "get, increment, put" in undecided.text()
 
 
 def test_a_history_without_operations_is_undecided() -> None:
     judgement = judge(History())
-    assert judgement.verdict is Ruling.UNDECIDED
+    assert judgement.verdict is Verdict.UNDECIDED
     assert "no operation" in judgement.undecided[0].text()
 
 
 def test_without_time_nothing_is_fine() -> None:
-    judgement = judge(History(list(ONE_OF_EACH)), Limits(should_stop=lambda: True))
-    assert judgement.verdict is Ruling.UNDECIDED
-    assert set(verdicts(judgement).values()) == {Ruling.UNDECIDED}
+    judgement = judge(History(list(ONE_OF_EACH)), SearchLimits(should_stop=lambda: True))
+    assert judgement.verdict is Verdict.UNDECIDED
+    assert set(verdicts(judgement).values()) == {Verdict.UNDECIDED}
     assert judgement.undecided_objects == 5
 
 
@@ -117,13 +123,13 @@ def test_one_large_object_does_not_take_longer_than_there_is_time() -> None:
         asked[0] += 1
         return asked[0] > 2
 
-    reads = [done(Kind.MEMBERS, b"s", at, at, outputs=()) for at in range(10_000)]
-    scans = [done(Kind.SCAN, b"s", at, at, outputs=()) for at in range(10_000)]
+    reads = [done(OpKind.MEMBERS, b"s", at, at, outputs=()) for at in range(10_000)]
+    scans = [done(OpKind.SCAN, b"s", at, at, outputs=()) for at in range(10_000)]
     for operations in (reads, scans):
         asked[0] = 0
-        judgement = judge(History(operations), Limits(should_stop=is_over))
-        assert judgement.verdict is Ruling.UNDECIDED
-        assert "no time left" in judgement.undecided[0].why
+        judgement = judge(History(operations), SearchLimits(should_stop=is_over))
+        assert judgement.verdict is Verdict.UNDECIDED
+        assert "no time left" in judgement.undecided[0].reason
 
 
 def test_a_violation_stays_one_when_time_runs_out() -> None:
@@ -134,50 +140,50 @@ def test_a_violation_stays_one_when_time_runs_out() -> None:
         return asked[0] > 3
 
     bad = [
-        done(Kind.PUT, b"a", 0, 1, input=b"1"),
-        done(Kind.GET, b"a", 2, 3),
+        done(OpKind.PUT, b"a", 0, 1, input=b"1"),
+        done(OpKind.GET, b"a", 2, 3),
         *ONE_OF_EACH,
     ]
-    judgement = judge(History(bad), Limits(should_stop=is_over))
-    assert judgement.verdict is Ruling.VIOLATION
+    judgement = judge(History(bad), SearchLimits(should_stop=is_over))
+    assert judgement.verdict is Verdict.VIOLATION
     assert judgement.undecided_objects
     assert judgement.findings[0].key == b"a"
 
 
 def test_a_search_that_is_too_large_is_undecided() -> None:
     rows = [("a", "b"), ("b", "c"), ("c", "a")] * 6
-    asked = [done(Kind.PUT, b"k", 0, 1, input=b"a")]
+    asked = [done(OpKind.PUT, b"k", 0, 1, input=b"a")]
     for expected, value in rows:
         asked.append(
             done(
-                *(Kind.CAS, b"k", 0, 99),
+                *(OpKind.CAS, b"k", 0, 99),
                 expected=expected.encode(),
                 input=value.encode(),
                 applied=True,
             )
         )
-    asked.append(done(Kind.CAS, b"k", 0, 99, expected=b"a", input=b"c", applied=True))
-    judgement = judge(History(asked), Limits(positions_max=5))
-    assert judgement.verdict is Ruling.UNDECIDED
-    assert "positions" in judgement.undecided[0].why
+    asked.append(done(OpKind.CAS, b"k", 0, 99, expected=b"a", input=b"c", applied=True))
+    judgement = judge(History(asked), SearchLimits(positions_max=5))
+    assert judgement.verdict is Verdict.UNDECIDED
+    assert "positions" in judgement.undecided[0].reason
 
 
 def test_sessions_are_judged_where_there_are_receipts() -> None:
     operations = [
-        replace(each, partition=0, receipt=Receipt(revision))
+        replace(each, partition=0, receipt=RecordedReceipt(revision))
         for each, revision in zip(ONE_OF_EACH[:2], (5, 4), strict=True)
     ]
     judgement = judge(History(operations))
     assert verdicts(judgement) == {
-        Promise.REGISTERS: Ruling.FINE,
-        Promise.SESSIONS: Ruling.VIOLATION,
+        Guarantee.REGISTERS: Verdict.FINE,
+        Guarantee.SESSIONS: Verdict.VIOLATION,
     }
-    assert judgement.findings[0].promise == "read your writes"
+    assert judgement.findings[0].guarantee == "read your writes"
 
 
 def test_the_total_of_a_bank_is_given_or_what_most_reads_say() -> None:
     reads = [
-        done(Kind.BALANCES, b"b", at, at + 1, outputs=(b"4", b"%d" % other))
+        done(OpKind.BALANCES, b"b", at, at + 1, outputs=(b"4", b"%d" % other))
         for at, other in ((0, 5), (2, 6), (4, 6))
     ]
     judgement = judge(History(reads))
@@ -189,10 +195,10 @@ def test_the_total_of_a_bank_is_given_or_what_most_reads_say() -> None:
 
 
 def test_of_many_findings_one_of_each_key_comes_first() -> None:
-    operations = [done(Kind.APPEND, b"l", 0, 1, input=b"x"), done(Kind.GET, b"l", 2, 3)]
+    operations = [done(OpKind.APPEND, b"l", 0, 1, input=b"x"), done(OpKind.GET, b"l", 2, 3)]
     for at in range(10):
-        operations.append(done(Kind.BALANCES, b"a", at, at, outputs=(b"1",)))
-        operations.append(done(Kind.BALANCES, b"b", at, at, outputs=(b"1",)))
+        operations.append(done(OpKind.BALANCES, b"a", at, at, outputs=(b"1",)))
+        operations.append(done(OpKind.BALANCES, b"b", at, at, outputs=(b"1",)))
     judgement = judge(History(operations), bank_total=0)
     assert judgement.violations == 21
     assert [each.key for each in judgement.findings[:5]] == [b"l", b"a", b"b", b"a", b"b"]
@@ -200,7 +206,7 @@ def test_of_many_findings_one_of_each_key_comes_first() -> None:
 
 def test_what_nobody_can_judge_is_refused() -> None:
     with pytest.raises(ConfigurationError, match="not a decimal number"):
-        judge(History([done(Kind.INCREMENT, b"c", 0, 1, input=b"x")]))
+        judge(History([done(OpKind.INCREMENT, b"c", 0, 1, input=b"x")]))
 
 
 def test_of_many_bad_registers_the_smallest_are_explained() -> None:
@@ -208,9 +214,9 @@ def test_of_many_bad_registers_the_smallest_are_explained() -> None:
     for size in range(8, 2, -1):
         key = b"k%d" % size
         operations += [
-            done(Kind.PUT, key, 10 * at, 10 * at + 1, input=b"%d" % at) for at in range(size)
+            done(OpKind.PUT, key, 10 * at, 10 * at + 1, input=b"%d" % at) for at in range(size)
         ]
-        operations.append(done(Kind.GET, key, 990, 999))
+        operations.append(done(OpKind.GET, key, 990, 999))
     judgement = judge(History(operations))
     assert judgement.violations == 6
     explained = [each.key for each in judgement.findings if each.operations]
@@ -223,14 +229,16 @@ def test_planted_violations_of_registers_are_found_and_shown(plant: str) -> None
         random = Random(seed)
         shape = Shape(keys=random.choice([1, 5, 20]), clients=random.choice([5, 20]))
         judgement = judge(bad_history(random, shape, PLANTS[plant]))
-        assert judgement.verdict is Ruling.VIOLATION
+        assert judgement.verdict is Verdict.VIOLATION
         assert judgement.counterexample is not None
         assert len(judgement.counterexample.operations) <= 8
 
 
 def test_deletes_and_cas_beside_it_do_not_make_a_counterexample_larger() -> None:
     shape = Shape(
-        operations=400, clients=3, kinds=(Kind.GET, Kind.PUT, Kind.DELETE, Kind.CAS, Kind.CAS)
+        operations=400,
+        clients=3,
+        kinds=(OpKind.GET, OpKind.PUT, OpKind.DELETE, OpKind.CAS, OpKind.CAS),
     )
     for seed in range(10):
         history = bad_history(Random(seed), shape, PLANTS["resurrected delete"])
@@ -250,7 +258,7 @@ def test_planted_violations_of_other_objects_are_found(kind: str, plant: str) ->
         history = make(random, ObjectShape(operations=600, keys=random.choice([1, 5])))
         plants[plant](random, history)
         judgement = judge(history)
-        assert verdicts(judgement) == {Promise(kind): Ruling.VIOLATION}
+        assert verdicts(judgement) == {Guarantee(kind): Verdict.VIOLATION}
 
 
 @pytest.mark.parametrize("kind", OBJECTS)
@@ -265,14 +273,14 @@ def test_what_other_objects_did_is_not_accused(kind: str) -> None:
             unknown=random.choice([0.0, 0.15]),
         )
         judgement = judge(make(random, shape))
-        assert judgement.verdict is Ruling.FINE, judgement.findings[0].text()
+        assert judgement.verdict is Verdict.FINE, judgement.findings[0].text()
 
 
 def test_a_large_history_is_judged_with_progress() -> None:
     told: list[tuple[int, int]] = []
     history = good_history(Random(1), Shape(operations=20_000, keys=200, clients=32))
     judgement = judge(history, progress=lambda operations, keys: told.append((operations, keys)))
-    assert judgement.verdict is Ruling.FINE
+    assert judgement.verdict is Verdict.FINE
     assert told[0] == (0, 0)
     assert told[-1][1] == 199
     assert told == sorted(told)

@@ -11,22 +11,22 @@ from hypothesis import strategies as st
 
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import judge
-from kvstore.proof.judge.judgement import Ruling
-from kvstore.proof.judge.operation import Ending, Kind, Operation, Receipt
+from kvstore.proof.judge.judgement import Verdict
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
 from kvstore.proof.judge.registers.counterexample import find_counterexample
 from kvstore.proof.judge.registers.decide import (
-    Limits,
-    decide,
+    SearchLimits,
+    check_linearizable,
     is_decided_by_zones,
     is_refuted_by_zones,
 )
 from kvstore.proof.judge.registers.register import make_steps
-from kvstore.proof.judge.registers.search import Search, Verdict
+from kvstore.proof.judge.registers.search import LinearizationSearch, RegisterVerdict
 from tests.judge.brute_force import is_linearizable, is_valid_order
 from tests.judge.histories import PLANTS, Shape, bad_history, good_history
 
 KEY = b"k"
-NO_LIMIT = Limits(positions_max=1 << 40)
+NO_LIMIT = SearchLimits(positions_max=1 << 40)
 
 
 def operations(*rows: str) -> list[Operation]:
@@ -35,7 +35,7 @@ def operations(*rows: str) -> list[Operation]:
     for client, row in enumerate(rows):
         times, op, *words = row.split()
         invoked, returned = times.split("-")
-        kind = Kind(op)
+        kind = OpKind(op)
         ok = returned != "?"
         values = [None if word == "-" else word.encode() for word in words]
         operation = Operation(
@@ -43,17 +43,17 @@ def operations(*rows: str) -> list[Operation]:
             kind,
             KEY,
             int(invoked),
-            Ending.OK if ok else Ending.UNKNOWN,
+            OpOutcome.OK if ok else OpOutcome.UNKNOWN,
             int(returned) if ok else None,
-            input=values[-1] if kind is Kind.PUT else b"" if kind is Kind.CAS else None,
-            applied=False if ok and kind is Kind.CAS else None,
+            input=values[-1] if kind is OpKind.PUT else b"" if kind is OpKind.CAS else None,
+            applied=False if ok and kind is OpKind.CAS else None,
         )
-        if kind is Kind.GET and ok:
+        if kind is OpKind.GET and ok:
             operation.output = values[0]
-        elif kind is Kind.CAS:
+        elif kind is OpKind.CAS:
             operation.expected, operation.input = values[:2]
             operation.applied = words[2:] != ["no"] if ok else None
-        elif kind is Kind.DELETE and words:
+        elif kind is OpKind.DELETE and words:
             operation.applied = words == ["found"]
         found.append(operation)
     return found
@@ -107,21 +107,23 @@ BAD = {
 def test_what_can_be_ordered_is_linearizable(name: str) -> None:
     asked = operations(*GOOD[name])
     assert is_linearizable(asked)
-    assert decide(asked, NO_LIMIT).verdict is Verdict.LINEARIZABLE
-    assert Search(make_steps(asked)).run(1 << 40).verdict is Verdict.LINEARIZABLE
+    assert check_linearizable(asked, NO_LIMIT).verdict is RegisterVerdict.LINEARIZABLE
+    assert (
+        LinearizationSearch(make_steps(asked)).run(1 << 40).verdict is RegisterVerdict.LINEARIZABLE
+    )
 
 
 @pytest.mark.parametrize("name", BAD)
 def test_what_cannot_be_ordered_is_a_violation(name: str) -> None:
     asked = operations(*BAD[name])
     assert not is_linearizable(asked)
-    assert decide(asked, NO_LIMIT).verdict is Verdict.VIOLATION
-    assert Search(make_steps(asked)).run(1 << 40).verdict is Verdict.VIOLATION
+    assert check_linearizable(asked, NO_LIMIT).verdict is RegisterVerdict.VIOLATION
+    assert LinearizationSearch(make_steps(asked)).run(1 << 40).verdict is RegisterVerdict.VIOLATION
 
 
 @st.composite
 def small_histories(
-    draw: st.DrawFn, *, kinds: tuple[Kind, ...] = tuple(Kind)[:4]
+    draw: st.DrawFn, *, kinds: tuple[OpKind, ...] = tuple(OpKind)[:4]
 ) -> list[Operation]:
     """Up to six operations on one key, with few values and moments: good ones and bad ones."""
     values = st.sampled_from([None, b"a", b"b", b"c"])
@@ -129,13 +131,15 @@ def small_histories(
     for client in range(draw(st.integers(0, 6))):
         kind = draw(st.sampled_from(kinds))
         invoked_ns = draw(st.integers(0, 12))
-        ending = draw(st.sampled_from([Ending.OK] * 5 + [Ending.UNKNOWN] * 2 + [Ending.FAIL]))
-        returned_ns = None if ending is Ending.UNKNOWN else invoked_ns + draw(st.integers(0, 6))
-        ok = ending is Ending.OK
+        ending = draw(
+            st.sampled_from([OpOutcome.OK] * 5 + [OpOutcome.UNKNOWN] * 2 + [OpOutcome.FAIL])
+        )
+        returned_ns = None if ending is OpOutcome.UNKNOWN else invoked_ns + draw(st.integers(0, 6))
+        ok = ending is OpOutcome.OK
         applied: bool | None = None
-        if ok and kind is Kind.CAS:
+        if ok and kind is OpKind.CAS:
             applied = draw(st.booleans())
-        elif ok and kind is Kind.DELETE:
+        elif ok and kind is OpKind.DELETE:
             applied = draw(st.sampled_from([None, True, False]))
         found.append(
             Operation(
@@ -146,12 +150,12 @@ def small_histories(
                 ending,
                 returned_ns,
                 input=draw(values.filter(lambda v: v is not None))
-                if kind is Kind.PUT
+                if kind is OpKind.PUT
                 else draw(values)
-                if kind is Kind.CAS
+                if kind is OpKind.CAS
                 else None,
-                expected=draw(values) if kind is Kind.CAS else None,
-                output=draw(values) if ok and kind is Kind.GET else None,
+                expected=draw(values) if kind is OpKind.CAS else None,
+                output=draw(values) if ok and kind is OpKind.GET else None,
                 applied=applied,
             )
         )
@@ -161,30 +165,30 @@ def small_histories(
 @settings(max_examples=100)
 @given(small_histories())
 def test_the_verdict_is_that_of_trying_all_orders(asked: list[Operation]) -> None:
-    expected = Verdict.LINEARIZABLE if is_linearizable(asked) else Verdict.VIOLATION
-    assert decide(asked, NO_LIMIT).verdict is expected
+    expected = RegisterVerdict.LINEARIZABLE if is_linearizable(asked) else RegisterVerdict.VIOLATION
+    assert check_linearizable(asked, NO_LIMIT).verdict is expected
 
 
 @settings(max_examples=100)
-@given(small_histories(kinds=(Kind.GET, Kind.PUT)))
+@given(small_histories(kinds=(OpKind.GET, OpKind.PUT)))
 def test_of_reads_and_writes_too(asked: list[Operation]) -> None:
-    expected = Verdict.LINEARIZABLE if is_linearizable(asked) else Verdict.VIOLATION
-    assert decide(asked, NO_LIMIT).verdict is expected
-    assert Search(make_steps(asked)).run(1 << 40).verdict is expected
+    expected = RegisterVerdict.LINEARIZABLE if is_linearizable(asked) else RegisterVerdict.VIOLATION
+    assert check_linearizable(asked, NO_LIMIT).verdict is expected
+    assert LinearizationSearch(make_steps(asked)).run(1 << 40).verdict is expected
 
 
 @settings(max_examples=100)
 @given(small_histories())
 def test_the_search_alone_says_the_same(asked: list[Operation]) -> None:
-    found = Search(make_steps(asked)).run(1 << 40).verdict
-    assert (found is Verdict.LINEARIZABLE) == is_linearizable(asked)
+    found = LinearizationSearch(make_steps(asked)).run(1 << 40).verdict
+    assert (found is RegisterVerdict.LINEARIZABLE) == is_linearizable(asked)
 
 
 @settings(max_examples=100)
 @given(small_histories())
 def test_the_order_that_was_found_is_valid_and_whole(asked: list[Operation]) -> None:
     if is_linearizable(asked):
-        order = Search(make_steps(asked)).run(NO_LIMIT.positions_max).order
+        order = LinearizationSearch(make_steps(asked)).run(NO_LIMIT.positions_max).order
         assert is_valid_order(order)
         certain = [each for each in asked if each.is_ok]
         assert [each for each in certain if not any(each is one for one in order)] == []
@@ -194,7 +198,9 @@ def known_at(operation: Operation, at_ns: int) -> Operation:
     """`operation` as far as its client knew it at that time."""
     if operation.returned_ns is None or operation.returned_ns <= at_ns:
         return operation
-    return replace(operation, outcome=Ending.UNKNOWN, returned_ns=None, output=None, applied=None)
+    return replace(
+        operation, outcome=OpOutcome.UNKNOWN, returned_ns=None, output=None, applied=None
+    )
 
 
 @settings(max_examples=100)
@@ -239,7 +245,7 @@ def test_planted_violations_are_found(plant: str, seed: int) -> None:
     random = Random(seed)
     shape = Shape(keys=random.choice([1, 5, 20]), clients=random.choice([5, 20]))
     history = bad_history(random, shape, PLANTS[plant])
-    assert judge(history).verdict is Ruling.VIOLATION
+    assert judge(history).verdict is Verdict.VIOLATION
 
 
 @pytest.mark.parametrize("unique_values", [True, False])
@@ -252,52 +258,52 @@ def test_what_an_atomic_register_did_is_not_accused(seed: int, unique_values: bo
         unique_values=unique_values,
         unknown=random.choice([0.0, 0.02, 0.1]),
     )
-    assert judge(good_history(random, shape)).verdict is Ruling.FINE
+    assert judge(good_history(random, shape)).verdict is Verdict.FINE
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_proof_and_search_agree_where_there_is_a_proof(seed: int) -> None:
     random = Random(seed)
-    shape = Shape(operations=300, clients=8, kinds=(Kind.GET, Kind.PUT))
+    shape = Shape(operations=300, clients=8, kinds=(OpKind.GET, OpKind.PUT))
     plant = random.choice([plant for name, plant in PLANTS.items() if "delete" not in name])
     for history in (good_history(random, shape), bad_history(random, shape, plant)):
         steps = make_steps(history.operations)
         assert is_decided_by_zones(steps)
-        found = Search(steps).run(1 << 40).verdict
-        assert is_refuted_by_zones(steps) == (found is Verdict.VIOLATION)
+        found = LinearizationSearch(steps).run(1 << 40).verdict
+        assert is_refuted_by_zones(steps) == (found is RegisterVerdict.VIOLATION)
 
 
 def test_a_thousand_writes_without_an_answer_do_not_blow_up_the_search() -> None:
-    shape = Shape(unknown=0.5, kinds=(Kind.GET, Kind.PUT, Kind.PUT, Kind.DELETE))
-    judgement = judge(good_history(Random(3), shape), Limits(positions_max=20_000))
-    assert judgement.verdict is Ruling.FINE
+    shape = Shape(unknown=0.5, kinds=(OpKind.GET, OpKind.PUT, OpKind.PUT, OpKind.DELETE))
+    judgement = judge(good_history(Random(3), shape), SearchLimits(positions_max=20_000))
+    assert judgement.verdict is Verdict.FINE
 
 
 def test_the_limit_says_undecided() -> None:
     asked = operations(
         "0-1 put a", *["0-99 cas a b", "0-99 cas b c", "0-99 cas c a"] * 6, "0-99 cas a c"
     )
-    few = judge(History(asked), Limits(positions_max=5))
-    assert few.verdict is Ruling.UNDECIDED
+    few = judge(History(asked), SearchLimits(positions_max=5))
+    assert few.verdict is Verdict.UNDECIDED
     assert "the search gave up after" in few.undecided[0].text()
-    assert judge(History(asked)).verdict is not Ruling.UNDECIDED
+    assert judge(History(asked)).verdict is not Verdict.UNDECIDED
 
 
 def test_a_caller_with_a_clock_may_end_it() -> None:
-    judgement = judge(History(operations("0-1 put a")), Limits(should_stop=lambda: True))
-    assert judgement.verdict is Ruling.UNDECIDED
+    judgement = judge(History(operations("0-1 put a")), SearchLimits(should_stop=lambda: True))
+    assert judgement.verdict is Verdict.UNDECIDED
 
 
 def test_reads_that_asked_for_less_are_not_judged() -> None:
     asked = operations(*BAD["a stale read"])
-    asked[-1].receipt = Receipt(1, level="stale")
-    assert judge(History(asked)).verdict is Ruling.FINE
-    asked[-1].receipt = Receipt(1, level="linearizable")
-    assert judge(History(asked)).verdict is Ruling.VIOLATION
+    asked[-1].receipt = RecordedReceipt(1, level="stale")
+    assert judge(History(asked)).verdict is Verdict.FINE
+    asked[-1].receipt = RecordedReceipt(1, level="linearizable")
+    assert judge(History(asked)).verdict is Verdict.VIOLATION
 
 
 def test_keys_are_judged_alone() -> None:
     asked = operations("0-1 put a", "2-3 get a")
     other = [replace(each, key=b"other") for each in asked]
-    assert judge(History(asked + other)).verdict is Ruling.FINE
+    assert judge(History(asked + other)).verdict is Verdict.FINE
     assert [finding.key for finding in judge(History(asked + other[1:])).findings] == [b"other"]

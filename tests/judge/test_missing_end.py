@@ -10,10 +10,10 @@ from random import Random
 import pytest
 
 from kvstore.errors import ConfigurationError
-from kvstore.proof.judge.history import History, before, horizon_ns
+from kvstore.proof.judge.history import History, as_of_horizon, horizon_ns
 from kvstore.proof.judge.judge import judge
-from kvstore.proof.judge.judgement import Ruling
-from kvstore.proof.judge.operation import Ending, Kind, Operation, Receipt
+from kvstore.proof.judge.judgement import Verdict
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
 from tests.judge.histories import PLANTS, Shape, bad_history, good_history
 from tests.judge.objects import OBJECTS, ObjectShape
 
@@ -36,16 +36,16 @@ def file_of(path: Path, history: History, cut: int = 0) -> Path:
 
 
 def get(client: int, begin: int, end: int, found: bytes | None, key: bytes = b"k") -> Operation:
-    return Operation(client, Kind.GET, key, begin, Ending.OK, end, output=found)
+    return Operation(client, OpKind.GET, key, begin, OpOutcome.OK, end, output=found)
 
 
 def put(client: int, begin: int, end: int | None, value: bytes, key: bytes = b"k") -> Operation:
-    ending = Ending.UNKNOWN if end is None else Ending.OK
-    return Operation(client, Kind.PUT, key, begin, ending, end, input=value)
+    ending = OpOutcome.UNKNOWN if end is None else OpOutcome.OK
+    return Operation(client, OpKind.PUT, key, begin, ending, end, input=value)
 
 
 def missing_its_end(*operations: Operation) -> History:
-    return History(list(operations), missing_end="it is")
+    return History(list(operations), truncation_reason="it is")
 
 
 # Reading
@@ -57,7 +57,7 @@ def test_a_last_line_that_is_torn_anywhere_is_left_out_and_said(tmp_path: Path) 
     for cut in range(2, len(list(history.lines())[1].encode()) + 1):
         found = History.read(file_of(path, history, cut))
         assert found.operations == history.operations[:1]
-        assert found.missing_end == "its last line, 2, is torn, and was left out"
+        assert found.truncation_reason == "its last line, 2, is torn, and was left out"
 
 
 @pytest.mark.parametrize("cut", [0, 1])
@@ -90,7 +90,7 @@ def test_a_last_line_that_is_json_and_no_operation_is_an_error(tmp_path: Path) -
 def test_what_is_whole_is_judged_and_the_rest_noted(tmp_path: Path) -> None:
     history = History([put(1, 0, 1, b"a"), get(2, 2, 3, b"a"), get(1, 4, 5, b"a")])
     judgement = judge(History.read(file_of(tmp_path / "h", history, 9)))
-    assert (judgement.verdict, judgement.operations) == (Ruling.FINE, 2)
+    assert (judgement.verdict, judgement.operations) == (Verdict.FINE, 2)
     assert judgement.notes == (
         "the end of the history is missing: its last line, 3, is torn, and was left out",
     )
@@ -98,11 +98,11 @@ def test_what_is_whole_is_judged_and_the_rest_noted(tmp_path: Path) -> None:
 
 def test_a_read_of_what_a_lost_line_may_have_written_is_undecided() -> None:
     judgement = judge(missing_its_end(put(1, 0, 1, b"a"), get(2, 2, 3, b"b")))
-    assert judgement.verdict is Ruling.UNDECIDED
+    assert judgement.verdict is Verdict.UNDECIDED
     (undecided,) = judgement.undecided
     assert undecided.key == b"k"
-    assert "conflict, but operations missing from the end of the history" in undecided.why
-    assert judge(History([put(1, 0, 1, b"a"), get(2, 2, 3, b"b")])).verdict is Ruling.VIOLATION
+    assert "conflict, but operations missing from the end of the history" in undecided.reason
+    assert judge(History([put(1, 0, 1, b"a"), get(2, 2, 3, b"b")])).verdict is Verdict.VIOLATION
 
 
 def test_what_was_wrong_before_anything_can_be_missing_is_a_violation() -> None:
@@ -115,7 +115,7 @@ def test_what_was_wrong_before_anything_can_be_missing_is_a_violation() -> None:
             get(2, 10, 11, b"a"),
         )
     )
-    assert judgement.verdict is Ruling.VIOLATION
+    assert judgement.verdict is Verdict.VIOLATION
     assert len(judgement.notes) == 1
 
 
@@ -126,31 +126,31 @@ def test_a_client_of_which_nothing_is_known_may_have_done_anything() -> None:
         get(1, 10, 11, b"a"),
         get(2, 10, 11, b"a"),
     ]
-    assert judge(missing_its_end(*operations), clients=2).verdict is Ruling.VIOLATION
-    assert judge(missing_its_end(*operations), clients=3).verdict is Ruling.UNDECIDED
+    assert judge(missing_its_end(*operations), clients=2).verdict is Verdict.VIOLATION
+    assert judge(missing_its_end(*operations), clients=3).verdict is Verdict.UNDECIDED
 
 
 def test_what_a_session_saw_needs_nothing_that_is_missing() -> None:
     first, second = put(1, 0, 1, b"a"), get(1, 2, 3, None)
     first.partition = second.partition = 0
-    first.receipt, second.receipt = Receipt(5), Receipt(4, level="session")
-    assert judge(missing_its_end(first, second)).verdict is Ruling.VIOLATION
+    first.receipt, second.receipt = RecordedReceipt(5), RecordedReceipt(4, level="session")
+    assert judge(missing_its_end(first, second)).verdict is Verdict.VIOLATION
 
 
 @pytest.mark.parametrize(
     ("kind", "wrong"),
     [
-        (Kind.INCREMENT, Operation(2, Kind.GET, b"k", 2, Ending.OK, 3, output=b"5")),
-        (Kind.APPEND, Operation(2, Kind.GET, b"k", 2, Ending.OK, 3, output=b"1;2")),
-        (Kind.ADD, Operation(2, Kind.MEMBERS, b"k", 2, Ending.OK, 3, outputs=(b"1", b"2"))),
+        (OpKind.INCREMENT, Operation(2, OpKind.GET, b"k", 2, OpOutcome.OK, 3, output=b"5")),
+        (OpKind.APPEND, Operation(2, OpKind.GET, b"k", 2, OpOutcome.OK, 3, output=b"1;2")),
+        (OpKind.ADD, Operation(2, OpKind.MEMBERS, b"k", 2, OpOutcome.OK, 3, outputs=(b"1", b"2"))),
     ],
 )
-def test_counters_lists_and_sets_are_judged_as_carefully(kind: Kind, wrong: Operation) -> None:
-    write = Operation(1, kind, b"k", 0, Ending.OK, 1, input=b"1")
-    assert judge(History([write, wrong])).verdict is Ruling.VIOLATION
-    assert judge(missing_its_end(write, wrong)).verdict is Ruling.UNDECIDED
+def test_counters_lists_and_sets_are_judged_as_carefully(kind: OpKind, wrong: Operation) -> None:
+    write = Operation(1, kind, b"k", 0, OpOutcome.OK, 1, input=b"1")
+    assert judge(History([write, wrong])).verdict is Verdict.VIOLATION
+    assert judge(missing_its_end(write, wrong)).verdict is Verdict.UNDECIDED
     later = [get(client, 10, 11, b"", key=b"other") for client in (1, 2)]
-    assert judge(missing_its_end(write, wrong, *later)).verdict is Ruling.VIOLATION
+    assert judge(missing_its_end(write, wrong, *later)).verdict is Verdict.VIOLATION
 
 
 def test_the_horizon_is_where_the_first_client_was_heard_of_last() -> None:
@@ -178,10 +178,10 @@ def test_where_a_client_is_not_one_after_another_nothing_is_certain(
 def test_before_the_horizon_answers_count_and_later_ones_are_open() -> None:
     kept = put(1, 0, 5, b"a")
     unknown = put(3, 4, None, b"c")
-    refused = Operation(4, Kind.PUT, b"k", 1, Ending.FAIL, 12, input=b"d")
+    refused = Operation(4, OpKind.PUT, b"k", 1, OpOutcome.FAIL, 12, input=b"d")
     operations = [kept, put(2, 3, 17, b"b"), unknown, get(5, 2, 11, b"a"), refused]
-    assert before(10, operations) == [kept, put(2, 3, None, b"b"), unknown]
-    assert before(3, operations) == [put(1, 0, None, b"a")]
+    assert as_of_horizon(10, operations) == [kept, put(2, 3, None, b"b"), unknown]
+    assert as_of_horizon(3, operations) == [put(1, 0, None, b"a")]
 
 
 def good_registers(random: Random) -> History:
@@ -206,19 +206,19 @@ def test_no_cut_makes_a_good_history_a_violation_though_it_would_look_like_one(k
         clients = len({each.client for each in history.operations})
         for end in range(len(history.operations)):
             cut = history.operations[:end]
-            careless += judge(History(cut)).verdict is Ruling.VIOLATION
-            careful = judge(History(cut, missing_end="it is"), clients=clients)
-            assert careful.verdict is not Ruling.VIOLATION
+            careless += judge(History(cut)).verdict is Verdict.VIOLATION
+            careful = judge(History(cut, truncation_reason="it is"), clients=clients)
+            assert careful.verdict is not Verdict.VIOLATION
     assert careless > 0
 
 
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_violation_is_found_again_once_every_client_was_heard_of_after_it(name: str) -> None:
     history = written(bad_history(Random(7), Shape(operations=80), PLANTS[name]))
-    assert judge(history).verdict is Ruling.VIOLATION
+    assert judge(history).verdict is Verdict.VIOLATION
     last_ns = max(each.returned_ns or each.invoked_ns for each in history.operations)
     for client in sorted({each.client for each in history.operations}):
         begin_ns = last_ns + 1 + client
         history.add(put(client, begin_ns, begin_ns + 1, b"later", key=b"another"))
-    history.missing_end = "it is"
-    assert judge(history).verdict is Ruling.VIOLATION
+    history.truncation_reason = "it is"
+    assert judge(history).verdict is Verdict.VIOLATION

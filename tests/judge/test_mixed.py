@@ -10,13 +10,20 @@ import pytest
 
 from kvstore.codec.change import Fence
 from kvstore.errors import ConfigurationError
-from kvstore.proof.judge.call import Access, Action, Call, Feature, Refusal, Scope
+from kvstore.proof.judge.call import (
+    Action,
+    AtomicScope,
+    Feature,
+    KeyAccess,
+    MixedCall,
+    RefusalReason,
+)
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import judge
-from kvstore.proof.judge.judgement import Ruling
-from kvstore.proof.judge.mixed.meetings import meetings
-from kvstore.proof.judge.operation import Ending, Kind, Operation
-from kvstore.proof.judge.stream import Change, ChangeKind, Stream
+from kvstore.proof.judge.judgement import Verdict
+from kvstore.proof.judge.mixed.meetings import count_feature_pairs
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
+from kvstore.proof.judge.stream import ChangeKind, RecordedChange, RecordedStream
 
 A, B, FAR = b"a", b"b", b"far"
 PARTITIONS = {A: 0, B: 0, FAR: 1}
@@ -24,12 +31,12 @@ SECOND = 1_000_000_000
 END = 1000
 
 
-def put(key: bytes, value: bytes, **more: Any) -> Access:
-    return Access(Action.PUT, key, value, **more)
+def put(key: bytes, value: bytes, **more: Any) -> KeyAccess:
+    return KeyAccess(Action.PUT, key, value, **more)
 
 
-def get(key: bytes, value: bytes | None) -> Access:
-    return Access(Action.GET, key, value)
+def get(key: bytes, value: bytes | None) -> KeyAccess:
+    return KeyAccess(Action.GET, key, value)
 
 
 class Story:
@@ -37,25 +44,25 @@ class Story:
 
     def __init__(self) -> None:
         self.operations: list[Operation] = []
-        self.changes: list[Change] = []
+        self.changes: list[RecordedChange] = []
         self.revisions: Counter[int] = Counter()
 
     def call(
         self,
         start: int,
         end: int | None,
-        *accesses: Access,
+        *accesses: KeyAccess,
         client: int = 1,
         fails: bool = False,
         **fields: Any,
     ) -> None:
         """Without an `end`, the outcome is unknown."""
-        outcome = Ending.UNKNOWN if end is None else Ending.FAIL if fails else Ending.OK
+        outcome = OpOutcome.UNKNOWN if end is None else OpOutcome.FAIL if fails else OpOutcome.OK
         is_spread = len({PARTITIONS[each.key] for each in accesses}) > 1
-        call = Call(accesses=list(accesses), is_spread=is_spread, **fields)
+        call = MixedCall(accesses=list(accesses), is_spread=is_spread, **fields)
         end_ns = None if end is None else end * SECOND
         self.operations.append(
-            Operation(client, Kind.MIXED, b"", start * SECOND, outcome, end_ns, call=call)
+            Operation(client, OpKind.MIXED, b"", start * SECOND, outcome, end_ns, call=call)
         )
 
     def change(
@@ -66,7 +73,9 @@ class Story:
         partition = PARTITIONS[key]
         self.revisions[partition] += 1
         revision = self.revisions[partition]
-        self.changes.append(Change(partition, revision, kind, key, value, transaction=transaction))
+        self.changes.append(
+            RecordedChange(partition, revision, kind, key, value, transaction=transaction)
+        )
 
     def write(self, start: int, end: int, key: bytes, value: bytes, **fields: Any) -> None:
         """A put and its change."""
@@ -75,7 +84,7 @@ class Story:
 
     def history(self) -> History:
         """With its reference, and read back from the lines of a file."""
-        stream = Stream({0: 0, 1: 0}, dict(self.revisions), tuple(self.changes))
+        stream = RecordedStream({0: 0, 1: 0}, dict(self.revisions), tuple(self.changes))
         self.call(END, END + 1, stream=stream, is_reference=True)
         return History.parse(History(self.operations).lines(), "story")
 
@@ -97,16 +106,16 @@ def story() -> Story:
 
 
 def test_all_kinds_of_writes_on_one_key_are_explained(story: Story) -> None:
-    story.call(2, 3, Access(Action.INCREMENT, A, b"5", result=6))
+    story.call(2, 3, KeyAccess(Action.INCREMENT, A, b"5", result=6))
     story.change(A, b"6")
-    story.call(4, None, Access(Action.APPEND, A, b"+7"))
+    story.call(4, None, KeyAccess(Action.APPEND, A, b"+7"))
     story.change(A, b"6+7")
-    story.call(5, 6, Access(Action.INCREMENT, A, b"8"), refusal=Refusal.NOT_A_NUMBER)
-    story.call(7, 8, Access(Action.TOUCH, A, ttl_s=1.0, result=1))
+    story.call(5, 6, KeyAccess(Action.INCREMENT, A, b"8"), refusal=RefusalReason.NOT_A_NUMBER)
+    story.call(7, 8, KeyAccess(Action.TOUCH, A, ttl_s=1.0, result=1))
     story.change(A, b"6+7")
     story.change(A, None, expires=True)
-    story.call(10, 11, Access(Action.DELETE, A, result=0))
-    story.call(10, 11, put(A, b"09", if_value=b"6+7"), refusal=Refusal.CONDITION)
+    story.call(10, 11, KeyAccess(Action.DELETE, A, result=0))
+    story.call(10, 11, put(A, b"09", if_value=b"6+7"), refusal=RefusalReason.CONDITION)
     story.call(12, None, put(A, b"010"))
     assert story.finding() == ""
 
@@ -127,7 +136,7 @@ def test_a_failed_call_changes_nothing(story: Story) -> None:
 
 
 def test_a_call_takes_effect_once(story: Story) -> None:
-    story.call(2, 3, Access(Action.INCREMENT, A, b"5"))
+    story.call(2, 3, KeyAccess(Action.INCREMENT, A, b"5"))
     story.change(A, b"6")
     story.change(A, b"11")
     assert "took effect twice" in story.finding()
@@ -138,24 +147,24 @@ def test_a_call_takes_effect_once(story: Story) -> None:
     [
         put(A, b"02", if_revision=0),
         put(A, b"02", revision=7),
-        Access(Action.INCREMENT, A, b"1", result=3),
+        KeyAccess(Action.INCREMENT, A, b"1", result=3),
     ],
 )
-def test_conditions_and_results_must_fit_the_state_before(story: Story, access: Access) -> None:
+def test_conditions_and_results_must_fit_the_state_before(story: Story, access: KeyAccess) -> None:
     story.call(2, 3, access)
     story.change(A, b"02" if access.action is Action.PUT else b"2")
     assert "do not explain" in story.finding()
 
 
 def test_a_refusal_needs_a_reason(story: Story) -> None:
-    story.call(2, 3, put(A, b"02", if_value=b"01"), refusal=Refusal.CONDITION)
+    story.call(2, 3, put(A, b"02", if_value=b"01"), refusal=RefusalReason.CONDITION)
     assert 'no state of "a"' in story.finding()
 
 
 @pytest.mark.parametrize(("changes", "found"), [(1, "no change of its own"), (2, ""), (3, "left")])
 def test_each_delete_has_one_change(story: Story, changes: int, found: str) -> None:
     for _ in range(2):
-        story.call(2, 9, Access(Action.DELETE, A, result=1))
+        story.call(2, 9, KeyAccess(Action.DELETE, A, result=1))
     for number in range(changes):
         story.change(A, None)
         story.write(2, 9, A, b"0%d" % (2 + number))
@@ -193,9 +202,11 @@ def test_write_skew_is_found(story: Story) -> None:
     assert "in a cycle" in story.finding()
 
 
-@pytest.mark.parametrize(("scope", "is_fine"), [(Scope.KEY, True), (Scope.PARTITION, False)])
+@pytest.mark.parametrize(
+    ("scope", "is_fine"), [(AtomicScope.KEY, True), (AtomicScope.PARTITION, False)]
+)
 def test_a_consistent_scan_shows_no_effect_before_its_cause(
-    story: Story, scope: Scope, is_fine: bool
+    story: Story, scope: AtomicScope, is_fine: bool
 ) -> None:
     story.call(3, 4, put(A, b"02"), put(FAR, b"03"))
     story.write(5, 6, B, b"04")
@@ -205,9 +216,11 @@ def test_a_consistent_scan_shows_no_effect_before_its_cause(
     assert (story.finding() == "") == is_fine
 
 
-@pytest.mark.parametrize(("scope", "is_fine"), [(Scope.PARTITION, True), (Scope.CALL, False)])
+@pytest.mark.parametrize(
+    ("scope", "is_fine"), [(AtomicScope.PARTITION, True), (AtomicScope.CALL, False)]
+)
 def test_only_a_read_of_one_moment_must_see_whole_transactions(
-    story: Story, scope: Scope, is_fine: bool
+    story: Story, scope: AtomicScope, is_fine: bool
 ) -> None:
     story.call(3, 4, put(A, b"02"), put(FAR, b"03"))
     story.change(A, b"02", "t")
@@ -299,8 +312,8 @@ def test_a_watch_delivers_each_change_once_and_in_order(
 ) -> None:
     story.write(3, 4, A, b"02")
     story.write(5, 6, A, b"03")
-    stream = Stream({0: after}, {0: 3}, tuple(story.changes[each] for each in given))
-    story.call(2, 7, Access(Action.WATCH, A), stream=stream)
+    stream = RecordedStream({0: after}, {0: 3}, tuple(story.changes[each] for each in given))
+    story.call(2, 7, KeyAccess(Action.WATCH, A), stream=stream)
     finding = story.finding()
     assert found in finding
     assert bool(finding) == bool(found)
@@ -309,7 +322,7 @@ def test_a_watch_delivers_each_change_once_and_in_order(
 def test_a_watch_gives_the_right_previous_record(story: Story) -> None:
     story.write(3, 4, A, b"02")
     wrong = replace(story.changes[1], previous=(1, b"00"))
-    story.call(2, 7, Access(Action.WATCH, A), stream=Stream({0: 1}, {0: 2}, (wrong,)))
+    story.call(2, 7, KeyAccess(Action.WATCH, A), stream=RecordedStream({0: 1}, {0: 2}, (wrong,)))
     assert "wrong previous record" in story.finding()
 
 
@@ -325,7 +338,7 @@ def test_a_call_with_a_limit_must_succeed_in_time(
 
 def test_calls_behind_the_reference_are_undecided(story: Story) -> None:
     story.call(END + 2, END + 3, put(A, b"02"))
-    assert judge(story.history()).verdict is Ruling.UNDECIDED
+    assert judge(story.history()).verdict is Verdict.UNDECIDED
 
 
 def test_features_meet_on_one_key_while_both_are_under_way() -> None:
@@ -334,7 +347,11 @@ def test_features_meet_on_one_key_while_both_are_under_way() -> None:
     story.call(1, 4, get(A, None), features=(Feature.SCAN,))
     story.call(1, 4, get(B, None), features=(Feature.BACKUP,))
     story.call(3, 5, put(A, b"01"), features=(Feature.PUT, Feature.TTL))
-    assert meetings(story.operations) == {"get + scan": 1, "put + scan": 1, "scan + ttl": 1}
+    assert count_feature_pairs(story.operations) == {
+        "get + scan": 1,
+        "put + scan": 1,
+        "scan + ttl": 1,
+    }
 
 
 def test_a_call_with_an_unknown_field_is_refused(story: Story) -> None:

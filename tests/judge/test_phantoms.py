@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.proof.judge.call import Access
+from kvstore.proof.judge.call import KeyAccess
 from tests.judge.test_mixed import FAR, A, Story, get, put
 
 
-def scan(*values: bytes | None) -> list[Access]:
+def scan(*values: bytes | None) -> list[KeyAccess]:
     return [get(key, value) for key, value in zip((A, FAR), values, strict=True)]
 
 

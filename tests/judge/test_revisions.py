@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.proof.judge.operation import Ending, Kind, Operation, Receipt
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
 from kvstore.proof.judge.receipts import judge_revisions
 
 
@@ -14,7 +14,7 @@ def register(*rows: str) -> list[Operation]:
     for row in rows:
         times, op, *words = row.split()
         invoked, returned = times.split("-")
-        kind, ending = Kind(op), Ending.UNKNOWN if returned == "?" else Ending.OK
+        kind, ending = OpKind(op), OpOutcome.UNKNOWN if returned == "?" else OpOutcome.OK
         values = [word.encode() for word in words if word[0] != "@" and word != "stale"]
         value = values[0] if values else None
         revisions = [int(word[1:]) for word in words if word[0] == "@"]
@@ -22,10 +22,10 @@ def register(*rows: str) -> list[Operation]:
         operations.append(
             Operation(
                 *(1, kind, b"k", int(invoked), ending),
-                None if ending is Ending.UNKNOWN else int(returned),
-                input=None if kind is Kind.GET else value,
-                output=value if kind is Kind.GET else None,
-                receipt=Receipt(revisions[0], level=level) if revisions else None,
+                None if ending is OpOutcome.UNKNOWN else int(returned),
+                input=None if kind is OpKind.GET else value,
+                output=value if kind is OpKind.GET else None,
+                receipt=RecordedReceipt(revisions[0], level=level) if revisions else None,
             )
         )
     return operations
@@ -62,4 +62,4 @@ def test_what_was_there_at_that_revision_is_right(rows: tuple[str, ...]) -> None
 def test_what_was_not_there_is_found(rows: tuple[str, ...], said: str) -> None:
     (finding,) = judge_revisions(register(*rows))
     assert said in finding.detail
-    assert finding.promise == "receipt"
+    assert finding.guarantee == "receipt"

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.proof.judge.operation import Ending, Kind, Operation, Receipt
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
 from kvstore.proof.judge.scans import gets_of_scans, judge_scans
 
 
 def scan(*items: str, prefix: str = "s/", level: str | None = None) -> Operation:
     outputs = tuple([item.encode() for item in items])
     return Operation(
-        *(7, Kind.SCAN, prefix.encode(), 3, Ending.OK, 9),
+        *(7, OpKind.SCAN, prefix.encode(), 3, OpOutcome.OK, 9),
         outputs=outputs,
         node="n1",
         partition=4,
-        receipt=Receipt(11, level=level),
+        receipt=RecordedReceipt(11, level=level),
     )
 
 
@@ -24,13 +24,13 @@ def test_a_scan_reads_what_it_found_and_what_it_did_not_find() -> None:
     gets = gets_of_scans([scan("s/a=1=2", "s/c=")], known)
     assert {get.key: get.output for get in gets} == {b"s/a": b"1=2", b"s/c": b"", b"s/b": None}
     assert {(get.op, get.client, get.invoked_ns, get.returned_ns) for get in gets} == {
-        (Kind.GET, 7, 3, 9)
+        (OpKind.GET, 7, 3, 9)
     }
     assert {(get.node, get.partition) for get in gets} == {("n1", 4)}
 
 
 def test_scans_without_an_answer_or_that_asked_for_less_read_nothing() -> None:
-    unanswered = Operation(1, Kind.SCAN, b"s/", 0, Ending.FAIL, 1)
+    unanswered = Operation(1, OpKind.SCAN, b"s/", 0, OpOutcome.FAIL, 1)
     assert gets_of_scans([unanswered, scan("s/a=1", level="stale")], {b"s/a": []}) == []
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.operation import Ending, Kind, Operation, Receipt
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
 from kvstore.proof.judge.receipts import judge_sessions
 
 
@@ -16,7 +16,7 @@ def operations(*rows: str) -> History:
     for row in rows:
         times, op, revision, *more = row.split()
         invoked, returned = times.split("-")
-        kind = Kind(op)
+        kind = OpKind(op)
         partition, client, level = 1, 1, None
         for word in more:
             if word[0] == "p" and word[1:].isdigit():
@@ -26,10 +26,10 @@ def operations(*rows: str) -> History:
             else:
                 level = word
         operation = Operation(
-            *(client, kind, b"k", int(invoked), Ending.OK, int(returned)),
-            input=b"" if kind is Kind.PUT else None,
+            *(client, kind, b"k", int(invoked), OpOutcome.OK, int(returned)),
+            input=b"" if kind is OpKind.PUT else None,
             partition=partition,
-            receipt=Receipt(int(revision), level=level),
+            receipt=RecordedReceipt(int(revision), level=level),
         )
         history.add(operation)
     return history
@@ -67,7 +67,7 @@ def test_what_goes_on_is_right(rows: tuple[str, ...]) -> None:
 )
 def test_what_goes_back_is_found(rows: tuple[str, ...], promise: str) -> None:
     (finding,) = judge_sessions(operations(*rows))
-    assert finding.promise == promise
+    assert finding.guarantee == promise
     assert "client 1 had seen revision" in finding.text()
 
 

@@ -8,14 +8,14 @@ import pytest
 
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import judge
-from kvstore.proof.judge.judgement import Judgement, Promise, Ruling
-from kvstore.proof.judge.operation import Ending, Kind, Operation, Receipt
-from kvstore.proof.judge.stream import Change, ChangeKind, Stream
+from kvstore.proof.judge.judgement import Guarantee, Judgement, Verdict
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
+from kvstore.proof.judge.stream import ChangeKind, RecordedChange, RecordedStream
 from tests.judge.streamed import PLANTS, Plant, StreamShape, good_streams
 
 
-def of_streams(judgement: Judgement) -> Ruling:
-    (ruling,) = [e.ruling for e in judgement.promises if e.promise is Promise.STREAMS]
+def of_streams(judgement: Judgement) -> Verdict:
+    (ruling,) = [e.verdict for e in judgement.guarantees if e.guarantee is Guarantee.STREAMS]
     return ruling
 
 
@@ -25,7 +25,7 @@ def test_good_streams_pass(seed: int) -> None:
     shape = StreamShape(unknown=random.choice((0, 0.1, 0.5)), partitions=random.choice((1, 3)))
     judgement = judge(good_streams(random, shape))
     assert judgement.violations == 0, judgement.findings[0].text()
-    assert of_streams(judgement) is Ruling.FINE
+    assert of_streams(judgement) is Verdict.FINE
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -35,25 +35,25 @@ def test_planted_mistakes_are_found(plant: Plant, seed: int) -> None:
     history = good_streams(random, StreamShape())
     plant(random, history)
     judgement = judge(history)
-    assert of_streams(judgement) is Ruling.VIOLATION
-    assert any(each.promise == "stream" for each in judgement.findings)
+    assert of_streams(judgement) is Verdict.VIOLATION
+    assert any(each.guarantee == "stream" for each in judgement.findings)
 
 
-def put(revision: int, key: bytes, value: bytes | None) -> Change:
-    return Change(0, revision, ChangeKind.PUT, key, value)
+def put(revision: int, key: bytes, value: bytes | None) -> RecordedChange:
+    return RecordedChange(0, revision, ChangeKind.PUT, key, value)
 
 
 def wrote(at_ns: int, key: bytes, value: bytes, revision: int | None = None) -> Operation:
     """A put; without a revision, its client never heard of it again."""
     if revision is None:
-        return Operation(1, Kind.PUT, key, at_ns, Ending.UNKNOWN, input=value)
-    told = {"partition": 0, "receipt": Receipt(revision)}
-    return Operation(1, Kind.PUT, key, at_ns, Ending.OK, at_ns + 5, input=value, **told)  # type: ignore[arg-type]
+        return Operation(1, OpKind.PUT, key, at_ns, OpOutcome.UNKNOWN, input=value)
+    told = {"partition": 0, "receipt": RecordedReceipt(revision)}
+    return Operation(1, OpKind.PUT, key, at_ns, OpOutcome.OK, at_ns + 5, input=value, **told)  # type: ignore[arg-type]
 
 
-def watched(at_ns: int, after: int, through: int, *changes: Change) -> Operation:
-    stream = Stream({0: after}, {0: through}, changes)
-    return Operation(9, Kind.WATCH, b"k", at_ns, Ending.OK, at_ns + 5, stream=stream)
+def watched(at_ns: int, after: int, through: int, *changes: RecordedChange) -> Operation:
+    stream = RecordedStream({0: after}, {0: through}, changes)
+    return Operation(9, OpKind.WATCH, b"k", at_ns, OpOutcome.OK, at_ns + 5, stream=stream)
 
 
 def finding(*operations: Operation) -> str:
@@ -96,7 +96,7 @@ def test_changes_without_values_are_judged_by_their_keys() -> None:
 
 
 def test_where_the_end_of_a_history_is_missing_a_write_may_be_too() -> None:
-    history = History([watched(30, 0, 9, put(7, b"k1", b"a"))], missing_end="it was killed")
-    assert judge(history).verdict is Ruling.UNDECIDED
+    history = History([watched(30, 0, 9, put(7, b"k1", b"a"))], truncation_reason="it was killed")
+    assert judge(history).verdict is Verdict.UNDECIDED
     history.add(wrote(10, b"k1", b"b", 8))
-    assert judge(history).verdict is Ruling.VIOLATION
+    assert judge(history).verdict is Verdict.VIOLATION

@@ -9,8 +9,8 @@ import pytest
 from kvstore.errors import ConfigurationError
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import judge
-from kvstore.proof.judge.judgement import Promise, Ruling
-from kvstore.proof.judge.operation import Ending, Kind, Operation
+from kvstore.proof.judge.judgement import Guarantee, Verdict
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 from kvstore.proof.judge.serializability.transactions import judge_transactions
 from tests.judge.transactional import (
     Load,
@@ -205,39 +205,39 @@ def test_of_registers_some_rings_are_missed_and_nobody_is_accused_falsely() -> N
 # Beside other operations
 
 
-def plain(op: Kind, key: bytes, begin: int, value: bytes | None) -> Operation:
-    read, written = (value, None) if op is Kind.GET else (None, value)
-    return Operation(2, op, key, begin, Ending.OK, begin + 1, input=written, output=read)
+def plain(op: OpKind, key: bytes, begin: int, value: bytes | None) -> Operation:
+    read, written = (value, None) if op is OpKind.GET else (None, value)
+    return Operation(2, op, key, begin, OpOutcome.OK, begin + 1, input=written, output=read)
 
 
 def test_other_operations_are_judged_as_ever() -> None:
     transactions = [transaction("0-9 x+1"), transaction("10-11 x=")]
     history = History(
-        [*transactions, plain(Kind.PUT, b"r", 0, b"1"), plain(Kind.GET, b"r", 2, b"1")]
+        [*transactions, plain(OpKind.PUT, b"r", 0, b"1"), plain(OpKind.GET, b"r", 2, b"1")]
     )
-    promises = {each.promise: each for each in judge(history).promises}
-    assert promises[Promise.TRANSACTIONS].ruling is Ruling.VIOLATION
-    assert promises[Promise.TRANSACTIONS].operations == 2
-    assert promises[Promise.REGISTERS].ruling is Ruling.FINE
+    promises = {each.guarantee: each for each in judge(history).guarantees}
+    assert promises[Guarantee.TRANSACTIONS].verdict is Verdict.VIOLATION
+    assert promises[Guarantee.TRANSACTIONS].operations == 2
+    assert promises[Guarantee.REGISTERS].verdict is Verdict.FINE
 
 
 def test_a_plain_operation_on_a_key_of_transactions_is_one_of_them() -> None:
-    history = History([transaction("0-1 r:1 s:1"), plain(Kind.GET, b"r", 2, b"1")])
-    assert judge(history).verdict is Ruling.FINE
-    history.add(plain(Kind.GET, b"s", 4, None))
+    history = History([transaction("0-1 r:1 s:1"), plain(OpKind.GET, b"r", 2, b"1")])
+    assert judge(history).verdict is Verdict.FINE
+    history.add(plain(OpKind.GET, b"s", 4, None))
     judgement = judge(history)
-    assert [each.promise for each in judgement.promises] == [Promise.TRANSACTIONS]
+    assert [each.guarantee for each in judgement.guarantees] == [Guarantee.TRANSACTIONS]
     assert name_of(judgement.findings[0]) == "G-single-realtime"
 
 
 def test_a_key_of_several_kinds_is_left_out_and_the_others_are_judged() -> None:
-    history = History([transaction("0-1 n:1 x+1"), plain(Kind.INCREMENT, b"n", 2, b"1")])
+    history = History([transaction("0-1 n:1 x+1"), plain(OpKind.INCREMENT, b"n", 2, b"1")])
     judgement = judge(history)
-    assert judgement.verdict is Ruling.UNDECIDED
+    assert judgement.verdict is Verdict.UNDECIDED
     (undecided,) = judgement.undecided
     assert undecided.text() == 'key "n": no data type has all of these operations: increment, put'
     history.add(transaction("2-3 x="))
-    assert judge(history).verdict is Ruling.VIOLATION
+    assert judge(history).verdict is Verdict.VIOLATION
 
 
 def test_what_missing_operations_may_explain_is_undecided() -> None:
@@ -245,8 +245,8 @@ def test_what_missing_operations_may_explain_is_undecided() -> None:
     write, late = transaction("0-1 x+1"), transaction("4-9 x=1;2")
     late.client = 2
     history = History([write, transaction("2-3 x=1"), transaction("4-5 x=1"), late])
-    assert judge(history).verdict is Ruling.VIOLATION
-    history.missing_end = "it is"
-    assert judge(history).verdict is Ruling.UNDECIDED
+    assert judge(history).verdict is Verdict.VIOLATION
+    history.truncation_reason = "it is"
+    assert judge(history).verdict is Verdict.UNDECIDED
     history.operations[1] = transaction("2-3 x=")
-    assert judge(history).verdict is Ruling.VIOLATION
+    assert judge(history).verdict is Verdict.VIOLATION

@@ -9,10 +9,10 @@ from random import Random
 
 from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.lists import elements_of
-from kvstore.proof.judge.operation import Ending, Kind, Operation, Step
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, TxnStep
 from kvstore.proof.judge.serializability.transactions import judge_transactions
 
-SIGNS = {"+": Kind.APPEND, ":": Kind.PUT, "=": Kind.GET}
+SIGNS = {"+": OpKind.APPEND, ":": OpKind.PUT, "=": OpKind.GET}
 
 
 def transaction(row: str) -> Operation:
@@ -20,17 +20,17 @@ def transaction(row: str) -> Operation:
     key. `3-?` has no answer, and `3-4!` failed."""
     times, *steps = row.split()
     invoked, returned = times.split("-")
-    ending = {"?": Ending.UNKNOWN, "!": Ending.FAIL}.get(returned[-1], Ending.OK)
-    end_ns = None if ending is Ending.UNKNOWN else int(returned.rstrip("!"))
+    ending = {"?": OpOutcome.UNKNOWN, "!": OpOutcome.FAIL}.get(returned[-1], OpOutcome.OK)
+    end_ns = None if ending is OpOutcome.UNKNOWN else int(returned.rstrip("!"))
     return Operation(
-        *(1, Kind.TXN, b"", int(invoked), ending, end_ns), steps=[_step(step) for step in steps]
+        *(1, OpKind.TXN, b"", int(invoked), ending, end_ns), steps=[_step(step) for step in steps]
     )
 
 
-def _step(text: str) -> Step:
+def _step(text: str) -> TxnStep:
     (sign,) = SIGNS.keys() & set(text)
     key, value = text.encode().split(sign.encode())
-    return Step(SIGNS[sign], key, value or None)
+    return TxnStep(SIGNS[sign], key, value or None)
 
 
 def judged(*rows: str) -> list[Finding]:
@@ -70,16 +70,16 @@ def serial_history(random: Random, load: Load) -> list[Operation]:
         moment = 10 * number + 10 * load.overlap
         begin, end = (random.randrange(1, 10 * load.overlap) for _ in range(2))
         fate = random.random()
-        ending = Ending.OK
+        ending = OpOutcome.OK
         if fate < load.unknown + load.failed:
-            ending = Ending.UNKNOWN if fate < load.unknown else Ending.FAIL
+            ending = OpOutcome.UNKNOWN if fate < load.unknown else OpOutcome.FAIL
         after = dict(state)
         steps = [_draw(random, load, after, number, place) for place in range(_steps(random, load))]
-        if ending is Ending.OK or (ending is Ending.UNKNOWN and random.random() < 0.5):
+        if ending is OpOutcome.OK or (ending is OpOutcome.UNKNOWN and random.random() < 0.5):
             state = after
-        returned = None if ending is Ending.UNKNOWN else moment + end
+        returned = None if ending is OpOutcome.UNKNOWN else moment + end
         history.append(
-            Operation(number, Kind.TXN, b"", moment - begin, ending, returned, steps=steps)
+            Operation(number, OpKind.TXN, b"", moment - begin, ending, returned, steps=steps)
         )
     random.shuffle(history)
     return history
@@ -89,14 +89,14 @@ def _steps(random: Random, load: Load) -> int:
     return random.randint(1, load.steps_max)
 
 
-def _draw(random: Random, load: Load, state: State, number: int, place: int) -> Step:
+def _draw(random: Random, load: Load, state: State, number: int, place: int) -> TxnStep:
     is_list = random.random() < load.lists
     key = b"%c%d" % (b"l" if is_list else b"r", random.randrange(load.keys))
     if random.random() < load.reads:
-        return Step(Kind.GET, key, state.get(key))
+        return TxnStep(OpKind.GET, key, state.get(key))
     value = b"%d.%d" % (number, place)
     state[key] = b";".join([*elements_of(state.get(key)), value]) if is_list else value
-    return Step(Kind.APPEND if is_list else Kind.PUT, key, value)
+    return TxnStep(OpKind.APPEND if is_list else OpKind.PUT, key, value)
 
 
 def swap_reads(random: Random, history: list[Operation]) -> bool:
@@ -106,7 +106,7 @@ def swap_reads(random: Random, history: list[Operation]) -> bool:
         for number, each in enumerate(history)
         if each.is_ok
         for place, step in enumerate(each.steps or ())
-        if step.op is Kind.GET
+        if step.op is OpKind.GET
     ]
     random.shuffle(reads)
     for number, place, step in reads:
@@ -130,7 +130,7 @@ def has_order(history: Sequence[Operation]) -> bool:
     Those of unknown outcome may be anywhere, or nowhere.
     """
     certain = [each for each in history if each.is_ok]
-    open_ones = [each for each in history if each.outcome is Ending.UNKNOWN]
+    open_ones = [each for each in history if each.outcome is OpOutcome.UNKNOWN]
     for chosen in range(1 << len(open_ones)):
         those = [each for place, each in enumerate(open_ones) if chosen >> place & 1]
         if any(_is_valid(order) for order in permutations([*certain, *those])):
@@ -146,10 +146,10 @@ def _is_valid(order: Sequence[Operation]) -> bool:
             return False
         latest_begin = max(latest_begin, each.invoked_ns)
         for step in each.steps or ():
-            if step.op is Kind.GET:
+            if step.op is OpKind.GET:
                 if state.get(step.key) != step.value:
                     return False
-            elif step.op is Kind.PUT:
+            elif step.op is OpKind.PUT:
                 state[step.key] = step.value or b""
             else:
                 state[step.key] = b";".join([*elements_of(state.get(step.key)), step.value or b""])

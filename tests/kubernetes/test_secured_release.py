@@ -23,7 +23,7 @@ AUTH = {
 
 
 def issue_certificate(namespace: Namespace, folder: Path) -> None:
-    certificates.create(folder, ["kvstore-0"])
+    certificates.create_certificates(folder, ["kvstore-0"])
     files = {"ca.crt": "ca.pem", "tls.crt": "kvstore-0.pem", "tls.key": "kvstore-0.key"}
     content = {key: (folder / name).read_text() for key, name in files.items()}
     namespace.apply("Secret", "kvstore-tls", stringData=content)

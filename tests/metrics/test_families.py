@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from kvstore.metrics.catalogue import FAMILIES
-from kvstore.metrics.families import Family
-from kvstore.system.exposition import MetricKind, lines_of
+from kvstore.metrics.families import MetricFamily
+from kvstore.system.exposition import MetricKind, metric_lines
 from kvstore.system.histogram import BOUNDS_S, Histogram
 
 ALL = [family for each in FAMILIES.values() for family in each]
@@ -18,13 +18,13 @@ NOWHERE: Any = None
 
 
 @pytest.mark.parametrize("family", ALL, ids=lambda family: family.name)
-def test_its_name_says_unit_and_kind(family: Family) -> None:
+def test_its_name_says_unit_and_kind(family: MetricFamily) -> None:
     assert re.fullmatch(r"(kvstore|process)(_[a-z0-9]+)+", family.name)
     assert family.name.endswith("_total") == (family.kind is MetricKind.COUNTER)
     assert not re.search(r"_(ms|us|ns|kb|mb|mib|percent)\b", family.name)
     assert (family.kind is MetricKind.HISTOGRAM) <= family.name.endswith("_seconds")
     assert re.fullmatch(r"[A-Z0-9].*\.", family.help)
-    assert "|" not in family.help + family.worry, "it stands in a table"
+    assert "|" not in family.help + family.alert_when, "it stands in a table"
 
 
 def test_no_name_stands_for_two() -> None:
@@ -35,7 +35,9 @@ def test_a_histogram_counts_up_to_each_bound() -> None:
     histogram = Histogram()
     for took_s, times in ((BOUNDS_S[0], 1), (BOUNDS_S[0] * 1.01, 2), (1e9, 4)):
         histogram.observe(took_s, times)
-    lines = list(lines_of("f_seconds", MetricKind.HISTOGRAM, "Help.", ("l",), {("x",): histogram}))
+    lines = list(
+        metric_lines("f_seconds", MetricKind.HISTOGRAM, "Help.", ("l",), {("x",): histogram})
+    )
     assert lines[:4] == [
         "# HELP f_seconds Help.",
         "# TYPE f_seconds histogram",
@@ -50,10 +52,10 @@ def test_a_histogram_counts_up_to_each_bound() -> None:
 
 
 def test_labels_are_escaped() -> None:
-    lines = list(lines_of("f", MetricKind.GAUGE, "Help.", ("l",), {('a"b\\c\nd',): 1.5}))
+    lines = list(metric_lines("f", MetricKind.GAUGE, "Help.", ("l",), {('a"b\\c\nd',): 1.5}))
     assert lines[-1] == r'f{l="a\"b\\c\nd"} 1.5'
 
 
 def test_a_single_figure_has_no_labels() -> None:
-    family = Family("f", MetricKind.GAUGE, "Help.", lambda _: 7)
+    family = MetricFamily("f", MetricKind.GAUGE, "Help.", lambda _: 7)
     assert list(family.lines(NOWHERE))[-1] == "f 7"

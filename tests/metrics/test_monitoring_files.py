@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.metrics.catalogue import FAMILIES
-from kvstore.metrics.families import Family
+from kvstore.metrics.families import MetricFamily
 from kvstore.system.exposition import MetricKind
 
 ROOT = Path(__file__).parents[2]
@@ -21,7 +21,7 @@ ALERTS = re.findall(r"- alert: (\w+)", RULES)
 METRIC = re.compile(r"\b(?:kvstore|process)_[a-z0-9_]+")
 
 
-def names_of(family: Family) -> set[str]:
+def names_of(family: MetricFamily) -> set[str]:
     """The names under which Prometheus stores a family."""
     if family.kind is not MetricKind.HISTOGRAM:
         return {family.name}

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from kvstore.metrics import report
-from kvstore.metrics.families import Family
+from kvstore.metrics.families import MetricFamily
 from kvstore.system.exposition import MetricKind
 
 PARTITIONS = 1000
@@ -20,12 +20,12 @@ LINE_S = 0.0001
 
 async def test_rounds_go_on_while_a_long_report_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
     figures: Any = {(str(partition),): 1 for partition in range(PARTITIONS)}
-    family = Family("f", MetricKind.GAUGE, "Help.", lambda _: figures, ("partition",))
+    family = MetricFamily("f", MetricKind.GAUGE, "Help.", lambda _: figures, ("partition",))
     monkeypatch.setattr(report, "FAMILIES", {"topic": (family,)})
     clock = count()
     host = SimpleNamespace(monotonic_s=lambda: next(clock) * LINE_S)
     sources: Any = SimpleNamespace(view=SimpleNamespace(host=host))
-    written = asyncio.create_task(report.report(sources))
+    written = asyncio.create_task(report.render_metrics(sources))
     turns = 0
     while not written.done():
         await asyncio.sleep(0)

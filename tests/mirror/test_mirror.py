@@ -24,8 +24,8 @@ from kvstore import (
 from kvstore.mirror import mirror as mirror_module
 from kvstore.mirror.compare import compare
 from kvstore.mirror.mirror import Mirror
-from kvstore.mirror.sides import STATE_NAME
-from kvstore.mirror.target import State, Target
+from kvstore.mirror.sides import STATE_KEY_SUFFIX
+from kvstore.mirror.target import MirrorState, MirrorTarget
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -71,11 +71,11 @@ class Pair:
             await asyncio.wait((task,))
 
     async def copied(self) -> dict[bytes, bytes]:
-        return {key: value async for key, value in self.copy.scan() if key != STATE_NAME}
+        return {key: value async for key, value in self.copy.scan() if key != STATE_KEY_SUFFIX}
 
     async def saved(self) -> dict[str, object]:
         """Waits until the target has the state of a finished copy, and returns that."""
-        while (state := json.loads(await self.copy.get(STATE_NAME)))["has_stale_keys"]:
+        while (state := json.loads(await self.copy.get(STATE_KEY_SUFFIX)))["has_stale_keys"]:
             await asyncio.sleep(0.01)
         return state
 
@@ -270,14 +270,14 @@ async def test_a_second_mirror_ends_the_first_even_if_nothing_changes(pair: Pair
 
 
 async def test_a_superseded_mirror_can_write_to_no_partition_and_cannot_return(pair: Pair) -> None:
-    former, later = Target(pair.target, pair.prefix), Target(pair.target, pair.prefix)
-    state = await former.take_over(State("cluster", "former"), overwrite=False)
-    await later.take_over(State("cluster", "later"), overwrite=False)
+    former, later = MirrorTarget(pair.target, pair.prefix), MirrorTarget(pair.target, pair.prefix)
+    state = await former.take_over(MirrorState("cluster", "former"), overwrite=False)
+    await later.take_over(MirrorState("cluster", "later"), overwrite=False)
     for key in numbered(40):
         with pytest.raises(Fenced):
             await former.write([Put(pair.prefix + key, "stale")])
     with pytest.raises(Fenced):
-        await former.save(State("cluster", "former", "cursor"))
+        await former.save(MirrorState("cluster", "former", "cursor"))
     with pytest.raises(Fenced):
         await former.reclaim(state)
     assert await pair.copied() == {}
@@ -287,8 +287,8 @@ async def test_a_superseded_mirror_can_write_to_no_partition_and_cannot_return(p
     ("key", "value", "refusal"),
     [
         (b"own", "v", "and is not a mirror"),
-        (STATE_NAME, "[]", "is not a mirror state of this release"),
-        (STATE_NAME, None, "it mirrors cluster lost, not"),
+        (STATE_KEY_SUFFIX, "[]", "is not a mirror state of this release"),
+        (STATE_KEY_SUFFIX, None, "it mirrors cluster lost, not"),
     ],
     ids=["keys", "garbage", "source"],
 )
@@ -296,7 +296,9 @@ async def test_data_of_another_origin_are_replaced_only_on_request(
     pair: Pair, key: bytes, value: str | None, refusal: str
 ) -> None:
     if value is None:
-        await Target(pair.target, pair.prefix).take_over(State("lost", "x"), overwrite=False)
+        await MirrorTarget(pair.target, pair.prefix).take_over(
+            MirrorState("lost", "x"), overwrite=False
+        )
     else:
         await pair.copy.put(key, value)
     await pair.original.put("key", "v")
@@ -314,14 +316,14 @@ async def test_a_cluster_is_not_mirrored_into_itself(pair: Pair) -> None:
 
 
 async def test_the_state_of_a_mirror_into_the_source_is_not_passed_on(pair: Pair) -> None:
-    await pair.original.put(STATE_NAME, "of another mirror")
+    await pair.original.put(STATE_KEY_SUFFIX, "of another mirror")
     async with pair.mirroring() as running:
         await running.caught_up()
         assert (await pair.saved())["format"] == 1
 
 
 async def test_keys_that_only_resemble_a_state_are_mirrored(pair: Pair) -> None:
-    similar = {b"docs/" + STATE_NAME + b".md": b"1", STATE_NAME + b"/notes": b"2"}
+    similar = {b"docs/" + STATE_KEY_SUFFIX + b".md": b"1", STATE_KEY_SUFFIX + b"/notes": b"2"}
     await pair.original.put_many(similar)
     assert (await pair.differences()).keys() == similar.keys()
     async with pair.mirroring() as running:

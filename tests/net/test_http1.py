@@ -10,20 +10,20 @@ from http import HTTPStatus
 import pytest
 
 from kvstore.net.closing import close_server
-from kvstore.net.http1 import HttpRequest, Response, Site
+from kvstore.net.http1 import HttpRequest, HttpResponse, HttpServer
 
 CHUNKED = b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
-async def echo(request: HttpRequest) -> Response:
-    return Response(HTTPStatus.OK, request.query.get("q", b"") + request.body)
+async def echo(request: HttpRequest) -> HttpResponse:
+    return HttpResponse(HTTPStatus.OK, request.query.get("q", b"") + request.body)
 
 
 @asynccontextmanager
 async def serving(connections_max: int = 4, timeout_s: float = 60) -> AsyncIterator[int]:
-    site = Site(
-        answer=echo,
-        refusal=lambda status, reason: Response(status, reason.encode()),
+    site = HttpServer(
+        respond=echo,
+        error_response=lambda status, reason: HttpResponse(status, reason.encode()),
         head_bytes_max=1000,
         connections_max=connections_max,
         timeout_s=timeout_s,

@@ -10,7 +10,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvstore.errors import ConfigurationError
-from kvstore.node.certificate_watch import CertificateWatch
+from kvstore.node.certificate_watch import CertificateMonitor
 from tests.support.certs import Certs
 
 
@@ -19,8 +19,8 @@ def certs(tmp_path: Path) -> Certs:
     return Certs(tmp_path)
 
 
-def watching(certs: Certs) -> CertificateWatch:
-    return CertificateWatch(certs.files("n1"), "1.3", "n1")
+def watching(certs: Certs) -> CertificateMonitor:
+    return CertificateMonitor(certs.files("n1"), "1.3", "n1")
 
 
 def events(logs: list[Any]) -> list[tuple[str, str]]:
@@ -42,7 +42,7 @@ def test_an_expiry_is_announced_a_month_and_a_day_before(
     certs.make(nodes=["n1"], days=days)
     with capture_logs() as logs:
         watch = watching(certs)
-        watch.look()
+        watch.check_files()
     found = watch.warnings()
     if said is None:
         assert (found, logs) == ([], [])
@@ -64,7 +64,7 @@ def test_it_is_announced_again_when_it_comes_close(
             "kvstore.node.certificate_watch.time.time", lambda d=days: now + d * day_s
         )
         with capture_logs() as logs:
-            watch.look()
+            watch.check_files()
         seen.append([each["log_level"] for each in logs])
     assert seen == [[], ["warning"], [], ["error"], [], ["error"], []]
     assert "expired on" in watch.warnings()[0]
@@ -74,10 +74,10 @@ def test_new_files_are_taken_up_and_broken_ones_are_not(certs: Certs) -> None:
     watch = watching(certs)
     with capture_logs() as logs:
         certs.make(nodes=["n1"])
-        watch.look()
+        watch.check_files()
         (certs.folder / "n1.key").write_text("nonsense")
         for _ in range(4):
-            watch.look()
+            watch.check_files()
     assert events(logs) == [
         ("info", "new certificates are in use"),
         ("error", "new certificates cannot be used: the last good ones stay in use"),
@@ -85,7 +85,7 @@ def test_new_files_are_taken_up_and_broken_ones_are_not(certs: Certs) -> None:
     assert watch.warnings()[0].startswith("new certificates cannot be used: ")
     with capture_logs() as logs:
         certs.make(nodes=["n1"])
-        watch.look()
+        watch.check_files()
     assert events(logs) == [("info", "new certificates are in use")]
     assert watch.warnings() == []
 
@@ -96,15 +96,15 @@ def test_files_of_which_one_is_still_the_old_one_are_no_trouble(certs: Certs) ->
     new_key = certs.read("n1.key")
     with capture_logs() as logs:
         (certs.folder / "n1.key").write_bytes(old_key)
-        watch.look()
+        watch.check_files()
         (certs.folder / "n1.key").write_bytes(new_key)
-        watch.look()
+        watch.check_files()
     assert events(logs) == [("info", "new certificates are in use")]
 
 
 def test_a_users_certificate_does_not_make_a_node(certs: Certs) -> None:
     with pytest.raises(ConfigurationError, match=r"ada\.pem is not a node certificate"):
-        CertificateWatch(certs.files("ada"), "1.3", "n1")
+        CertificateMonitor(certs.files("ada"), "1.3", "n1")
 
 
 def test_a_key_that_all_can_read_is_named(certs: Certs) -> None:

@@ -21,8 +21,8 @@ from kvstore.net.status import CallFailed, Code
 from kvstore.node import own_address
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.local_member import LocalMember, find_local_member
-from kvstore.node.own_address import find_own_address, local_address
-from kvstore.node.seams import Seams
+from kvstore.node.own_address import local_address, with_advertised_address
+from kvstore.node.seams import NodeDependencies
 from kvstore.node.settings.settings_sources import load_settings
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 
@@ -59,7 +59,9 @@ class Newcomer:
             level=LEVEL, open_channel=lambda _address: cast("Channel", self), random=Random(1)
         )
         try:
-            return await find_local_member(self.settings, directory, cast("Seams", seams))
+            return await find_local_member(
+                self.settings, directory, cast("NodeDependencies", seams)
+            )
         finally:
             directory.close()
 
@@ -157,7 +159,7 @@ async def test_others_reach_it_where_it_listens_or_from_where_it_connects(
 ) -> None:
     """In a container a node listens on all interfaces, and nobody knows its address before."""
     settings = load_settings(OWN | {"join": "127.0.0.1:9"} | given)
-    assert (await find_own_address(settings)).advertised_address == reached_at
+    assert (await with_advertised_address(settings)).advertised_address == reached_at
 
 
 async def test_it_waits_for_a_name_that_resolves_late(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -172,7 +174,7 @@ async def test_it_waits_for_a_name_that_resolves_late(monkeypatch: pytest.Monkey
     monkeypatch.setattr(socket, "getaddrinfo", late)
     monkeypatch.setattr(own_address, "RETRY_S", 0)
     with capture_logs() as logs:
-        settings = await find_own_address(load_settings(OWN | {"listen": "0.0.0.0:9"}))
+        settings = await with_advertised_address(load_settings(OWN | {"listen": "0.0.0.0:9"}))
     assert settings.advertised_address == "127.0.0.1:9"
     assert [each["join"] for each in logs] == ["a:1,b:1"]
 

@@ -20,10 +20,10 @@ from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.local_member import (
     LocalMember,
     find_local_member,
-    incarnation_ended,
+    incarnation_ended_error,
     record_cluster,
 )
-from kvstore.node.seams import Seams
+from kvstore.node.seams import NodeDependencies
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_sources import load_settings
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
@@ -76,7 +76,7 @@ class Start:
     async def stands(self, directory: DataDirectory) -> LocalMember:
         """In a cluster of which only what may be asked for is there."""
         seams = SimpleNamespace(level=LEVEL, open_channel=self.others.open, random=Random(1))
-        return await find_local_member(self.settings, directory, cast("Seams", seams))
+        return await find_local_member(self.settings, directory, cast("NodeDependencies", seams))
 
     async def local_member(self) -> LocalMember:
         directory = self.open()
@@ -148,9 +148,9 @@ async def test_rejoin_says_nothing_where_there_are_data() -> None:
 
 def test_only_a_founder_begins_with_the_founders() -> None:
     founder = LocalMember(ReplicaId(2), ids(1, 2, 3), {}, has_data=False)
-    assert founder.begins_with(ids(1, 2)) == ids(1, 2)
+    assert founder.initial_voters(ids(1, 2)) == ids(1, 2)
     later = LocalMember(ReplicaId(4), ids(1, 2, 3), {}, has_data=False)
-    assert later.begins_with(ids(1, 2, 3)) == ids()
+    assert later.initial_voters(ids(1, 2, 3)) == ids()
 
 
 # Lost data
@@ -311,7 +311,7 @@ def test_an_incarnation_that_is_over_says_how_to_begin_another(
     start = Start()
     if took_part:
         start.took_part_as(2)
-    over = incarnation_ended(
+    over = incarnation_ended_error(
         "replica 2 is registered with another incarnation", start.open(), Path(PATH)
     )
     assert str(over) == f"replica 2 is registered with another incarnation: {advice}"

@@ -16,7 +16,7 @@ from kvstore.net.status import CallFailed, Code
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_sources import load_settings
-from kvstore.node.settled import check_newcomer, has_cluster
+from kvstore.node.settled import check_no_other_cluster, has_cluster
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 
 N2 = NodeId("n2")
@@ -51,7 +51,7 @@ async def check(**known: list[str] | None) -> None:
     def open_channel(address: str) -> Channel:
         return cast("Channel", _Way(known.get(address.removesuffix(":1"))))
 
-    await check_newcomer(settings(), open_channel)
+    await check_no_other_cluster(settings(), open_channel)
 
 
 async def test_a_first_start_waits_for_nobody() -> None:

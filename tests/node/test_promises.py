@@ -20,7 +20,7 @@ def test_the_directory_remembers_for_how_long(protection_us: int) -> None:
     files = MemoryFileSystem()
     first = opened(files)
     assert first.protection_us == 0
-    first.record_protection(600_000)
-    first.record_protection(protection_us)
+    first.record_lease_duration(600_000)
+    first.record_lease_duration(protection_us)
     first.close()
     assert opened(files).protection_us == protection_us

@@ -40,21 +40,21 @@ class Lost:
             replicas={META_GROUP: SimpleNamespace(is_leader=leads)},
             meta=SimpleNamespace(map=cluster_map),
             config=SimpleNamespace(election_ticks_max=PERIOD_TICKS),
-            contacts=SimpleNamespace(is_heard=self.heard.__contains__),
+            contacts=SimpleNamespace(is_alive=self.heard.__contains__),
         )
-        self._search = AddressSearch(
+        self._address_search = AddressSearch(
             cast("Any", self._host), cast("Any", self), ["named:1"], cast("Any", self._open)
         )
 
-    def tried(self) -> list[str]:
-        return [address for ways in self.book.ways().values() for address in ways]
+    def candidate_addresses(self) -> list[str]:
+        return [address for ways in self.book.candidates().values() for address in ways]
 
     def addresses(self) -> dict[ReplicaId, str]:
         return self.book.current()
 
-    def learn(self, addresses: dict[ReplicaId, str]) -> None:
+    def learn_addresses(self, addresses: dict[ReplicaId, str]) -> None:
         for replica, address in addresses.items():
-            self.book.learn(replica, address)
+            self.book.record_reported(replica, address)
 
     def learn_voters(self, voters: Iterable[ReplicaId]) -> None:
         pass
@@ -74,7 +74,7 @@ class Lost:
     async def tick(self, count: int = PERIOD_TICKS) -> None:
         for _ in range(count):
             self._host.ticks += 1
-            self._search.tick()
+            self._address_search.tick()
         await settled()
 
 
@@ -90,13 +90,13 @@ async def test_one_address_that_leads_to_a_node_is_enough() -> None:
     node = Lost({"named:1": a_map("c", n1="a:1", n2="new:2", n3="new:3")})
     await node.tick()
     assert sorted(node.asked) == ["b:1", "c:1", "named:1"]
-    assert node.book.ways() == {TWO: ("new:2", "b:1"), THREE: ("new:3", "c:1")}
+    assert node.book.candidates() == {TWO: ("new:2", "b:1"), THREE: ("new:3", "c:1")}
 
 
 async def test_a_node_of_another_cluster_tells_nothing() -> None:
     node = Lost({"b:1": a_map("another", n2="new:2")})
     await node.tick()
-    assert node.book.ways()[TWO] == ("b:1",)
+    assert node.book.candidates()[TWO] == ("b:1",)
 
 
 async def test_a_node_that_hears_a_majority_asks_nobody() -> None:
@@ -112,7 +112,7 @@ async def test_the_leader_asks_the_others_where_a_silent_node_is() -> None:
     node.heard |= {TWO, THREE}
     await node.tick(4 * PERIOD_TICKS)
     assert sorted(node.asked) == ["b:1", "c:1"]
-    assert node.book.ways()[FOUR] == ("new:4", "d:1")
+    assert node.book.candidates()[FOUR] == ("new:4", "d:1")
     node.heard.add(FOUR)
     await node.tick(4 * PERIOD_TICKS)
     assert len(node.asked) == 2

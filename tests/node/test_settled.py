@@ -20,7 +20,7 @@ from kvstore.net.status import CallFailed, Code
 from kvstore.node import settled
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_sources import load_settings
-from kvstore.node.settled import check_alone, has_moved, passed_over
+from kvstore.node.settled import check_not_cloned, has_moved, ignored_settings_warnings
 from tests.partition.maps import map_of
 
 NODES = "n1=10.0.0.1:7400,n2=10.0.0.2:7400,n3=10.0.0.3:7400"
@@ -58,13 +58,13 @@ def test_what_is_asked_for_and_does_not_count_is_said(
     given: dict[str, object], said: list[str]
 ) -> None:
     """A default asks for nothing: a cluster of 32 partitions may be started without the flag."""
-    sentences = list(passed_over(settings(**given), map_of(partitions=16)))
+    sentences = list(ignored_settings_warnings(settings(**given), map_of(partitions=16)))
     assert len(sentences) == len(said)
     assert all(sentence.startswith(begin) for sentence, begin in zip(sentences, said, strict=True))
 
 
 def test_more_replicas_than_nodes_are_said() -> None:
-    (sentence,) = passed_over(settings(replicas=4), map_of(replication_factor=4))
+    (sentence,) = ignored_settings_warnings(settings(replicas=4), map_of(replication_factor=4))
     assert sentence == "replicas is 4, but a partition cannot have more replicas than nodes: 3"
 
 
@@ -144,7 +144,7 @@ async def test_a_node_asks_at_its_own_address_whether_a_copy_of_its_data_is_at_w
 
     refused = pytest.raises(ConfigurationError, match="another process uses a copy of the data")
     with contextlib.nullcontext() if is_alone else refused:
-        await check_alone(settings(), N2, map_of(), lambda: 1.0, open_channel)
+        await check_not_cloned(settings(), N2, map_of(), lambda: 1.0, open_channel)
 
 
 async def test_a_node_may_have_another_name_for_the_address_that_leads_to_it() -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from kvstore.node.spans import export_timeout_s, wants_export
+from kvstore.node.spans import export_timeout_s, is_export_enabled
 from tests.http2.support import unused_port
 
 
@@ -53,7 +53,7 @@ def test_variables_turn_the_export_off_or_are_reported_as_ignored(
     environ: dict[str, str], exports: bool, ignored: list[str]
 ) -> None:
     with capture_logs() as logs:
-        assert wants_export(environ) is exports
+        assert is_export_enabled(environ) is exports
     assert [each["name"] for each in logs] == ignored
 
 

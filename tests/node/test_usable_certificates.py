@@ -15,10 +15,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from kvstore.errors import ConfigurationError
-from kvstore.node.certificate_watch import CertificateWatch
+from kvstore.node.certificate_watch import CertificateMonitor
 from kvstore.security import tls
-from kvstore.security.tls import Credentials, Tls
-from kvstore.security.tls_contexts import NODE
+from kvstore.security.tls import Tls, TlsCredentials
+from kvstore.security.tls_contexts import NODE_URI_PREFIX
 from tests.service.door import Door
 
 
@@ -45,7 +45,9 @@ def issue(
         *(now + timedelta(days=each) for each in days),
     ).add_extension(x509.BasicConstraints("CA" in name, None), critical=True)
     if "CA" not in name:
-        names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(f"{NODE}{name}")])
+        names = x509.SubjectAlternativeName(
+            [x509.UniformResourceIdentifier(f"{NODE_URI_PREFIX}{name}")]
+        )
         kinds = x509.ExtendedKeyUsage([getattr(x509.ExtendedKeyUsageOID, each) for each in usages])
         builder = builder.add_extension(names, critical=False).add_extension(kinds, critical=False)
     return Issued(builder.sign(issuer.key if issuer else key, hashes.SHA256()), key)
@@ -78,16 +80,16 @@ def test_a_node_does_not_start_with_an_unusable_certificate(
     tmp_path: Path, defect: str, version: Any
 ) -> None:
     with pytest.raises(ConfigurationError, match=defect):
-        CertificateWatch(write(tmp_path, [ROOT], UNUSABLE[defect]()), version, "n1")
+        CertificateMonitor(write(tmp_path, [ROOT], UNUSABLE[defect]()), version, "n1")
 
 
 @pytest.mark.parametrize("defect", [*UNUSABLE, "is the certificate of node n2"])
 def test_a_running_node_keeps_its_last_good_certificate(tmp_path: Path, defect: str) -> None:
-    watch = CertificateWatch(write(tmp_path, [ROOT], issue("n1", ROOT)), "1.3", "n1")
-    good, expiries = watch.credentials.serving(), watch.expiries()
+    watch = CertificateMonitor(write(tmp_path, [ROOT], issue("n1", ROOT)), "1.3", "n1")
+    good, expiries = watch.credentials.server_context(), watch.expiries()
     write(tmp_path, [ROOT], UNUSABLE.get(defect, lambda: issue("n2", ROOT))())
-    watch.look()
-    assert (watch.credentials.serving(), watch.expiries()) == (good, expiries)
+    watch.check_files()
+    assert (watch.credentials.server_context(), watch.expiries()) == (good, expiries)
     (warning,) = watch.warnings()
     assert defect in warning
 
@@ -99,13 +101,13 @@ def test_files_are_tried_again_after_a_passing_failure(
         raise ConfigurationError("Too many open files")
 
     monkeypatch.setattr(tls, "RETRY_S", 0.0)
-    credentials = Credentials(write(tmp_path, [ROOT], issue("n1", ROOT)))
-    old = credentials.serving()
+    credentials = TlsCredentials(write(tmp_path, [ROOT], issue("n1", ROOT)))
+    old = credentials.server_context()
     write(tmp_path, [ROOT], issue("n1", ROOT))
     with monkeypatch.context() as patch:
-        patch.setattr(tls, "calling_context", out_of_files)
-        assert credentials.serving() is old
-    assert credentials.serving() is not old
+        patch.setattr(tls, "create_client_context", out_of_files)
+        assert credentials.server_context() is old
+    assert credentials.server_context() is not old
     assert not credentials.problem
 
 
@@ -113,17 +115,17 @@ async def test_an_intermediate_ca_is_trusted_and_its_siblings_are_not(tmp_path: 
     signer, sibling = issue("signing CA", ROOT), issue("sibling CA", ROOT)
     files = write(tmp_path, [signer], issue("n1", signer))
     other = write(tmp_path / "other", [signer], issue("n2", sibling), sibling, ROOT)
-    async with Door(tls=CertificateWatch(files, "1.3", "n1").credentials) as door:
+    async with Door(tls=CertificateMonitor(files, "1.3", "n1").credentials) as door:
         for caller, is_accepted in ((files, True), (other, False)):
-            dialer = door.dialer(Credentials(caller))
+            dialer = door.dialer(TlsCredentials(caller))
             assert await dialer.connected(20) is is_accepted
             await dialer.close()
 
 
 async def test_a_caller_without_client_auth_is_told_so(tmp_path: Path) -> None:
     caller = write(tmp_path / "caller", [ROOT], issue("n2", ROOT, usages=["SERVER_AUTH"]))
-    async with Door(tls=Credentials(write(tmp_path, [ROOT], issue("n1", ROOT)))) as door:
-        dialer = door.dialer(Credentials(caller))
+    async with Door(tls=TlsCredentials(write(tmp_path, [ROOT], issue("n1", ROOT)))) as door:
+        dialer = door.dialer(TlsCredentials(caller))
         assert not await dialer.connected(20)
         assert "lacks clientAuth" in dialer.problem
         await dialer.close()
@@ -137,7 +139,7 @@ def test_the_expiry_of_a_ca_in_the_chain_is_announced(tmp_path: Path, file: str)
         files = write(tmp_path, [unused, signer, ROOT], leaf)
     else:
         files = write(tmp_path, [unused, ROOT], leaf, signer)
-    watch = CertificateWatch(files, "1.3", "n1")
+    watch = CertificateMonitor(files, "1.3", "n1")
     (warning,) = watch.warnings()
     assert f"'CN=signing CA' in {tmp_path / file} expires in 2 days" in warning
     assert watch.expiries() == {

@@ -1,6 +1,6 @@
 """A cluster in which nothing takes time but what the planner has to wait for.
 
-Its groups follow the map by `membership_step`, and its nodes hold data, join, die and return. Each
+Its groups follow the map by `next_membership`, and its nodes hold data, join, die and return. Each
 step checks what must hold whatever happens.
 """
 
@@ -34,7 +34,7 @@ from kvstore.cluster.partition.meta import (
 )
 from kvstore.cluster.partition.outlook import GroupReport, NodeReport, PlannerSettings
 from kvstore.cluster.partition.planner import Plan, plan
-from kvstore.cluster.partition.regrouping import Members, membership_step
+from kvstore.cluster.partition.regrouping import Members, next_membership
 from kvstore.codec.routing import hash64
 from tests.partition.maps import levelled, map_of
 
@@ -140,7 +140,7 @@ class ElasticCluster:
     def group_reports(self) -> dict[GroupId, GroupReport]:
         reports = {}
         for group in self.groups:
-            leader = self.leader_of(group)
+            leader = self.connect_to_leader(group)
             if leader is not None:
                 members = self.groups[group]
                 ready = {
@@ -156,7 +156,7 @@ class ElasticCluster:
     def is_down(self, member: MemberId) -> bool:
         return replica_of(member) in self.silent_s
 
-    def leader_of(self, group: GroupId) -> MemberId | None:
+    def connect_to_leader(self, group: GroupId) -> MemberId | None:
         """The first in the map that is alive, for leadership follows the map, too; but a partition
         that moves keeps its leader. None without a majority."""
         voters = self.groups[group].voters
@@ -211,13 +211,13 @@ class ElasticCluster:
 
     def follow(self, group: GroupId) -> None:
         """One change of the group's members, or the transfers that they wait for."""
-        leader, members = self.leader_of(group), self.groups[group]
+        leader, members = self.connect_to_leader(group), self.groups[group]
         if leader is None:
             return
         everybody = members.voters | members.learners
         alive = {member for member in everybody if not self.is_down(member)}
         lags = {member: 0 if (group, member) in self.complete else 99 for member in alive}
-        step = membership_step(members, self.wanted(group), lags, 0)
+        step = next_membership(members, self.wanted(group), lags, 0)
         if step is not None and 2 * len(step.voters & alive) > len(step.voters):
             assert all((group, voter) in self.complete for voter in step.voters - members.voters)
             enough = min(len(members.voters), self.map.settings.replication_factor)
@@ -244,7 +244,7 @@ class ElasticCluster:
             for info in self.map.partitions
             if info.coming
             and (group := group_of(info.partition), info.coming) not in self.complete
-            and (leader := self.leader_of(group)) is not None
+            and (leader := self.connect_to_leader(group)) is not None
         ]
 
     def check_transfers(self, before: list[tuple[ReplicaId, ReplicaId]]) -> None:

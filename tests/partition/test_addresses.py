@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvstore.cluster.addresses import AddressBook, moves_of
+from kvstore.cluster.addresses import AddressBook, address_changes
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.limits import Limits
@@ -32,61 +32,61 @@ def a_book(cluster_map: ClusterMap | None = None, **named: str) -> AddressBook:
     """That of replica 1."""
     book = AddressBook(ONE, FIRST, NAMED | named)
     if cluster_map is not None:
-        book.follow(cluster_map)
+        book.update_map(cluster_map)
     return book
 
 
 def test_before_there_is_a_map_the_settings_count() -> None:
-    assert a_book().ways() == {TWO: ("b",), THREE: ("c",)}
+    assert a_book().candidates() == {TWO: ("b",), THREE: ("c",)}
     assert a_book().own == "a"
 
 
 def test_a_node_that_joined_believes_the_others_before_it_has_a_map() -> None:
     """Those that it was told when it joined may have moved since."""
     book = a_book()
-    book.hear(TWO, "new")
-    assert book.ways() == {TWO: ("new", "b"), THREE: ("c",)}
+    book.record_announced(TWO, "new")
+    assert book.candidates() == {TWO: ("new", "b"), THREE: ("c",)}
 
 
 def test_all_that_is_known_of_a_node_is_tried_in_turn() -> None:
     book = a_book(a_map(), n2="named")
-    assert book.ways()[TWO] == ("b", "named")
-    book.learn(TWO, "told")
-    book.hear(TWO, "heard")
-    assert book.ways() == {TWO: ("heard", "told", "b", "named"), THREE: ("c",)}
+    assert book.candidates()[TWO] == ("b", "named")
+    book.record_reported(TWO, "told")
+    book.record_announced(TWO, "heard")
+    assert book.candidates() == {TWO: ("heard", "told", "b", "named"), THREE: ("c",)}
 
 
 def test_at_level_0_only_the_map_counts() -> None:
     book = a_book(a_map(level=0), n2="named")
-    book.hear(TWO, "heard")
-    assert book.ways()[TWO] == ("b",)
+    book.record_announced(TWO, "heard")
+    assert book.candidates()[TWO] == ("b",)
 
 
 def test_a_new_address_in_the_map_is_newer_than_what_was_heard() -> None:
     book = a_book(a_map())
-    book.hear(TWO, "heard")
-    book.follow(a_map(n3="new"))
-    assert book.ways() == {TWO: ("heard", "b"), THREE: ("new", "c")}
-    book.follow(a_map(n2="newer"))
-    assert book.ways()[TWO] == ("newer", "b", "heard"), "the map of a late node may be older"
+    book.record_announced(TWO, "heard")
+    book.update_map(a_map(n3="new"))
+    assert book.candidates() == {TWO: ("heard", "b"), THREE: ("new", "c")}
+    book.update_map(a_map(n2="newer"))
+    assert book.candidates()[TWO] == ("newer", "b", "heard"), "the map of a late node may be older"
 
 
 def test_one_that_joined_is_known_before_the_map_has_it() -> None:
     book = a_book(a_map())
-    book.hear(FOUR, "d")
-    assert book.ways() == {TWO: ("b",), THREE: ("c",), FOUR: ("d",)}
-    book.hear(FIVE, "d")
-    assert book.ways() == {TWO: ("b",), THREE: ("c",), FIVE: ("d",)}, "the last at an address"
-    book.follow(a_map(next_replica=6))
-    assert book.ways() == {TWO: ("b",), THREE: ("c",)}, "it has gone again"
+    book.record_announced(FOUR, "d")
+    assert book.candidates() == {TWO: ("b",), THREE: ("c",), FOUR: ("d",)}
+    book.record_announced(FIVE, "d")
+    assert book.candidates() == {TWO: ("b",), THREE: ("c",), FIVE: ("d",)}, "the last at an address"
+    book.update_map(a_map(next_replica=6))
+    assert book.candidates() == {TWO: ("b",), THREE: ("c",)}, "it has gone again"
 
 
 def test_this_node_says_where_it_is_once_it_has_found_out() -> None:
     """Its map may be out of date when it starts, and the others believe what it says."""
     book = a_book(a_map(n1="out of date"))
     assert (book.own, book.announced) == ("out of date", "")
-    book.hear(ONE, "new")
-    book.follow(a_map(n1="out of date, too"))
+    book.record_announced(ONE, "new")
+    book.update_map(a_map(n1="out of date, too"))
     assert (book.own, book.announced) == ("new", "new")
 
 
@@ -99,21 +99,21 @@ def test_until_addresses_may_change_this_node_says_what_the_map_says() -> None:
 def test_no_two_nodes_are_at_one_address(level: int) -> None:
     book = a_book(a_map(level))
     assert book.current() == {ONE: "a", TWO: "b", THREE: "c"}
-    book.hear(ONE, "b")  # n2 was there, and has not said yet where it is now
+    book.record_announced(ONE, "b")  # n2 was there, and has not said yet where it is now
     assert book.current() == {ONE: "b", TWO: "127.0.0.2:0", THREE: "c"}
 
 
 def test_nowhere_is_no_address() -> None:
     book = a_book(a_map())
-    book.learn(TWO, "127.0.0.2:0")
-    assert book.ways()[TWO] == ("b",)
+    book.record_reported(TWO, "127.0.0.2:0")
+    assert book.candidates()[TWO] == ("b",)
 
 
 def test_two_that_swap_have_their_new_addresses_as_soon_as_they_are_heard() -> None:
     book = a_book(a_map())
-    book.hear(TWO, "c")
+    book.record_announced(TWO, "c")
     assert book.current() == {ONE: "a", TWO: "c", THREE: "127.0.0.3:0"}
-    book.hear(THREE, "b")
+    book.record_announced(THREE, "b")
     assert book.current() == {ONE: "a", TWO: "c", THREE: "b"}
 
 
@@ -121,10 +121,10 @@ def test_two_that_swap_have_their_new_addresses_as_soon_as_they_are_heard() -> N
 def test_whoever_was_heard_last_at_an_address_has_it(has_map: bool) -> None:
     """The map may say that of both for a moment."""
     book = a_book(a_map())
-    book.hear(TWO, "b")
-    book.hear(THREE, "b")
+    book.record_announced(TWO, "b")
+    book.record_announced(THREE, "b")
     if has_map:
-        book.follow(a_map(n3="b"))
+        book.update_map(a_map(n3="b"))
     assert book.current() == {ONE: "a", TWO: "127.0.0.2:0", THREE: "b"}
 
 
@@ -136,31 +136,31 @@ def test_a_map_for_clients_has_no_address_twice() -> None:
 
 def test_the_map_is_given_what_nodes_say_and_never_one_address_for_two() -> None:
     cluster_map = a_map()
-    assert moves_of(cluster_map, {ONE: "a", TWO: "b"}) == {}
-    assert moves_of(cluster_map, {TWO: "c", THREE: "b"}) == {TWO: "c", THREE: "b"}
-    assert moves_of(cluster_map, {TWO: "c"}) == {TWO: "c", THREE: "127.0.0.3:0"}
+    assert address_changes(cluster_map, {ONE: "a", TWO: "b"}) == {}
+    assert address_changes(cluster_map, {TWO: "c", THREE: "b"}) == {TWO: "c", THREE: "b"}
+    assert address_changes(cluster_map, {TWO: "c"}) == {TWO: "c", THREE: "127.0.0.3:0"}
     taken = a_map(n2="c", n3="127.0.0.3:0")
-    assert moves_of(taken, {TWO: "c"}) == {}
-    assert moves_of(taken, {TWO: "c", THREE: "d"}) == {THREE: "d"}
+    assert address_changes(taken, {TWO: "c"}) == {}
+    assert address_changes(taken, {TWO: "c", THREE: "d"}) == {THREE: "d"}
 
 
 def test_a_node_that_has_found_out_where_it_is_believes_nobody_else_to_be_there() -> None:
     """Two nodes that swap their addresses and swap them back hear of each other's old ones."""
     book = a_book(a_map())
-    book.hear(ONE, "a")
-    book.hear(TWO, "a")
+    book.record_announced(ONE, "a")
+    book.record_announced(TWO, "a")
     assert book.announced == "a"
-    assert book.ways()[TWO] == ("b",)
+    assert book.candidates()[TWO] == ("b",)
 
 
 def test_nodes_that_came_while_this_one_was_away_are_tried_too() -> None:
     """They may be all that are left."""
     book = a_book(a_map(next_replica=4))
-    book.learn(FOUR, "new")
-    assert book.ways() == {TWO: ("b",), THREE: ("c",), FOUR: ("new",)}
+    book.record_reported(FOUR, "new")
+    assert book.candidates() == {TWO: ("b",), THREE: ("c",), FOUR: ("new",)}
 
 
 def test_nodes_that_were_removed_are_not_learnt_from_others_who_are_late() -> None:
     book = a_book(a_map(next_replica=5))
-    book.learn(FOUR, "gone")
-    assert FOUR not in book.ways()
+    book.record_reported(FOUR, "gone")
+    assert FOUR not in book.candidates()

@@ -10,14 +10,14 @@ from kvstore.cluster.disk_watch import (
     DiskState,
     DiskTimeout,
     DiskWatch,
-    HandOver,
     StepDown,
-    way_out,
+    TransferLeadership,
+    plan_step_down,
 )
 from kvstore.cluster.ids import ReplicaId
 
 TIMEOUT = DiskTimeout(stuck_ticks=4, step_down_ticks=8, recovery_ticks=10)
-QUICK, STUCK, SLOW = DiskState.QUICK, DiskState.STUCK, DiskState.SLOW
+QUICK, STUCK, SLOW = DiskState.HEALTHY, DiskState.STUCK, DiskState.SLOW
 TWO, THREE = ReplicaId(2), ReplicaId(3)
 
 
@@ -59,17 +59,17 @@ def test_how_long_the_write_has_lasted() -> None:
 @pytest.mark.parametrize(
     ("writing", "heirs", "attempt", "others", "expected"),
     [
-        (4, [TWO, THREE], 0, True, HandOver(TWO)),
-        (4, [TWO, THREE], 1, True, HandOver(THREE)),
-        (4, [TWO, THREE], 2, True, HandOver(TWO)),
-        (7, [TWO], 9, True, HandOver(TWO)),
+        (4, [TWO, THREE], 0, True, TransferLeadership(TWO)),
+        (4, [TWO, THREE], 1, True, TransferLeadership(THREE)),
+        (4, [TWO, THREE], 2, True, TransferLeadership(TWO)),
+        (7, [TWO], 9, True, TransferLeadership(TWO)),
         (8, [TWO], 9, True, StepDown()),
         (8, [], 0, True, StepDown()),
         (4, [TWO], 0, False, None),
         (8, [TWO], 0, False, None),
         (8, [], 0, False, None),
         (4, [], 0, True, None),
-        (0, [TWO], 0, True, HandOver(TWO)),
+        (0, [TWO], 0, True, TransferLeadership(TWO)),
         (0, [], 0, True, None),
     ],
 )
@@ -78,19 +78,19 @@ def test_the_way_out(
     heirs: list[ReplicaId],
     attempt: int,
     others: bool,
-    expected: HandOver | StepDown | None,
+    expected: TransferLeadership | StepDown | None,
 ) -> None:
-    assert expected == way_out(
+    assert expected == plan_step_down(
         TIMEOUT,
         writing_ticks=writing,
-        heirs=heirs,
+        successors=heirs,
         attempt=attempt,
         others_can_elect=others,
     )
 
 
 def test_with_default_settings_a_leader_is_gone_within_ten_seconds() -> None:
-    timeout = DiskTimeout.of_elections(24)
+    timeout = DiskTimeout.from_election_timeout(24)
     assert timeout.step_down_ticks * 50 <= 10_000
 
 

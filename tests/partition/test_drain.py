@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.cluster.ids import NodeId, ReplicaId
-from kvstore.cluster.partition.drain import check_drain, without_leader
+from kvstore.cluster.partition.drain import check_drain, leaderless_partition
 from kvstore.cluster.partition.meta import RemoveNode
 from kvstore.cluster.partition.outlook import NodeReport
 from tests.partition.elastic import MIB, SETTINGS, elastic, loads, settled
@@ -55,7 +55,7 @@ def test_two_dead_nodes_are_given_up_without_losing_a_majority() -> None:
     cluster = settled(elastic(7, 35))
     cluster.fail(2, 3, silent_s=9999)
     lost = [info.partition for info in cluster.map.partitions if {TWO, THREE} <= set(info.replicas)]
-    assert without_leader(cluster.map, TWO, cluster.group_reports()) == lost[0]
+    assert leaderless_partition(cluster.map, TWO, cluster.group_reports()) == lost[0]
     cluster.drain(TWO)
     cluster.drain(THREE)
     assert "has no leader" in cluster.rest().waiting[TWO]

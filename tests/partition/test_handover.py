@@ -14,19 +14,19 @@ from kvstore.cluster.ids import META_GROUP, GroupId, PartitionId, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap, ClusterSettings, NodeInfo, PartitionInfo
 from kvstore.cluster.partition.meta import SetPreferredLeaders, apply
 from kvstore.cluster.partition.placement import (
-    LedReplica,
+    TransferCandidates,
+    concentrate_leaders,
     drain_targets,
-    gathered_leaders,
-    leaders_to_hand_over,
     spread_leaders,
+    transfers_to_preferred,
 )
 from tests.partition.maps import map_of, replica_ids
 
 ME = ReplicaId(1)
 
 
-def led_replica(lags: dict[int, int]) -> LedReplica:
-    return LedReplica({ReplicaId(replica): lag for replica, lag in lags.items()})
+def led_replica(lags: dict[int, int]) -> TransferCandidates:
+    return TransferCandidates({ReplicaId(replica): lag for replica, lag in lags.items()})
 
 
 def three_nodes(*replicas: tuple[int, int, int]) -> ClusterMap:
@@ -60,14 +60,14 @@ def test_a_partition_goes_to_its_preferred_leader_once_that_has_caught_up(
     cluster_map = three_nodes(preferred)
     leads = {PartitionId(0): led_replica(lags)}
     expected = [(PartitionId(0), ReplicaId(2))] if handed else []
-    assert leaders_to_hand_over(cluster_map, ME, leads, lag_max=10) == expected
+    assert transfers_to_preferred(cluster_map, ME, leads, lag_max=10) == expected
 
 
 def test_only_what_is_led_is_handed_over_in_order_of_partition() -> None:
     cluster_map = three_nodes((2, 1, 3), (3, 1, 2), (1, 2, 3), (3, 2, 1))
     ready = led_replica({2: 0, 3: 0})
     leads = {PartitionId(number): ready for number in (3, 2, 0)}
-    assert leaders_to_hand_over(cluster_map, ME, leads) == [(0, 2), (3, 3)]
+    assert transfers_to_preferred(cluster_map, ME, leads) == [(0, 2), (3, 3)]
 
 
 def test_a_partition_that_moves_keeps_its_leader_which_may_be_sending_it() -> None:
@@ -75,13 +75,13 @@ def test_a_partition_that_moves_keeps_its_leader_which_may_be_sending_it() -> No
     (info,) = cluster_map.partitions
     moving = replace(cluster_map, level=1, partitions=(replace(info, coming=info.members[-1]),))
     leads = {PartitionId(0): led_replica({2: 0, 3: 0})}
-    assert leaders_to_hand_over(cluster_map, ME, leads) == [(0, 2)]
-    assert leaders_to_hand_over(moving, ME, leads) == []
+    assert transfers_to_preferred(cluster_map, ME, leads) == [(0, 2)]
+    assert transfers_to_preferred(moving, ME, leads) == []
 
 
 def test_a_partition_that_the_map_does_not_know_stays() -> None:
     leads = {PartitionId(7): led_replica({2: 0})}
-    assert leaders_to_hand_over(three_nodes((2, 1, 3)), ME, leads) == []
+    assert transfers_to_preferred(three_nodes((2, 1, 3)), ME, leads) == []
 
 
 @given(st.integers(1, 5), st.integers(1, 32), st.randoms(use_true_random=False))
@@ -94,11 +94,11 @@ def test_leadership_comes_to_rest_where_the_map_prefers_it(
         moved = 0
         for node in cluster_map.nodes:
             leads = {
-                partition: LedReplica(dict.fromkeys(cluster_map.replicas_of(partition), 0))
+                partition: TransferCandidates(dict.fromkeys(cluster_map.replicas_of(partition), 0))
                 for partition, leader in leaders.items()
                 if leader == node.replica
             }
-            handed = leaders_to_hand_over(cluster_map, node.replica, leads)
+            handed = transfers_to_preferred(cluster_map, node.replica, leads)
             leaders.update(handed)
             moved += len(handed)
     assert moved == 0
@@ -120,10 +120,10 @@ def test_gathered_and_spread_again_leaders_are_as_even_as_in_the_beginning(
 ) -> None:
     begun = map_of(nodes, partitions)
     assert spread_leaders(begun) == {}
-    gathered = preferring(begun, gathered_leaders(begun, ME))
+    gathered = preferring(begun, concentrate_leaders(begun, ME))
     for info in gathered.partitions:
         assert (info.preferred_leader == ME) == (ME in info.replicas)
-    assert gathered_leaders(gathered, ME) == {}
+    assert concentrate_leaders(gathered, ME) == {}
     again = preferring(gathered, spread_leaders(gathered))
     assert sorted(Counter(info.preferred_leader for info in again.partitions).values()) == sorted(
         Counter(info.preferred_leader for info in begun.partitions).values()
@@ -156,18 +156,18 @@ def test_what_nobody_can_take_over_is_left_out() -> None:
 
 
 def test_a_node_that_leads_nothing_has_nothing_to_hand_over() -> None:
-    nothing: dict[PartitionId, LedReplica] = {}
+    nothing: dict[PartitionId, TransferCandidates] = {}
     assert drain_targets(ME, nothing) == []
-    assert leaders_to_hand_over(map_of(), ME, nothing) == []
+    assert transfers_to_preferred(map_of(), ME, nothing) == []
 
 
 @given(
     st.dictionaries(
         st.integers(0, 9).map(GroupId),
-        st.dictionaries(replica_ids, st.integers(0, 20), max_size=3).map(LedReplica),
+        st.dictionaries(replica_ids, st.integers(0, 20), max_size=3).map(TransferCandidates),
     )
 )
-def test_targets_are_always_others_that_caught_up(leads: dict[GroupId, LedReplica]) -> None:
+def test_targets_are_always_others_that_caught_up(leads: dict[GroupId, TransferCandidates]) -> None:
     targets = drain_targets(ME, leads, lag_max=10)
     for group, to in targets:
         assert to != ME

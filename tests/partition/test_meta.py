@@ -23,7 +23,7 @@ from kvstore.cluster.partition.meta import (
     SetPreferredLeaders,
     apply,
 )
-from kvstore.cluster.partition.placement import gathered_leaders
+from kvstore.cluster.partition.placement import concentrate_leaders
 from tests.partition.maps import (
     applied,
     later_commands,
@@ -118,7 +118,7 @@ def test_who_has_only_come_is_not_preferred_as_leader() -> None:
     refused = apply(moving, leaders((0, 1)))
     assert refused.effect is Effect.REFUSED
     assert "replica 1 does not hold partition 0" in refused.reason
-    assert gathered_leaders(moving, ReplicaId(1)) == {}
+    assert concentrate_leaders(moving, ReplicaId(1)) == {}
 
 
 def test_before_the_cluster_begins_there_are_no_leaders_to_prefer() -> None:

@@ -85,7 +85,7 @@ def test_a_move_is_taken_back_and_whoever_was_to_go_stays_the_same_member() -> N
 def test_a_late_command_for_an_earlier_move_does_not_end_a_later_one() -> None:
     later = applied(BEGUN, move(3, 1), cancel(COMING), end(COMING, 3, 8), move(3, 1))
     assert "another move" in refusal(later, end(3, COMING))
-    assert "does not come" in refusal(later, cancel(COMING))
+    assert "is not joining" in refusal(later, cancel(COMING))
     assert "another move" in refusal(applied(BEGUN, move(3, 1)), end(3, 0))
 
 

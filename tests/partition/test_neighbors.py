@@ -34,13 +34,13 @@ USUAL = [1, 2, 3, 4, 5, 6]
 def neighbors_of(me: int, cluster_map: ClusterMap | None = MAP) -> Neighbors:
     neighbors = Neighbors(ReplicaId(me), CALLED_TICKS)
     if cluster_map is not None:
-        neighbors.follow_map(cluster_map)
+        neighbors.update_map(cluster_map)
     return neighbors
 
 
 def test_a_node_monitors_the_voters_and_all_holders_of_its_partitions() -> None:
-    assert neighbors_of(ME).among(NODES) == USUAL
-    assert neighbors_of(FAR).among(NODES) == [1, 2, 3]
+    assert neighbors_of(ME).select(NODES) == USUAL
+    assert neighbors_of(FAR).select(NODES) == [1, 2, 3]
 
 
 @pytest.mark.parametrize(
@@ -49,44 +49,44 @@ def test_a_node_monitors_the_voters_and_all_holders_of_its_partitions() -> None:
     ids=["a voter", "without a map", "not in its map yet", "beside older releases"],
 )
 def test_some_nodes_monitor_all(me: int, cluster_map: ClusterMap | None) -> None:
-    assert neighbors_of(me, cluster_map).among(NODES) == NODES
+    assert neighbors_of(me, cluster_map).select(NODES) == NODES
 
 
 def test_the_logs_of_the_groups_count_beside_the_map() -> None:
     neighbors = neighbors_of(ME)
     logged = frozenset({ReplicaId(9)}), frozenset({FAR})
-    assert neighbors.follow_groups(*logged)
-    assert not neighbors.follow_groups(*logged)
-    assert neighbors.among(NODES) == [*USUAL, 9, FAR]
+    assert neighbors.update_groups(*logged)
+    assert not neighbors.update_groups(*logged)
+    assert neighbors.select(NODES) == [*USUAL, 9, FAR]
 
 
 def test_a_voter_monitors_all_until_the_meta_group_has_removed_its_vote() -> None:
     neighbors = neighbors_of(ME)
-    neighbors.follow_groups(frozenset({ME}), frozenset())
-    assert neighbors.among(NODES) == NODES
+    neighbors.update_groups(frozenset({ME}), frozenset())
+    assert neighbors.select(NODES) == NODES
 
 
 def test_reported_voters_count_until_a_map_arrives() -> None:
     neighbors = neighbors_of(ME)
-    neighbors.learn_voters([FAR])
-    assert neighbors.among(NODES) == [*USUAL, FAR]
-    neighbors.follow_map(MAP)
-    assert neighbors.among(NODES) == USUAL
+    neighbors.record_reported_voters([FAR])
+    assert neighbors.select(NODES) == [*USUAL, FAR]
+    neighbors.update_map(MAP)
+    assert neighbors.select(NODES) == USUAL
 
 
 def test_a_called_peer_is_monitored_until_some_time_after_the_last_call() -> None:
     neighbors = neighbors_of(ME)
-    assert neighbors.note_call(FAR)
+    assert neighbors.record_forwarded_call(FAR)
     neighbors.tick()
-    assert not neighbors.note_call(FAR)
-    assert neighbors.among(NODES) == [*USUAL, FAR]
+    assert not neighbors.record_forwarded_call(FAR)
+    assert neighbors.select(NODES) == [*USUAL, FAR]
     assert [neighbors.tick() for _ in range(CALLED_TICKS)] == [False, False, True]
-    assert neighbors.among(NODES) == USUAL
+    assert neighbors.select(NODES) == USUAL
 
 
 def contacts_with_a_distant_peer() -> PeerContacts:
     contacts = PeerContacts(ME, (), SUSPECT_TICKS)
-    contacts.watch([NEAR], known=[NEAR, FAR])
+    contacts.set_tracked([NEAR], known=[NEAR, FAR])
     return contacts
 
 
@@ -99,8 +99,8 @@ def test_a_distant_peer_is_never_suspected() -> None:
 
 def test_a_distant_peer_is_an_observer_while_it_is_heard() -> None:
     contacts = contacts_with_a_distant_peer()
-    contacts.heard(FAR)
-    contacts.heard(ReplicaId(11))
+    contacts.record_contact(FAR)
+    contacts.record_contact(ReplicaId(11))
     for _ in range(SUSPECT_TICKS):
         assert list(contacts.observers) == [FAR]
         contacts.tick()
@@ -109,9 +109,9 @@ def test_a_distant_peer_is_an_observer_while_it_is_heard() -> None:
 
 def test_a_former_neighbor_is_an_observer_until_it_only_replies() -> None:
     contacts = contacts_with_a_distant_peer()
-    contacts.heard(NEAR)
-    contacts.watch([], known=[NEAR, FAR])
+    contacts.record_contact(NEAR)
+    contacts.set_tracked([], known=[NEAR, FAR])
     assert list(contacts.observers) == [NEAR]
-    contacts.heard(NEAR)
-    contacts.only_replies(NEAR)
+    contacts.record_contact(NEAR)
+    contacts.remove_observer(NEAR)
     assert not contacts.observers

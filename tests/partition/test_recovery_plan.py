@@ -8,8 +8,8 @@ from kvstore.cluster.ids import META_GROUP, GroupId, MemberId, PartitionId, Repl
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.recovery import (
-    Copy,
     RecoveryPlan,
+    SurvivingReplica,
     Survivor,
     TransactionPart,
     has_missed_recovery,
@@ -26,11 +26,11 @@ def voters(*members: int) -> Configuration:
     return Configuration(frozenset(map(MemberId, members)))
 
 
-def log(term: int, index: int, *members: int) -> Copy:
-    return Copy(MemberId(0), term, index, voters(*members))
+def log(term: int, index: int, *members: int) -> SurvivingReplica:
+    return SurvivingReplica(MemberId(0), term, index, voters(*members))
 
 
-def survivor(number: int, *copies: Copy | None, known: ClusterMap = MAP) -> Survivor:
+def survivor(number: int, *copies: SurvivingReplica | None, known: ClusterMap = MAP) -> Survivor:
     """A node with a copy of each partition in turn, and the same meta log as all others."""
     held = {META_GROUP: log(1, 9, 1, 2, 3, 4, 5)}
     held |= {GroupId(group): copy for group, copy in enumerate(copies, 1) if copy}

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.cluster.ids import MemberId, ReplicaId, member_of
-from kvstore.cluster.partition.regrouping import Members, membership_step, meta_step
+from kvstore.cluster.partition.regrouping import Members, next_membership, next_meta_membership
 
 LAG_MAX = 10
 
@@ -55,7 +55,7 @@ def test_the_next_step(
     next_voters: set[int] | None,
     next_learners: set[int] | None,
 ) -> None:
-    step = membership_step(
+    step = next_membership(
         members(voters, learners),
         members(wanted),
         {member(number): lag for number, lag in lags.items()},
@@ -88,7 +88,7 @@ def test_in_the_meta_group_some_vote_and_the_others_learn(
 ) -> None:
     everybody = {member(number): 0 for number in voters | learners}
     wanted = members({1, 2, 3}, {4, 5})
-    step = membership_step(members(voters, learners), wanted, everybody, LAG_MAX)
+    step = next_membership(members(voters, learners), wanted, everybody, LAG_MAX)
     if next_voters is None or next_learners is None:
         assert step is None
     else:
@@ -99,8 +99,8 @@ def test_the_meta_group_shrinks_only_if_a_majority_of_the_rest_has_the_newest_ma
     """4 and 5 were heard lately, but may have died before that map."""
     present, wanted = members({1, 2, 3, 4, 5}), members({1, 2, 4, 5}, {3})
     lags = {member(number): lag for number, lag in {1: 0, 2: 0, 3: 0, 4: 1, 5: 1}.items()}
-    assert meta_step(present, wanted, lags) is None
-    assert meta_step(present, wanted, lags | {member(4): 0}) == wanted
+    assert next_meta_membership(present, wanted, lags) is None
+    assert next_meta_membership(present, wanted, lags | {member(4): 0}) == wanted
 
 
 def test_a_node_that_returns_has_to_learn_again() -> None:
@@ -109,7 +109,7 @@ def test_a_node_that_returns_has_to_learn_again() -> None:
     group = members({1, 2, 3})
     wanted = Members(frozenset({member(1), member(2), returned}))
     heard = dict.fromkeys(group.voters, 0)
-    assert membership_step(group, wanted, heard, LAG_MAX) == Members(
+    assert next_membership(group, wanted, heard, LAG_MAX) == Members(
         group.voters, frozenset({returned})
     )
 
@@ -127,7 +127,7 @@ def test_who_votes_was_there_and_had_caught_up_and_nobody_goes_too_early(
 ) -> None:
     known = sorted(group.voters | group.learners)
     lags = data.draw(st.dictionaries(st.sampled_from(known), st.integers(0, 2 * LAG_MAX)))
-    step = membership_step(group, wanted, lags, LAG_MAX)
+    step = next_membership(group, wanted, lags, LAG_MAX)
     if step is None:
         return
     assert step != group
@@ -147,6 +147,6 @@ def test_once_all_catch_up_the_group_is_as_wanted_within_two_steps(
 ) -> None:
     for _ in range(2):
         everybody = dict.fromkeys(group.voters | group.learners, 0)
-        group = membership_step(group, wanted, everybody, LAG_MAX) or group
+        group = next_membership(group, wanted, everybody, LAG_MAX) or group
     assert group == wanted
-    assert membership_step(group, wanted, {}, LAG_MAX) is None
+    assert next_membership(group, wanted, {}, LAG_MAX) is None

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.raft.configuration import Configuration
-from kvstore.cluster.scrub import Outcome, Verdict, verdict
+from kvstore.cluster.scrub import HashComparison, Outcome, compare_hashes
 
 A, B = 0xA, 0xB
 ONE, TWO, THREE, FOUR, FIVE = map(ReplicaId, range(1, 6))
@@ -21,57 +21,65 @@ def voters(*members: int) -> Configuration:
 @pytest.mark.parametrize(
     ("configuration", "hashes", "expected"),
     [
-        (voters(1), {1: A}, Verdict(Outcome.AGREED, A)),
-        (voters(1), {1: None}, Verdict(Outcome.DIVERGED, None, (ONE,))),
-        (voters(1, 2, 3), {1: A, 2: A, 3: A}, Verdict(Outcome.AGREED, A)),
-        (voters(1, 2, 3), {1: A, 2: B, 3: A}, Verdict(Outcome.DIVERGED, A, (TWO,))),
-        (voters(1, 2, 3), {1: B, 2: A, 3: A}, Verdict(Outcome.DIVERGED, A, (ONE,))),
-        (voters(1, 2, 3), {1: A, 3: A}, Verdict(Outcome.PARTIAL, A, (), (TWO,))),
-        (voters(1, 2, 3), {}, Verdict(Outcome.PARTIAL, None, (), (ONE, TWO, THREE))),
-        (voters(1, 2, 3), {1: A, 2: B}, Verdict(Outcome.UNDECIDED, None, (ONE, TWO), (THREE,))),
-        (voters(1, 2, 3), {1: 1, 2: 2, 3: 3}, Verdict(Outcome.UNDECIDED, None, (ONE, TWO, THREE))),
-        (voters(1, 2), {1: A, 2: B}, Verdict(Outcome.UNDECIDED, None, (ONE, TWO))),
+        (voters(1), {1: A}, HashComparison(Outcome.AGREED, A)),
+        (voters(1), {1: None}, HashComparison(Outcome.DIVERGED, None, (ONE,))),
+        (voters(1, 2, 3), {1: A, 2: A, 3: A}, HashComparison(Outcome.AGREED, A)),
+        (voters(1, 2, 3), {1: A, 2: B, 3: A}, HashComparison(Outcome.DIVERGED, A, (TWO,))),
+        (voters(1, 2, 3), {1: B, 2: A, 3: A}, HashComparison(Outcome.DIVERGED, A, (ONE,))),
+        (voters(1, 2, 3), {1: A, 3: A}, HashComparison(Outcome.PARTIAL, A, (), (TWO,))),
+        (voters(1, 2, 3), {}, HashComparison(Outcome.PARTIAL, None, (), (ONE, TWO, THREE))),
+        (
+            voters(1, 2, 3),
+            {1: A, 2: B},
+            HashComparison(Outcome.UNDECIDED, None, (ONE, TWO), (THREE,)),
+        ),
+        (
+            voters(1, 2, 3),
+            {1: 1, 2: 2, 3: 3},
+            HashComparison(Outcome.UNDECIDED, None, (ONE, TWO, THREE)),
+        ),
+        (voters(1, 2), {1: A, 2: B}, HashComparison(Outcome.UNDECIDED, None, (ONE, TWO))),
         # Who cannot read its state says so itself: no majority is needed for that.
-        (voters(1, 2), {1: A, 2: None}, Verdict(Outcome.DIVERGED, A, (TWO,))),
-        (voters(1, 2, 3), {1: A, 2: None, 3: A}, Verdict(Outcome.DIVERGED, A, (TWO,))),
-        (voters(1, 2, 3), {1: A, 2: None}, Verdict(Outcome.DIVERGED, A, (TWO,), (THREE,))),
+        (voters(1, 2), {1: A, 2: None}, HashComparison(Outcome.DIVERGED, A, (TWO,))),
+        (voters(1, 2, 3), {1: A, 2: None, 3: A}, HashComparison(Outcome.DIVERGED, A, (TWO,))),
+        (voters(1, 2, 3), {1: A, 2: None}, HashComparison(Outcome.DIVERGED, A, (TWO,), (THREE,))),
         # Two of four are no majority, whoever else is silent.
         (
             voters(1, 2, 3, 4),
             {1: A, 2: A, 3: B},
-            Verdict(Outcome.UNDECIDED, None, (ONE, TWO, THREE), (FOUR,)),
+            HashComparison(Outcome.UNDECIDED, None, (ONE, TWO, THREE), (FOUR,)),
         ),
         (
             voters(1, 2, 3, 4, 5),
             {1: A, 2: B, 3: A, 4: B, 5: A},
-            Verdict(Outcome.DIVERGED, A, (TWO, FOUR)),
+            HashComparison(Outcome.DIVERGED, A, (TWO, FOUR)),
         ),
         # Learners are named, and make no majority.
         (
             Configuration(frozenset({ONE, TWO}), learners=frozenset({THREE})),
             {1: A, 2: A, 3: B},
-            Verdict(Outcome.DIVERGED, A, (THREE,)),
+            HashComparison(Outcome.DIVERGED, A, (THREE,)),
         ),
         (
             Configuration(frozenset({ONE, TWO}), learners=frozenset({THREE})),
             {1: A, 2: B, 3: A},
-            Verdict(Outcome.UNDECIDED, None, (ONE, TWO, THREE)),
+            HashComparison(Outcome.UNDECIDED, None, (ONE, TWO, THREE)),
         ),
         # While members change, both sets have to agree.
         (
             Configuration(frozenset({ONE, TWO, THREE}), outgoing=frozenset({ONE, FOUR, FIVE})),
             {1: A, 2: A, 3: A, 4: B, 5: B},
-            Verdict(Outcome.UNDECIDED, None, (ONE, TWO, THREE, FOUR, FIVE)),
+            HashComparison(Outcome.UNDECIDED, None, (ONE, TWO, THREE, FOUR, FIVE)),
         ),
         # Strangers count for nothing.
-        (voters(1, 2, 3), {1: A, 2: A, 3: A, 4: B}, Verdict(Outcome.AGREED, A)),
+        (voters(1, 2, 3), {1: A, 2: A, 3: A, 4: B}, HashComparison(Outcome.AGREED, A)),
     ],
 )
 def test_the_table(
-    configuration: Configuration, hashes: dict[int, int | None], expected: Verdict
+    configuration: Configuration, hashes: dict[int, int | None], expected: HashComparison
 ) -> None:
     answers = {ReplicaId(member): found for member, found in hashes.items()}
-    assert verdict(configuration, answers) == expected
+    assert compare_hashes(configuration, answers) == expected
 
 
 answers_of = st.dictionaries(
@@ -84,20 +92,20 @@ def test_whoever_is_named_differs_from_a_strict_majority_or_cannot_read(
     size: int, answers: dict[ReplicaId, int | None]
 ) -> None:
     group = voters(*range(1, size + 1))
-    found = verdict(group, answers)
+    found = compare_hashes(group, answers)
     known = {member: value for member, value in answers.items() if member in group.voters}
     if found.outcome is Outcome.DIVERGED:
-        for member in found.named:
+        for member in found.suspects:
             same = sum(value == found.hash for value in known.values())
             assert known[member] is None or (known[member] != found.hash and 2 * same > size)
     elif not found.outcome.is_mismatch:
-        assert found.named == ()
+        assert found.suspects == ()
         assert len(set(known.values())) <= 1
 
 
 @given(st.integers(1, 5), answers_of)
 def test_a_difference_is_never_passed_over(size: int, answers: dict[ReplicaId, int | None]) -> None:
-    found = verdict(voters(*range(1, size + 1)), answers)
+    found = compare_hashes(voters(*range(1, size + 1)), answers)
     values = {value for member, value in answers.items() if member <= size}
     assert found.outcome.is_mismatch == (len(values) > 1 or None in values)
     assert set(found.silent) == set(range(1, size + 1)) - answers.keys()

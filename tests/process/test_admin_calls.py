@@ -8,7 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvstore import PermissionDenied
-from kvstore.client.admin.access import Users
+from kvstore.client.admin.access import UserManager
 from kvstore.security.access import Role
 from tests.support.guarded import guarded
 
@@ -24,9 +24,9 @@ async def test_a_user_who_is_no_admin_is_told_so(tmp_path: Path) -> None:
             (each.get("grant.user"), each.get("grant.role")) for each in changes
         ]
         async with cluster.client("bob") as bob:
-            for call in (bob.scrub, bob.spread_leaders, bob.hot_keys, Users(bob).list):
+            for call in (bob.scrub, bob.spread_leaders, bob.hot_keys, UserManager(bob).list):
                 with pytest.raises(PermissionDenied):
                     await call()
         async with cluster.client(certificate="n1") as node:
-            _users, roles = await Users(node).list(omit_prefixes=True)
+            _users, roles = await UserManager(node).list(omit_prefixes=True)
             assert roles == [Role("app")]

@@ -186,7 +186,7 @@ def test_a_node_that_dies_at_start_says_why(command: Command, folder: Path) -> N
     cluster = LocalCluster(1, data_dir=folder)
     # The node's data directory cannot be made: something of this name is there.
     (folder / "cluster.lock").touch()
-    state = cluster._plan.make()
+    state = cluster._plan.create_state()
     (folder / "n1").mkdir()
     write_state(folder, state)
     (folder / "n1" / "data").write_text("not a folder")

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.errors import ConfigurationError
-from kvstore.local.plan import consecutive_ports, free_ports, is_free
+from kvstore.local.plan import consecutive_ports, free_ports, is_port_free
 from kvstore.local.processes import (
     ProcessIdentity,
     ProcessState,
@@ -88,13 +88,13 @@ def test_free_ports_are_free_different_and_no_ports_of_outgoing_connections() ->
     ports = free_ports("127.0.0.1", 20)
     low, high = map(int, Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split())
     assert len(set(ports)) == 20
-    assert all(is_free("127.0.0.1", port) for port in ports)
+    assert all(is_port_free("127.0.0.1", port) for port in ports)
     assert not any(low <= port <= high for port in ports) or low <= 10_000
 
 
 def test_a_port_on_which_somebody_listens_is_not_free() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
-        assert not is_free("127.0.0.1", server.getsockname()[1])
+        assert not is_port_free("127.0.0.1", server.getsockname()[1])
 
 
 @pytest.mark.parametrize("base_port", [0, -1, 65_534, 70_000])

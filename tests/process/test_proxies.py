@@ -18,7 +18,7 @@ import pytest
 
 from kvstore import AsyncClient, Client, Tls
 from kvstore.cli.fast import short_call
-from kvstore.cli.fast.short_settings import door_of
+from kvstore.cli.fast.short_settings import seed_nodes_of
 from kvstore.generated.kvstore.v1 import kv_pb2, kv_pb2_grpc
 from kvstore.local.plan import free_ports
 from kvstore.security import certificates
@@ -44,7 +44,7 @@ class Nodes:
         self.advertised = dict(zip(NODES, ports, strict=True))
         self.ca = folder / "ca.pem" if has_tls else None
         if has_tls:
-            certificates.create(folder, [*NODES, "proxy"], [])
+            certificates.create_certificates(folder, [*NODES, "proxy"], [])
 
     def start(self, node: str) -> subprocess.Popen[bytes]:
         names = ",".join(f"{each}=localhost:{port}" for each, port in self.advertised.items())
@@ -186,12 +186,12 @@ def test_short_calls_need_no_help_from_the_client(
 ) -> None:
     monkeypatch.setattr(short_call, "TIMEOUT_S", TIMEOUT_S)
     monkeypatch.setattr(short_call, "_MAP_TIMEOUT_S", TIMEOUT_S)
-    door = door_of(way.options)
+    door = seed_nodes_of(way.options)
     key = KEYS[0].encode()
-    while not short_call.serves(door):
+    while not short_call.is_serving(door):
         time.sleep(0.1)
     while way.has_leaders:
-        with suppress(short_call.NotDone):  # until the preferred leader leads
+        with suppress(short_call.NeedsFullClient):  # until the preferred leader leads
             assert short_call.get(door, [key])[key][0] == key
             break
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from kvstore import AsyncClient, Client, LocalCluster
-from kvstore.client.admin.access import Users
+from kvstore.client.admin.access import UserManager
 from kvstore.local.processes import ProcessState
 from kvstore.security.access import Role
 from tests.conftest import Command, Finished, one_sentence, status_when
@@ -97,7 +97,7 @@ def test_only_an_admin_recovers_a_secure_cluster_whose_survivor_has_crashed(
         async def make_users() -> dict[str, str]:
             async with AsyncClient(cluster.endpoints, tls=cluster.tls, timeout_s=30) as kv:
                 await kv.put_many(ORDERS)
-                users, tokens = Users(kv), {}
+                users, tokens = UserManager(kv), {}
                 for name in ("app", "root"):
                     await users.add(name)
                     await users.set_role(Role(name, read=(b"",), is_admin=name == "root"))

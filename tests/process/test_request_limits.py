@@ -41,14 +41,14 @@ from kvstore.codec.transaction import (
     Operations,
     Transaction,
     encode_transaction,
-    why_repeat,
+    retry_reason,
 )
 from kvstore.codec.weight import COMPLEX_WEIGHT_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.operations import Put
 from kvstore.replica.reads.read_server import VIEWS_MAX
 from kvstore.security.access import Role
-from kvstore.service.auth.permissions import NEEDS, Need
+from kvstore.service.auth.permissions import REQUIRED_CALLERS, RequiredCaller
 from kvstore.service.kv.batch import SECTIONS_MAX
 from kvstore.service.request_limits import (
     DATA_FIELDS,
@@ -163,7 +163,7 @@ class Nodes:
         self, path: str, request: bytes, user: str = "root", *, gzip: bool = False, wait_s: int = 60
     ) -> Outcome:
         """Returns the first response. A stream that has none yet is cut off after a moment."""
-        is_of_node = user == "root" and NEEDS.get(path) is Need.NODE
+        is_of_node = user == "root" and REQUIRED_CALLERS.get(path) is RequiredCaller.NODE
         token = self.watched.cluster.tokens[user]
         self.watched.take_longest_stall_s()
         call = (self._of_node if is_of_node else self._channel).unary_stream(path)(
@@ -217,7 +217,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
         watched.run(cluster.make("nobody"))
         watched.run(cluster.until_served())
         files = [(cluster.certs / name).read_bytes() for name in ("ca.pem", "n1.key", "n1.pem")]
-        address = cluster.addresses[cluster.leader_of(HOME)]
+        address = cluster.addresses[cluster.connect_to_leader(HOME)]
         options = [("grpc.max_receive_message_length", -1)]
         with (
             grpc.secure_channel(address, grpc.ssl_channel_credentials(files[0]), options) as plain,
@@ -379,7 +379,7 @@ def test_a_section_past_its_limit_is_refused_without_a_stall(nodes: Nodes) -> No
 def test_transactions_past_the_limit_of_a_section_are_postponed(nodes: Nodes) -> None:
     call = batch_of([sections(1)["large transactions"]])
     (result,) = pb.BatchResponse.FromString(nodes.call(BATCH, call).response).results
-    reasons = [why_repeat(OperationKind.TRANSACTION, e) for e in decode_results(result).extras]
+    reasons = [retry_reason(OperationKind.TRANSACTION, e) for e in decode_results(result).extras]
     assert (set(reasons[:-1]), reasons[-1]) == ({None}, ChangeStatus.BUSY)
 
 

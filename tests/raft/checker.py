@@ -77,7 +77,7 @@ class Checker:
             assert not raft.status().is_installing, "a candidate without a state"
         if member.led_term == bundle.term:  # also if it has just stepped down with a commit
             self._check_commit(cluster, member, bundle)
-        if raft.configuration.electors != {member.replica}:
+        if raft.configuration.all_voters != {member.replica}:
             # Alone, it may lead a term again after a crash if nobody had seen that term.
             for entry in bundle.entries:
                 self._check_log_matching(member, entry)
@@ -131,7 +131,7 @@ class Checker:
             if before.is_joint:
                 left = Configuration(before.voters, learners=before.learners | before.demoted)
                 assert after == left, f"{before} was left for {after}"
-            self._check_promoted(member, after.voters - before.electors)
+            self._check_promoted(member, after.voters - before.all_voters)
             self._appended.append((index, after))
             before = after
         if member.led_term == bundle.term:
@@ -177,7 +177,7 @@ class Checker:
         """Majorities of its group have given it their votes: two of them while it is joint."""
         assert member.raft is not None
         group, me = member.raft.configuration, member.replica
-        assert group.electors == {me} or is_majority(
+        assert group.all_voters == {me} or is_majority(
             group, lambda each: self._votes.get((each, term)) == me
         ), f"{me} leads term {term} without the votes of {group}"
 
@@ -229,7 +229,7 @@ class Checker:
         its term is what that leader has."""
         disk, raft = member.disk, member.raft
         if isinstance(message, TimeoutNow) and raft is not None and raft.role is Role.LEADER:
-            assert message.to in raft.configuration.electors, "a learner was told to campaign"
+            assert message.to in raft.configuration.all_voters, "a learner was told to campaign"
         if isinstance(message, SnapshotRequest) and raft is not None:
             assert message.snapshot.index <= raft.applied, "a snapshot of what is not applied"
         if isinstance(message, VoteRequest) and message.pre_vote:
@@ -267,9 +267,9 @@ class Checker:
         """A read comes in: it has to see all that was committed, and so answered, by now."""
         self._reads[context] = len(self.committed)
 
-    def on_asked(self, member: Member, context: int) -> None:
+    def on_requests_sent(self, member: Member, context: int) -> None:
         """The read was handed in. If it has been served, it was by a lease."""
-        if member.in_force.electors != {member.replica} and context not in self._reads:
+        if member.in_force.all_voters != {member.replica} and context not in self._reads:
             self.reads_by_lease += 1
 
     def _check_read(self, read: ReadState) -> None:
@@ -285,7 +285,7 @@ class Checker:
         if status.role is Role.LEADER and status.configuration == self.configuration_at(
             status.commit
         ):
-            electors = status.configuration.electors
+            electors = status.configuration.all_voters
             assert member.replica in electors, "a leader leads the group that it has left"
         before = self._matches.get(member.replica, {})
         now: dict[tuple[Term, ReplicaId], int] = {}
@@ -299,7 +299,7 @@ class Checker:
 
 def overlap(one: Configuration, other: Configuration) -> bool:
     """Whether every majority of `one` has a member in common with every majority of `other`."""
-    everyone = sorted(one.electors | other.electors)
+    everyone = sorted(one.all_voters | other.all_voters)
     return not any(
         is_majority(one, some.__contains__)
         and is_majority(other, [each for each in everyone if each not in some].__contains__)

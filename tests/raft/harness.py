@@ -377,7 +377,7 @@ class Cluster:
         if self._contexts % 2:
             self._ask_peers(member)
         self._pump(member)
-        self.checker.on_asked(member, self._contexts)
+        self.checker.on_requests_sent(member, self._contexts)
 
     def _ask_peers(self, member: Member) -> None:
         """What a host of many groups does instead of heartbeats for a round of reads."""
@@ -394,14 +394,14 @@ class Cluster:
                 self._pump(member)
 
         def ask(peer: Member, commit: Index) -> None:
-            if peer.raft is not None and peer.raft.confirm(member.replica, term, commit):
+            if peer.raft is not None and peer.raft.confirm_leader(member.replica, term, commit):
                 self._pass(peer, member, partial(take, peer.replica))
                 self._pump(peer)
 
         for replica in raft.peers:
             peer = self.members.get(replica)
             if peer is not None:
-                self._pass(member, peer, partial(ask, peer, raft.commit_known_to(replica)))
+                self._pass(member, peer, partial(ask, peer, raft.commit_index_for(replica)))
 
     def _pass(self, sender: Member, to: Member, action: Callable[[], object]) -> None:
         """Lets something happen at `to` as a message would that `sender` sends."""

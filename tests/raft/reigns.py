@@ -29,9 +29,9 @@ class Reigns:
         self._now = 0
         self._calm_since = 0
         self._conditions: Hashable = None
-        self._reign: Reign | None = None
+        self._leader_term: Reign | None = None
         self._reign_since = 0
-        self.needless: list[tuple[int, Reign, Reign | None]] = []
+        self.needless_elections: list[tuple[int, Reign, Reign | None]] = []
         """Ends of reigns that had no reason: when, whose, and who came next."""
 
     def disturb(self) -> None:
@@ -45,11 +45,14 @@ class Reigns:
         if conditions != self._conditions or not is_served:
             self._conditions = conditions
             self.disturb()
-        if reign != self._reign:
+        if reign != self._leader_term:
             settled_since = self._now - self._timeout_ticks
-            if self._reign is not None and max(self._calm_since, self._reign_since) < settled_since:
-                self.needless.append((self._now, self._reign, reign))
-            self._reign, self._reign_since = reign, self._now
+            if (
+                self._leader_term is not None
+                and max(self._calm_since, self._reign_since) < settled_since
+            ):
+                self.needless_elections.append((self._now, self._leader_term, reign))
+            self._leader_term, self._reign_since = reign, self._now
 
     def see_cluster(self, cluster: Cluster) -> None:
         """One tick of a whole group passed."""

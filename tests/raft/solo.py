@@ -237,7 +237,7 @@ class Solo:
 
     def lead(self, *, caught_up: Iterable[ReplicaId] = ()) -> list[Message]:
         """Wins an election; `caught_up` acknowledge all of it. Returns what was sent since."""
-        voters = sorted(self.raft.configuration.electors - {ME})
+        voters = sorted(self.raft.configuration.all_voters - {ME})
         sent = self.tick_until(Role.PRE_CANDIDATE if voters else Role.LEADER)
         for role, pre_vote in ((Role.CANDIDATE, True), (Role.LEADER, False)):
             for voter in voters:

@@ -7,7 +7,7 @@ import pytest
 from kvstore.cluster.errors import InvariantViolation
 from kvstore.cluster.ids import ReplicaId, Term
 from kvstore.cluster.raft.config import RaftConfig
-from kvstore.cluster.raft.lease import Lease, LeaseConfig, Protection
+from kvstore.cluster.raft.lease import Lease, LeaseConfig, LeasePromise
 from kvstore.cluster.raft.messages import HeartbeatRequest, TimeoutNow, VoteRequest, VoteResponse
 from kvstore.cluster.raft.reads import TooManyReads
 from kvstore.cluster.raft.ready import ReadState, Role
@@ -290,16 +290,16 @@ def test_rounds_that_nobody_answers_are_not_kept_without_bound() -> None:
     for number in range(1, 1001):
         lease.begin_round(number, number)
     lease.confirm(1000)
-    assert lease.holds(64 + 4999)
-    assert not lease.holds(64 + 5000)
+    assert lease.is_valid(64 + 4999)
+    assert not lease.is_valid(64 + 5000)
 
 
 def test_a_clock_that_goes_back_stops_the_node() -> None:
     lease = Lease(100)
     lease.begin_round(1, 50)
     with pytest.raises(InvariantViolation, match="the clock went back from 50 to 49"):
-        lease.holds(49)
-    protection = Protection(100, may_have_answered=False)
+        lease.is_valid(49)
+    protection = LeasePromise(100, may_have_promised=False)
     protection.tick(50)
     with pytest.raises(InvariantViolation, match="the clock went back from 50 to 49"):
         protection.tick(49)

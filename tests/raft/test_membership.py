@@ -22,7 +22,7 @@ from kvstore.cluster.raft.role.membership import (
     ChangeTooEarly,
     LearnerNotReady,
     NothingToChange,
-    VotersNotHeard,
+    VotersUnreachable,
 )
 from tests.raft.solo import (
     FIVE,
@@ -191,7 +191,7 @@ def test_the_group_is_not_given_to_voters_of_whom_no_majority_is_heard() -> None
     solo.raft.wake()  # from quiet: nobody has been heard since
     solo.step(solo.beats(TWO))
     for voters in ((3,), (1, 3), (2, 3)):
-        with pytest.raises(VotersNotHeard, match=f"no majority of .{voters[0]}"):
+        with pytest.raises(VotersUnreachable, match=f"no majority of .{voters[0]}"):
             solo.raft.propose_membership(change(voters))
     solo.raft.propose_membership(change((1, 2), (3,)))
 
@@ -214,7 +214,7 @@ def test_a_quiet_group_wakes_before_it_judges_a_learner() -> None:
 
 
 @pytest.mark.parametrize(
-    ("voters", "error"), [((1, 2, 3, 4), LearnerNotReady), ((1, 2), VotersNotHeard)]
+    ("voters", "error"), [((1, 2, 3, 4), LearnerNotReady), ((1, 2), VotersUnreachable)]
 )
 def test_a_group_that_has_refused_a_change_stays_awake_until_it_is_asked_again(
     voters: tuple[int, ...], error: type[ProposalRefused]

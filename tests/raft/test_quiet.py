@@ -44,7 +44,7 @@ def quiet_follower(commit: int = 2) -> Solo:
 def test_an_idle_leader_says_so_in_its_last_heartbeat() -> None:
     solo = idle_leader()
     beats = only(HeartbeatRequest, solo.tick(solo.config.heartbeat_ticks))
-    assert [(m.to, m.commit, m.fall_quiet) for m in beats] == [(TWO, 1, True), (THREE, 1, True)]
+    assert [(m.to, m.commit, m.quiesce) for m in beats] == [(TWO, 1, True), (THREE, 1, True)]
     assert solo.raft.is_quiet
     assert solo.tick(1000) == []
     assert (solo.raft.role, solo.raft.has_ready) == (Role.LEADER, False)
@@ -103,7 +103,7 @@ def test_a_leader_with_something_to_do_does_not_fall_quiet(busy: Callable[[Solo]
         solo.raft.tick()
     assert not solo.raft.is_quiet
     beats = only(HeartbeatRequest, solo.take().messages)
-    assert [m.fall_quiet for m in beats] == [False, False]
+    assert [m.quiesce for m in beats] == [False, False]
 
 
 def test_work_between_the_decision_and_the_bundle_takes_it_back() -> None:
@@ -113,7 +113,7 @@ def test_work_between_the_decision_and_the_bundle_takes_it_back() -> None:
     assert solo.raft.is_quiet
     solo.raft.propose(b"x")
     beats = only(HeartbeatRequest, solo.settle())
-    assert [m.fall_quiet for m in beats] == [False, False]
+    assert [m.quiesce for m in beats] == [False, False]
 
 
 @pytest.mark.parametrize(
@@ -294,7 +294,7 @@ def test_a_quiet_group_takes_a_proposal_to_all_and_falls_quiet_again() -> None:
 def test_a_follower_that_missed_the_last_heartbeat_wakes_the_leader_and_disturbs_nobody() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
-    cluster.drop = lambda m: isinstance(m, HeartbeatRequest) and m.fall_quiet and m.to == THREE
+    cluster.drop = lambda m: isinstance(m, HeartbeatRequest) and m.quiesce and m.to == THREE
     cluster.wake(1)
     cluster.run_until(lambda: leader.is_quiet)
     assert not cluster.raft(3).is_quiet

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.cluster.errors import MemoryLost, NotLeader, ProposalRefused
+from kvstore.cluster.errors import AcknowledgedEntriesLost, NotLeader, ProposalRefused
 from kvstore.cluster.ids import Index, Term
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.messages import HeartbeatRequest, HeartbeatResponse
@@ -322,49 +322,51 @@ def test_a_replica_that_does_not_lead_has_no_round() -> None:
 
 def test_a_follower_confirms_its_leader_in_its_term_once_that_is_on_its_disk() -> None:
     solo = Solo(term=3)
-    assert not solo.raft.confirm(TWO, Term(3), Index(0)), "it has not heard who leads"
+    assert not solo.raft.confirm_leader(TWO, Term(3), Index(0)), "it has not heard who leads"
     solo.raft.step(solo.heartbeat(term=4))
-    assert not solo.raft.confirm(TWO, Term(4), Index(0)), (
+    assert not solo.raft.confirm_leader(TWO, Term(4), Index(0)), (
         "after a crash it would be in term 3 again"
     )
     solo.settle()
-    assert solo.raft.confirm(TWO, Term(4), Index(0))
-    assert not solo.raft.confirm(THREE, Term(4), Index(0))
-    assert not solo.raft.confirm(TWO, Term(3), Index(0))
-    assert not solo.raft.confirm(TWO, Term(5), Index(0))
+    assert solo.raft.confirm_leader(TWO, Term(4), Index(0))
+    assert not solo.raft.confirm_leader(THREE, Term(4), Index(0))
+    assert not solo.raft.confirm_leader(TWO, Term(3), Index(0))
+    assert not solo.raft.confirm_leader(TWO, Term(5), Index(0))
 
 
 def test_who_has_voted_in_a_later_term_confirms_no_more() -> None:
     solo = Solo(term=3)
     solo.step(solo.heartbeat(term=3))
-    assert solo.raft.confirm(TWO, Term(3), Index(0))
+    assert solo.raft.confirm_leader(TWO, Term(3), Index(0))
     solo.step(solo.vote_request(THREE, term=4, last=(9, 3), handover=True))
     assert solo.raft.vote == THREE
-    assert not solo.raft.confirm(TWO, Term(3), Index(0))
+    assert not solo.raft.confirm_leader(TWO, Term(3), Index(0))
 
 
 def test_a_quiet_follower_confirms_and_stays_quiet() -> None:
     solo = Solo(terms=[1], commit=1, applied=1)
     solo.step(solo.heartbeat(term=1, commit=1, fall_quiet=True))
     assert solo.raft.is_quiet
-    assert solo.raft.confirm(TWO, Term(1), Index(1))
+    assert solo.raft.confirm_leader(TWO, Term(1), Index(1))
     assert solo.raft.is_quiet
 
 
 def test_who_confirms_learns_what_is_committed() -> None:
     solo = Solo(terms=[1])
     solo.step(solo.append(term=1, prev=(1, 1), terms=[1]))
-    assert (solo.raft.confirm(TWO, Term(1), Index(1)), solo.raft.commit) == (True, 1)
+    assert (solo.raft.confirm_leader(TWO, Term(1), Index(1)), solo.raft.commit) == (True, 1)
     assert solo.raft.has_ready
-    assert (solo.raft.confirm(TWO, Term(1), Index(2)), solo.raft.commit) == (True, 2)
-    with pytest.raises(MemoryLost, match="knows 3 to be persisted here, but the log ends at 2"):
-        solo.raft.confirm(TWO, Term(1), Index(3))
+    assert (solo.raft.confirm_leader(TWO, Term(1), Index(2)), solo.raft.commit) == (True, 2)
+    with pytest.raises(
+        AcknowledgedEntriesLost, match="knows 3 to be persisted here, but the log ends at 2"
+    ):
+        solo.raft.confirm_leader(TWO, Term(1), Index(3))
 
 
 def test_who_follows_another_learns_nothing() -> None:
     solo = Solo(terms=[1])
     solo.step(solo.append(term=2, prev=(1, 1), terms=[2], sender=THREE))
-    assert not solo.raft.confirm(TWO, Term(1), Index(2))
+    assert not solo.raft.confirm_leader(TWO, Term(1), Index(2))
     assert solo.raft.commit == 0
 
 
@@ -374,4 +376,4 @@ def test_a_peer_is_told_no_more_than_it_is_known_to_have() -> None:
     solo.settle()
     solo.step(solo.accepts(2, THREE))
     assert solo.raft.commit == 2
-    assert (solo.raft.commit_known_to(TWO), solo.raft.commit_known_to(THREE)) == (1, 2)
+    assert (solo.raft.commit_index_for(TWO), solo.raft.commit_index_for(THREE)) == (1, 2)

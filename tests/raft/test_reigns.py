@@ -35,7 +35,7 @@ def test_no_leader_falls_while_a_majority_is_connected_and_its_disks_answer(seed
             if random.random() < reads:
                 cluster.read(leader)
         cluster.run(1)
-    assert cluster.reigns.needless == []
+    assert cluster.reigns.needless_elections == []
     assert cluster.led_by(first)
 
 
@@ -49,8 +49,10 @@ def reigns_of(*reigns: Reign | None) -> Reigns:
 
 
 def test_a_settled_leader_that_falls_for_no_reason_is_noted() -> None:
-    assert [(was, now) for _, was, now in reigns_of(ONE, None, TWO).needless] == [(ONE, None)]
-    assert [(was, now) for _, was, now in reigns_of(ONE, TWO).needless] == [(ONE, TWO)]
+    assert [(was, now) for _, was, now in reigns_of(ONE, None, TWO).needless_elections] == [
+        (ONE, None)
+    ]
+    assert [(was, now) for _, was, now in reigns_of(ONE, TWO).needless_elections] == [(ONE, TWO)]
 
 
 def test_leaders_that_have_a_reason_to_fall_are_passed_over() -> None:
@@ -60,11 +62,16 @@ def test_leaders_that_have_a_reason_to_fall_are_passed_over() -> None:
     changed.see(TWO, "another", is_served=True)
     disturbed.disturb()
     disturbed.see(TWO, "as always", is_served=True)
-    assert cut_off.needless == changed.needless == disturbed.needless == []
+    assert (
+        cut_off.needless_elections
+        == changed.needless_elections
+        == disturbed.needless_elections
+        == []
+    )
 
 
 def test_an_election_that_is_not_settled_yet_is_passed_over() -> None:
     seen = reigns_of(None)
     for reign in (ONE, TWO, ONE):
         seen.see(reign, "as always", is_served=True)
-    assert seen.needless == []
+    assert seen.needless_elections == []

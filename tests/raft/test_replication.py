@@ -6,7 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.cluster.errors import InvariantViolation, MemoryLost, NotLeader, TooManyUncommitted
+from kvstore.cluster.errors import (
+    AcknowledgedEntriesLost,
+    InvariantViolation,
+    NotLeader,
+    TooManyUncommitted,
+)
 from kvstore.cluster.ids import Index, ReplicaId
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.messages import AppendRequest, AppendResponse, HeartbeatRequest
@@ -135,7 +140,7 @@ def test_the_commit_index_does_not_move_back_on_reordered_messages() -> None:
 
 def test_a_follower_that_lost_what_it_acknowledged_stops() -> None:
     solo = follower([1], term=1)
-    with pytest.raises(MemoryLost, match="acknowledged entries were lost"):
+    with pytest.raises(AcknowledgedEntriesLost, match="acknowledged entries were lost"):
         solo.raft.step(solo.heartbeat(term=1, commit=2))
 
 

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from kvstore.redis.core.buffer import Buffer
-from kvstore.redis.core.command import Table
-from kvstore.redis.core.layout import Layout
+from kvstore.redis.core.buffer import TransactionBuffer
+from kvstore.redis.core.command import CommandTable
+from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.core.replies import RedisError
-from kvstore.redis.core.store import Store
-from kvstore.redis.core.transaction import Transaction
-from kvstore.redis.table import TABLE
+from kvstore.redis.core.store import UserStore
+from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.table import COMMAND_TABLE
 from tests.redis.memory import VALUE_BYTES_MAX, MemoryClient
 
 
@@ -28,10 +28,10 @@ class Commands:
     An error is returned as its text after a "-". A command that would wait raises Blocked.
     """
 
-    def __init__(self, table: Table = TABLE, client: Any = None) -> None:
+    def __init__(self, table: CommandTable = COMMAND_TABLE, client: Any = None) -> None:
         self.table = table
         self.client = client or MemoryClient()
-        self.store = Store(self.client, Layout(), VALUE_BYTES_MAX, lambda _channel: 0)
+        self.store = UserStore(self.client, KeyLayout(), VALUE_BYTES_MAX, lambda _channel: 0)
         self.database = 0
         self.protocol = 2
 
@@ -48,8 +48,8 @@ class Commands:
         except RedisError as error:
             return [f"-{error}"]
         async with self.client.begin() as native:
-            buffer = Buffer(self.store, native)
-            txn = Transaction(buffer, self.database, self.protocol, may_block=may_block)
+            buffer = TransactionBuffer(self.store, native)
+            txn = RedisTransaction(buffer, self.database, self.protocol, may_block=may_block)
             replies = [await call.run(txn) for call in calls]
             await buffer.flush()
         self.database = txn.database

@@ -9,7 +9,7 @@ from __future__ import annotations
 from itertools import pairwise
 from random import Random
 
-from kvstore.redis.server.parser import Parser, ProtocolError
+from kvstore.redis.server.parser import ProtocolError, RequestParser
 from tests.support import fuzzing
 
 _WORDS = (b"\r\n", b"\n", b"*", b"$", b"-1", b"9" * 10, b"0", b'"', b"'", b"\\", b"\\x4", b" ")
@@ -17,7 +17,7 @@ _WORDS = (b"\r\n", b"\n", b"*", b"$", b"-1", b"9" * 10, b"0", b'"', b"'", b"\\",
 
 def parsed(*pieces: bytes) -> list[list[bytes] | str]:
     """Returns the requests in `pieces`, and then the text of an error, if there is one."""
-    parser, results = Parser(), []
+    parser, results = RequestParser(), []
     try:
         for piece in pieces:
             parser.feed(piece)

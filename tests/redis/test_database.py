@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore import PermissionDenied
-from kvstore.redis.core.glob import matcher
+from kvstore.redis.core.glob import compile_glob
 from tests.redis.conftest import Commands
 
 NAMES = [b"", *(b"key:%03d" % number for number in range(250)), b"\xff", b"\xff\x01", b"\xff\xff"]
@@ -29,7 +29,7 @@ async def filled(redis: Commands) -> Commands:
     ],
 )
 def test_patterns(pattern: bytes, matching: list[bytes], others: list[bytes]) -> None:
-    assert list(filter(matcher(pattern), matching + others)) == matching
+    assert list(filter(compile_glob(pattern), matching + others)) == matching
 
 
 async def test_a_scan_continues_on_any_gateway(filled: Commands) -> None:

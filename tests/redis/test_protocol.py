@@ -6,7 +6,14 @@ from typing import Any
 
 import pytest
 
-from kvstore.redis.core.replies import NULL_ARRAY, Members, Pairs, RedisError, Verbatim, encode
+from kvstore.redis.core.replies import (
+    NULL_ARRAY,
+    PairsReply,
+    RedisError,
+    SetReply,
+    VerbatimString,
+    encode,
+)
 from tests.redis.fuzz import case, parsed
 from tests.support import fuzzing
 
@@ -54,9 +61,9 @@ def test_damaged_requests_give_the_same_result_however_they_arrive() -> None:
         (1.5, "$3|1.5|", ",1.5|"),
         (True, ":1|", "#t|"),
         ({b"a": 1}, "*2|$1|a|:1|", "%1|$1|a|:1|"),
-        (Members([1]), "*1|:1|", "~1|:1|"),
-        (Pairs([(1, 2)]), "*2|:1|:2|", "*1|*2|:1|:2|"),
-        (Verbatim(b"a"), "$1|a|", "=5|txt:a|"),
+        (SetReply([1]), "*1|:1|", "~1|:1|"),
+        (PairsReply([(1, 2)]), "*2|:1|:2|", "*1|*2|:1|:2|"),
+        (VerbatimString(b"a"), "$1|a|", "=5|txt:a|"),
         (RedisError("ERR a\r\n+OK"), "-ERR a  +OK|", "-ERR a  +OK|"),
     ],
 )

@@ -27,15 +27,15 @@ from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import encode_configuration
 from kvstore.cluster.raft.snapshot import SnapshotMeta
 from kvstore.codec.byteslist import CodecError, checksum
-from kvstore.codec.peer.host_messages import StateAck, StateChunk
+from kvstore.codec.peer.host_messages import SnapshotAck, SnapshotChunk
 from kvstore.codec.peer.snapshot import RECORD_BYTES_MAX, encode_records
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
-from kvstore.net.wire.peer import Introduction, decode_round, encode_round
+from kvstore.net.wire.peer import PeerHandshake, decode_round, encode_round
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.replica.replica import Replica
 from kvstore.replica.snapshot.receiver import STREAMS_MAX, SnapshotReceiver
-from kvstore.replica.space import SpaceWatch
-from kvstore.storage.engine.keys import Keyspace, replica_end, replica_prefix, section_prefix
+from kvstore.replica.space import SpaceMonitor
+from kvstore.storage.engine.keys import Keyspace, keyspace_prefix, replica_end, replica_prefix
 from kvstore.storage.state.position import encode_position
 from kvstore.system.environment import GroupMessage
 
@@ -43,7 +43,7 @@ ME, LEADER = ReplicaId(1), ReplicaId(2)
 GROUPS = [GroupId(number) for number in range(4)]
 CONFIGURATION = Configuration(frozenset([ME, LEADER, ReplicaId(3)]))
 CHUNK_BYTES_MAX = 300
-INTRODUCTION = Introduction("c", 1, 2, "n2:7001")
+INTRODUCTION = PeerHandshake("c", 1, 2, "n2:7001")
 
 
 class State:
@@ -55,14 +55,14 @@ class State:
         )
         prefix = replica_prefix(group, 0)
         sections = {
-            section_prefix(group, 0, Keyspace.STATE)[len(prefix) :]: encode_position(
+            keyspace_prefix(group, 0, Keyspace.STATE)[len(prefix) :]: encode_position(
                 self.meta.index, 7, self.meta.term
             ),
-            section_prefix(group, 0, Keyspace.CONFIGURATION)[len(prefix) :]: encode_configuration(
+            keyspace_prefix(group, 0, Keyspace.CONFIGURATION)[len(prefix) :]: encode_configuration(
                 CONFIGURATION
             ),
         }
-        data = section_prefix(group, 0, Keyspace.DATA)[len(prefix) :]
+        data = keyspace_prefix(group, 0, Keyspace.DATA)[len(prefix) :]
         self.records = sections | {
             data + random.randbytes(4): random.randbytes(random.randrange(90))
             for _ in range(random.randrange(12))
@@ -73,11 +73,11 @@ class State:
         size = random.randint(20, CHUNK_BYTES_MAX)
         self.pieces = [stream[at : at + size] for at in range(0, len(stream), size)]
 
-    def chunk(self, stream: int, sequence: int, term: Term) -> StateChunk:
+    def chunk(self, stream: int, sequence: int, term: Term) -> SnapshotChunk:
         """As it is sent."""
         data = self.pieces[sequence]
         is_last = sequence == len(self.pieces) - 1
-        return StateChunk(
+        return SnapshotChunk(
             LEADER,
             ME,
             term,
@@ -119,9 +119,9 @@ class Fuzzer:
                 snapshot_chunk_bytes=CHUNK_BYTES_MAX,
                 flush_worker=SimpleNamespace(submit=lambda job, done: done(job())),
             ),
-            outbox=SimpleNamespace(say=self._on_answer),
-            scheduler=SimpleNamespace(touch=lambda _replica: None),
-            space=SpaceWatch(0, "the disk"),
+            outbox=SimpleNamespace(post=self._on_response),
+            scheduler=SimpleNamespace(mark_dirty=lambda _replica: None),
+            space=SpaceMonitor(0, "the disk"),
         )
         self._receiver = SnapshotReceiver(shared)
 
@@ -146,13 +146,13 @@ class Fuzzer:
             return
         self.outcomes["rounds"] += 1
         for group, message in messages:
-            if isinstance(message, StateChunk):
+            if isinstance(message, SnapshotChunk):
                 self._hand_over(group, message)
 
-    def _hand_over(self, group: GroupId, chunk: StateChunk) -> None:
+    def _hand_over(self, group: GroupId, chunk: SnapshotChunk) -> None:
         self._receiver.on_chunk(group, chunk)
         assert len(self._receiver.streams) <= STREAMS_MAX
-        assert self._receiver.bytes_held <= RECORD_BYTES_MAX + CHUNK_BYTES_MAX
+        assert self._receiver.buffered_bytes <= RECORD_BYTES_MAX + CHUNK_BYTES_MAX
         replica = self._replicas.get(group)
         if replica is None:
             return
@@ -172,7 +172,7 @@ class Fuzzer:
         for key in everything:
             assert any(key.startswith(replica_prefix(each, 1)) for each in GROUPS[:-1])
 
-    def _on_answer(self, group: GroupId, ack: StateAck) -> None:
+    def _on_response(self, group: GroupId, ack: SnapshotAck) -> None:
         stream, state, sequence = self._streams.get(group, (0, self._states[GROUPS[0]][0], 0))
         if ack.refused or ack.expected < sequence:
             self._streams[group] = (stream, state, len(state.pieces))  # as a leader gives up
@@ -180,7 +180,7 @@ class Fuzzer:
 
     # Inputs
 
-    def _next_chunk(self, group: GroupId) -> StateChunk:
+    def _next_chunk(self, group: GroupId) -> SnapshotChunk:
         """Of a stream that goes on, begins anew, or is changed on its way."""
         random = self._random
         stream, state, sequence = self._streams[group]

@@ -5,13 +5,13 @@ from __future__ import annotations
 from kvstore.cluster.ids import META_GROUP, Index, PartitionId, group_of
 from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.partition.meta import RaiseLevel
-from kvstore.codec.change import ChangeStatus, decode_answer
+from kvstore.codec.change import ChangeStatus, decode_change_result
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.results import decode_results
 from kvstore.codec.steps import (
     Prepare,
     Resolve,
-    decode_step_answer,
+    decode_step_result,
     encode_prepare,
     encode_resolve,
     is_timed_operation,
@@ -50,15 +50,15 @@ class Participant(World):
         self.until(self.serves)
         self.tick(RAFT.election_ticks_max)
         for each in range(level):
-            self.members[self.leader_of(META_GROUP)].host.propose_meta(RaiseLevel(each + 1))
+            self.members[self.connect_to_leader(META_GROUP)].host.propose_meta(RaiseLevel(each + 1))
         self.until(lambda: all(each.host.meta.map.level == level for each in self.nodes))
-        self.leader = self.leader_of(GROUP)
+        self.leader = self.connect_to_leader(GROUP)
         self.follower = next(each for each in self.members if each != self.leader)
         self.host = self.members[self.leader].host
         self.replica = self.host.replicas[GROUP]
         self.asked = {}
         """The holds whose homes the leader asks, by the names of their transactions."""
-        self.host.intent_reads.ask = lambda _replica, intent: self.asked.update(
+        self.host.intent_reads.check_status = lambda _replica, intent: self.asked.update(
             {intent.step.id.strip(): intent}
         )
 
@@ -74,12 +74,12 @@ class Participant(World):
         return decode_results(answers.answer.result).extras or [None] * len(steps)
 
     def step(self, step):
-        return decode_step_answer(self.do(step)[0])
+        return decode_step_result(self.do(step)[0])
 
     def is_held(self, write):
         """Whether `write` is refused because of a hold."""
         (extra,) = self.do(write)
-        return extra is not None and decode_answer(extra).status is ChangeStatus.HELD
+        return extra is not None and decode_change_result(extra).status is ChangeStatus.HELD
 
     def read(self, make, at=None):
         """Sends the read that `make` builds: linearizable, or to the replica `at`."""
@@ -96,7 +96,9 @@ class Participant(World):
         intent = self.asked.pop(name)
         done_at = Index(0)
         if committed:
-            done_at = self.host.propose(self.replica, command_of(resolve(name, intent.number)))
+            done_at = self.host.propose(self.replica, command_of(resolve(name, intent.index)))
         intent_reads = self.host.intent_reads
-        intent_reads.settle(self.replica, intent, intent_reads.take(GROUP, intent.step.id), done_at)
+        intent_reads.resume(
+            self.replica, intent, intent_reads.take_waiting(GROUP, intent.step.id), done_at
+        )
         self.run()

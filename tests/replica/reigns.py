@@ -9,7 +9,7 @@ from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.cluster.raft.messages import TimeoutNow
 from kvstore.cluster.raft.quorum import is_majority
 from kvstore.proof.simulation.checkers import Checker
-from kvstore.proof.simulation.checkers.checker import Node
+from kvstore.proof.simulation.checkers.checker import ObservedNode
 from kvstore.system.environment import GroupMessage
 from tests.raft.reigns import DISK_TICKS_MAX, Reign, Reigns
 from tests.replica.world import RAFT, World
@@ -24,7 +24,7 @@ class WorldReigns(Checker):
         self._groups: dict[GroupId, Reigns] = {}
         self._hanging_ticks: dict[ReplicaId, int] = {}
 
-    def on_send(self, node: Node, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
+    def on_send(self, node: ObservedNode, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
         """Whoever is asked to campaign has a reason."""
         for group, message in messages:
             if isinstance(message, TimeoutNow):
@@ -40,7 +40,7 @@ class WorldReigns(Checker):
 
     def _see_group(self, world: World, group: GroupId) -> None:
         conditions = (tuple(world.members.items()), frozenset(world.cut))
-        leader = world.leader_of(group)
+        leader = world.connect_to_leader(group)
         if leader is None:
             self._of(group).see(None, conditions, is_served=True)
             return
@@ -60,6 +60,10 @@ class WorldReigns(Checker):
         return self._groups.setdefault(group, Reigns(_TIMEOUT_TICKS))
 
     @property
-    def needless(self) -> list[tuple[GroupId, int, Reign, Reign | None]]:
+    def needless_elections(self) -> list[tuple[GroupId, int, Reign, Reign | None]]:
         """Ends of reigns that had no reason: of which group, when, whose, and who came next."""
-        return [(group, *end) for group, reigns in self._groups.items() for end in reigns.needless]
+        return [
+            (group, *end)
+            for group, reigns in self._groups.items()
+            for end in reigns.needless_elections
+        ]

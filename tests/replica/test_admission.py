@@ -31,18 +31,18 @@ def admission(requests_max: int = 4, bytes_max: int = 100) -> Admission:
 
 def test_beyond_a_bound_a_batch_is_refused_and_the_bound_is_named() -> None:
     door = admission()
-    assert door.enter(ONE, 4, 10) is None
-    assert door.enter(OTHER, 1, 10) == "4 requests are under way; the limit is 4"
-    door.leave(ONE, 4, 10)
-    assert door.enter(ONE, 1, 90) is None
-    assert door.enter(OTHER, 1, 11) == "90 bytes are under way; the limit is 100"
+    assert door.admit(ONE, 4, 10) is None
+    assert door.admit(OTHER, 1, 10) == "4 requests are under way; the limit is 4"
+    door.release(ONE, 4, 10)
+    assert door.admit(ONE, 1, 90) is None
+    assert door.admit(OTHER, 1, 11) == "90 bytes are under way; the limit is 100"
 
 
 def test_a_greedy_connection_gets_half_of_the_room_and_others_find_the_rest() -> None:
     door = admission(requests_max=12, bytes_max=1200)
-    assert [door.enter(ONE, 1, 1) is None for _ in range(7)] == [True] * 6 + [False]
-    assert [door.enter(OTHER, 1, 1) is None for _ in range(4)] == [True] * 3 + [False]
-    assert door.enter(THIRD, 3, 1) is None
+    assert [door.admit(ONE, 1, 1) is None for _ in range(7)] == [True] * 6 + [False]
+    assert [door.admit(OTHER, 1, 1) is None for _ in range(4)] == [True] * 3 + [False]
+    assert door.admit(THIRD, 3, 1) is None
 
 
 def test_connections_that_are_all_greedy_get_the_same_and_leave_as_much() -> None:
@@ -51,33 +51,33 @@ def test_connections_that_are_all_greedy_get_the_same_and_leave_as_much() -> Non
     taken = dict.fromkeys(peers, 0)
     for _ in range(12):
         for peer in peers:
-            taken[peer] += door.enter(peer, 1, 1) is None
+            taken[peer] += door.admit(peer, 1, 1) is None
     assert taken == dict.fromkeys(peers, 3)
 
 
 def test_a_refused_connection_is_told_of_its_share() -> None:
     door = admission(requests_max=4)
-    assert door.enter(ONE, 2, 10) is None
-    assert door.enter(ONE, 1, 10) == (
+    assert door.admit(ONE, 2, 10) is None
+    assert door.admit(ONE, 1, 10) == (
         "2 requests, 10 bytes, of this connection are under way, and with this batch it would have "
         "more than is left for others, of 4 requests and 100 bytes in all"
     )
-    assert door.enter(OTHER, 2, 10) is None
+    assert door.admit(OTHER, 2, 10) is None
 
 
 def test_bytes_are_shared_as_requests_are() -> None:
     door = admission(requests_max=100, bytes_max=100)
-    assert door.enter(ONE, 1, 50) is None
-    assert door.enter(ONE, 1, 1) is not None
-    assert door.enter(OTHER, 1, 50) is None
+    assert door.admit(ONE, 1, 50) is None
+    assert door.admit(ONE, 1, 1) is not None
+    assert door.admit(OTHER, 1, 50) is None
 
 
 def test_a_connection_with_nothing_under_way_is_forgotten() -> None:
     door = admission()
     for number in range(100):
-        assert door.enter(f"[::1]:{number}", 1, 1) is None
-        door.leave(f"[::1]:{number}", 1, 1)
-    assert not door._shares
+        assert door.admit(f"[::1]:{number}", 1, 1) is None
+        door.release(f"[::1]:{number}", 1, 1)
+    assert not door._usage
 
 
 @pytest.mark.parametrize(
@@ -94,23 +94,23 @@ def test_a_partition_has_no_more_under_way_than_is_left_for_others(
     under_way: int, all_under_way: int, is_greedy: bool
 ) -> None:
     door = admission(requests_max=1000)
-    assert door.enter(ONE, all_under_way, 0) is None
-    assert door.is_greedy(cast("Replica", SimpleNamespace(requests=under_way))) == is_greedy
+    assert door.admit(ONE, all_under_way, 0) is None
+    assert door.exceeds_share(cast("Replica", SimpleNamespace(requests=under_way))) == is_greedy
 
 
 def test_what_leaves_makes_room() -> None:
     door = admission()
     for _ in range(100):
-        assert door.enter(ONE, 4, 100) is None
-        door.leave(ONE, 4, 100)
+        assert door.admit(ONE, 4, 100) is None
+        door.release(ONE, 4, 100)
 
 
 def test_a_batch_larger_than_the_bounds_is_let_in_alone() -> None:
     door = admission()
-    assert door.enter(ONE, 10, 1000) is None
-    assert door.enter(ONE, 1, 1) is not None
-    door.leave(ONE, 10, 1000)
-    assert door.enter(ONE, 1, 1) is None
+    assert door.admit(ONE, 10, 1000) is None
+    assert door.admit(ONE, 1, 1) is not None
+    door.release(ONE, 10, 1000)
+    assert door.admit(ONE, 1, 1) is None
 
 
 @pytest.mark.parametrize(
@@ -122,10 +122,10 @@ def test_who_is_refused_is_told_when_half_of_what_is_under_way_will_have_left(
 ) -> None:
     door = admission(requests_max=10_000)
     for _ in range(100):
-        assert door.enter(ONE, leave_in_a_tick, 0) is None
-        door.leave(ONE, leave_in_a_tick, 0)
+        assert door.admit(ONE, leave_in_a_tick, 0) is None
+        door.release(ONE, leave_in_a_tick, 0)
         door.tick()
-    assert door.enter(ONE, under_way, 0) is None
+    assert door.admit(ONE, under_way, 0) is None
     assert door.drains_in_ticks() == ticks
 
 

@@ -13,14 +13,14 @@ from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.peer.scrub import encode_mark
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.apply_queue import (
-    BUNDLE_BYTES_AIM,
-    LEFT_BYTES_MAX,
-    LEFT_TICKS,
+    BUNDLE_BYTES_TARGET,
+    DELAY_TICKS,
+    DELAYED_BYTES_MAX,
     ApplyQueue,
 )
 from kvstore.replica.replica import Replica
 from kvstore.storage.apply.applier import RoundWork
-from kvstore.storage.apply.meta_machine import MetaMachine
+from kvstore.storage.apply.meta_machine import MetaStateMachine
 
 PARTITION = GroupId(1)
 
@@ -46,7 +46,7 @@ class Engine:
         self.queue = ApplyQueue(
             self.replicas,
             self.apply_round,
-            cast("MetaMachine", SimpleNamespace(apply=self.apply_meta)),
+            cast("MetaStateMachine", SimpleNamespace(apply=self.apply_meta)),
             lambda replica, last: self.done.append(f"{replica.group} has {last.index}"),
             lambda: None,
             lambda: None,
@@ -73,7 +73,7 @@ def bundle(first: int, *data: bytes) -> list[Entry]:
     ]
 
 
-MARK = encode_mark(at_full_pace=True)
+MARK = encode_mark(at_full_speed=True)
 
 
 @pytest.mark.parametrize("group", [META_GROUP, PARTITION])
@@ -109,8 +109,8 @@ def test_what_a_full_engine_refuses_is_applied_in_order_when_there_is_room(group
     assert engine.done == [f"{group} applies [1, 2]", f"{group} has 2"]
 
 
-LARGE = b"l" * BUNDLE_BYTES_AIM
-TOO_MANY = LEFT_BYTES_MAX // BUNDLE_BYTES_AIM
+LARGE = b"l" * BUNDLE_BYTES_TARGET
+TOO_MANY = DELAYED_BYTES_MAX // BUNDLE_BYTES_TARGET
 
 
 def applies(*indexes: int) -> list[str]:
@@ -124,7 +124,7 @@ def test_what_nobody_waits_for_is_left_for_some_ticks_and_goes_in_together() -> 
         engine.queue.run()
         engine.queue.tick()
     assert engine.done == []
-    for _ in range(LEFT_TICKS - 3):
+    for _ in range(DELAY_TICKS - 3):
         engine.queue.tick()
     assert engine.done == applies(1, 2, 3)
 
@@ -146,14 +146,14 @@ def test_of_too_much_that_is_left_the_oldest_is_applied() -> None:
 def test_too_much_is_left_while_one_write_to_the_log_is_under_way(ends: str) -> None:
     engine = Engine()
     engine.queue.add(PARTITION, bundle(1, *[LARGE] * TOO_MANY))
-    engine.queue.run(write_under_way=7)
-    engine.queue.run(write_under_way=7)
+    engine.queue.run(write_in_flight=7)
+    engine.queue.run(write_in_flight=7)
     assert engine.done == []
-    engine.queue.run(write_under_way=8 if ends == "another write" else None)
+    engine.queue.run(write_in_flight=8 if ends == "another write" else None)
     assert len(engine.done) == 2
     before = len(engine.done)
     engine.queue.add(PARTITION, bundle(TOO_MANY + 1, LARGE))
-    engine.queue.run(write_under_way=9)
+    engine.queue.run(write_in_flight=9)
     assert len(engine.done) == before, "it is left anew"
 
 
@@ -183,7 +183,7 @@ def test_what_somebody_waits_for_is_applied_whatever_the_log_does(group: GroupId
     engine = Engine()
     engine.replicas[PARTITION].is_awaited = True
     engine.queue.add(group, bundle(1, b"a"))
-    engine.queue.run(write_under_way=7)
+    engine.queue.run(write_in_flight=7)
     assert engine.done == [f"{group} applies [1]", f"{group} has 1"]
 
 

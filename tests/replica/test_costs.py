@@ -15,10 +15,10 @@ from types import FrameType
 import pytest
 
 from kvstore.cluster.ids import META_GROUP, ReplicaId, group_of
-from kvstore.codec.command import ORDER, OperationKind, encode_command
-from kvstore.codec.watch.history import HistoryOrder, encode_order
+from kvstore.codec.command import HISTORY_KINDS, OperationKind, encode_command
+from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.commitlog.commit_log import LogPosition, LogRecord
-from kvstore.net.wire.peer import Introduction, encode_round
+from kvstore.net.wire.peer import PeerHandshake, encode_round
 from kvstore.replica.log.log_pipeline import AppendLog
 from kvstore.replica.requests import ReadRequest, Status
 from tests.replica.world import LONG_TICKS, Answers, World
@@ -26,7 +26,7 @@ from tests.replica.world import LONG_TICKS, Answers, World
 BATCHES = 50
 VALUE = b"v" * 256
 TOLERANCE = 0.1
-SAID = Introduction("cluster", 1, 2, "127.0.0.1:7001")
+SAID = PeerHandshake("cluster", 1, 2, "127.0.0.1:7001")
 
 
 class CountingLog:
@@ -119,7 +119,7 @@ def puts(count: int) -> Callable[[World, int], Answers]:
         partition = world.partition_of(b"key")
         keys = [b"{key}%d" % (each % 200) for each in range(number * count, (number + 1) * count)]
         kinds = bytes([OperationKind.PUT]) * count
-        leader = world.leader_of(group_of(partition))
+        leader = world.connect_to_leader(group_of(partition))
         assert leader is not None
         command = encode_command(kinds, keys, [VALUE] * count)
         return world.write(group_of(partition), command, leader)
@@ -133,10 +133,10 @@ def kept(batch: Callable[[World, int], Answers]) -> Callable[[World, int], Answe
     def first_ordered(world: World, number: int) -> Answers:
         if number == 0:
             group = group_of(world.partition_of(b"key"))
-            leader = world.leader_of(group)
+            leader = world.connect_to_leader(group)
             assert leader is not None
-            order = encode_order(HistoryOrder(keeps=True))
-            world.write(group, encode_command(ORDER, [b""], [order]), leader)
+            order = encode_retention(RetentionCommand(is_enabled=True))
+            world.write(group, encode_command(HISTORY_KINDS, [b""], [order]), leader)
         return batch(world, number)
 
     return first_ordered
@@ -145,7 +145,7 @@ def kept(batch: Callable[[World, int], Answers]) -> Callable[[World, int], Answe
 def gets(count: int) -> Callable[[World, int], Answers]:
     def batch(world: World, number: int) -> Answers:
         group = group_of(world.partition_of(b"key"))
-        leader = world.leader_of(group)
+        leader = world.connect_to_leader(group)
         assert leader is not None
         answers = Answers()
         request = ReadRequest(answers, 0, [b"{key}%d" % each for each in range(count)])

@@ -10,7 +10,7 @@ from kvstore.cluster.ids import PartitionId, ReplicaId, group_of
 from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.proof.simulation.fingerprint import fingerprint
-from kvstore.replica.expiry import CLOCK_BEHIND_MS_MAX, ENDED_PER_TICK_MAX
+from kvstore.replica.expiry import CLOCK_BEHIND_MS_MAX, EXPIRED_PER_TICK_MAX
 from kvstore.replica.requests import Status
 from kvstore.storage.state.partition_state import PartitionState
 from tests.replica.world import RAFT, TICK_MS, TICK_S, World, value_of
@@ -27,7 +27,7 @@ def world() -> World:
 
 
 def leader(world: World) -> ReplicaId:
-    found = world.leader_of(group_of(world.partition_of(KEY)))
+    found = world.connect_to_leader(group_of(world.partition_of(KEY)))
     assert found is not None
     return found
 
@@ -38,7 +38,7 @@ def put(world: World, keys: list[bytes], ttl_ms: int) -> None:
     kinds = bytes([OperationKind.CHANGE]) * len(keys)
     command = encode_command(kinds, keys, [change] * len(keys), timed=True)
     group = group_of(world.partition_of(keys[0]))
-    at = world.leader_of(group)
+    at = world.connect_to_leader(group)
     assert at is not None
     written = world.write(group, command, at)
     world.run()
@@ -85,7 +85,7 @@ def test_it_ends_under_another_leader_too_and_not_early(world: World) -> None:
     put(world, [KEY], 3 * CLOCK_BEHIND_MS_MAX)
     world.tick(behind + 10)
     world.crash(leader(world))
-    world.until(lambda: world.leader_of(group_of(world.partition_of(KEY))) is not None)
+    world.until(lambda: world.connect_to_leader(group_of(world.partition_of(KEY))) is not None)
     world.tick(2 * behind - 15)
     assert read(world) == b"value", "time without a leader does not count"
     world.tick(20)
@@ -136,7 +136,7 @@ def test_what_has_ended_does_not_come_back_with_a_leader_whose_clock_is_behind(
     world.tick(1)
     assert read(world) is None
     world.crash(leader(world))
-    world.until(lambda: world.leader_of(group_of(world.partition_of(KEY))) is not None)
+    world.until(lambda: world.connect_to_leader(group_of(world.partition_of(KEY))) is not None)
     assert read(world) is None
     before = min(state.clock_ms for state in states(world))
     put(world, [KEY], 20 * TICK_MS)
@@ -156,7 +156,7 @@ def test_an_old_leader_ends_nothing(world: World) -> None:
 
 
 def test_many_keys_that_end_at_once_leave_room_for_writes_between_them(world: World) -> None:
-    count = 5 * ENDED_PER_TICK_MAX
+    count = 5 * EXPIRED_PER_TICK_MAX
     for start in range(0, count, 1000):
         put(world, [b"%06d" % n for n in range(start, min(start + 1000, count))], 50 * TICK_MS)
     world.tick(52)
@@ -177,7 +177,7 @@ def test_partitions_take_turns_at_ending_many_keys() -> None:
     world = World(partitions=4)
     world.until(world.serves)
     by_partition: dict[PartitionId, list[bytes]] = defaultdict(list)
-    for number in range(32 * ENDED_PER_TICK_MAX):
+    for number in range(32 * EXPIRED_PER_TICK_MAX):
         by_partition[world.partition_of(b"%06d" % number)].append(b"%06d" % number)
     for keys in by_partition.values():
         put(world, keys, 50 * TICK_MS)
@@ -187,7 +187,7 @@ def test_partitions_take_turns_at_ending_many_keys() -> None:
         world.tick()
         before = sum(left.values())
         left = {partition: keys_left(world, partition) for partition in left}
-        assert before - sum(left.values()) <= ENDED_PER_TICK_MAX * len(world.members)
+        assert before - sum(left.values()) <= EXPIRED_PER_TICK_MAX * len(world.members)
         if ticks == 6:
             assert all(left[each] < len(keys) for each, keys in by_partition.items())
     assert not any(left.values())
@@ -195,7 +195,7 @@ def test_partitions_take_turns_at_ending_many_keys() -> None:
 
 def keys_left(world: World, partition: PartitionId) -> int:
     group = group_of(partition)
-    at = world.leader_of(group)
+    at = world.connect_to_leader(group)
     assert at is not None
     state = world.members[at].host.replicas[group].state
     assert state is not None

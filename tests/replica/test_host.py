@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.cluster.ids import META_GROUP, GroupId, PartitionId, ReplicaId, group_of
 from kvstore.cluster.partition.meta import SetPreferredLeaders
-from kvstore.cluster.partition.placement import gathered_leaders, spread_leaders
+from kvstore.cluster.partition.placement import concentrate_leaders, spread_leaders
 from kvstore.cluster.raft.messages import AppendRequest
 from kvstore.commitlog.commit_log import CommitLogFailed
 from kvstore.proof.simulation.fingerprint import fingerprint
@@ -35,7 +35,7 @@ def group_of_key(world: World, key: bytes = KEY) -> GroupId:
 
 
 def leader(world: World, key: bytes = KEY) -> ReplicaId:
-    found = world.leader_of(group_of_key(world, key))
+    found = world.connect_to_leader(group_of_key(world, key))
     assert found is not None
     return found
 
@@ -64,7 +64,7 @@ def test_leaders_come_to_rest_where_the_map_prefers_them(world: World) -> None:
 
     def balanced() -> bool:
         return all(
-            world.leader_of(group_of(info.partition)) == info.preferred_leader
+            world.connect_to_leader(group_of(info.partition)) == info.preferred_leader
             for info in cluster_map.partitions
         )
 
@@ -200,9 +200,9 @@ def test_a_partition_without_a_majority_takes_no_more_room_than_it_leaves(world:
     world.tick(2 * RAFT.heartbeat_ticks + 2)
     waiting = []
     for number in range(100):
-        assert host.admission.enter(f"caller {number}", 1, 0) is None
+        assert host.admission.admit(f"caller {number}", 1, 0) is None
         waiting.append(world.put(KEY, b"value", at=me))
-    assert host.admission.enter("one more", 1, 0) is None
+    assert host.admission.admit("one more", 1, 0) is None
     refused, read = world.put(KEY, b"value", at=me), world.get(KEY, at=me)
     assert refused.status is read.status is Status.OVERLOADED
     assert {each.status for each in waiting} == {None}
@@ -215,7 +215,7 @@ def test_a_write_lost_with_its_leader_is_definite_once_another_entry_stands_ther
     world.isolate(me)
     written = world.put(KEY, b"lost", at=me)
     world.run()
-    world.until(lambda: world.leader_of(group_of_key(world)) not in (None, me))
+    world.until(lambda: world.connect_to_leader(group_of_key(world)) not in (None, me))
     world.heal()
     world.until(lambda: written.status is not None)
     assert written.status is Status.NOT_LEADER
@@ -311,7 +311,7 @@ def test_a_quiet_group_gets_a_new_leader_when_its_leader_dies(world: World) -> N
     me = leader(world)
     world.crash(me)
     world.until(
-        lambda: world.leader_of(group_of_key(world)) is not None,
+        lambda: world.connect_to_leader(group_of_key(world)) is not None,
         ticks=2 * RAFT.election_ticks_max,
     )
     written = world.put(KEY, b"value")
@@ -329,7 +329,7 @@ def test_a_node_that_comes_back_hears_of_its_quiet_groups_leader_at_once(world: 
     replica = world.members[me].host.replicas[group]
     term = replica.core.term
     for member in world.members.values():
-        member.host.meet(me)
+        member.host.on_peer_connected(me)
     world.until(lambda: replica.core.leader is not None, ticks=RAFT.heartbeat_ticks)
     assert (replica.core.leader, replica.core.term) == (leader(world), term)
 
@@ -338,17 +338,17 @@ def test_leaders_go_where_the_map_says_and_stay_there(world: World) -> None:
     groups = [group_of(info.partition) for info in world.first_map().partitions]
 
     def prefer(wanted: dict[PartitionId, ReplicaId]) -> None:
-        meta_leader = world.leader_of(META_GROUP)
+        meta_leader = world.connect_to_leader(META_GROUP)
         assert meta_leader is not None
         world.members[meta_leader].host.propose_meta(SetPreferredLeaders(wanted))
 
     def leads(me: ReplicaId) -> int:
-        return sum(world.leader_of(group) == me for group in groups)
+        return sum(world.connect_to_leader(group) == me for group in groups)
 
-    prefer(gathered_leaders(world.first_map(), TWO))
+    prefer(concentrate_leaders(world.first_map(), TWO))
     world.until(lambda: leads(TWO) == len(groups), ticks=4 * RAFT.election_ticks_max)
     crashed = world.crash(TWO)
-    world.until(lambda: None not in map(world.leader_of, groups))
+    world.until(lambda: None not in map(world.connect_to_leader, groups))
     world.start(TWO, crashed.files, crashed.engine)
     world.until(lambda: leads(TWO) == len(groups))
     for _ in range(LONG_TICKS):
@@ -395,11 +395,11 @@ def test_a_failing_disk_stops_the_node_and_not_the_cluster(world: World, operati
     assert isinstance(world.members[me].problem, CommitLogFailed)
     assert written.status is not Status.UNAVAILABLE
     world.crash(me)
-    world.until(lambda: world.leader_of(group_of_key(world)) is not None)
+    world.until(lambda: world.connect_to_leader(group_of_key(world)) is not None)
     again = world.put(KEY, b"again")
     world.run()
     assert again.status is Status.OK
 
 
 def test_the_meta_group_is_led_by_one_of_the_nodes(world: World) -> None:
-    assert world.leader_of(META_GROUP) in world.members_ids
+    assert world.connect_to_leader(META_GROUP) in world.members_ids

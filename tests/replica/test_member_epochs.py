@@ -28,8 +28,8 @@ from kvstore.codec.peer.host_messages import (
     ReadIndexResponse,
     ScrubHash,
     ScrubReply,
-    StateAck,
-    StateChunk,
+    SnapshotAck,
+    SnapshotChunk,
 )
 from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.replica.requests import Status
@@ -46,7 +46,7 @@ KEY = b"key"
 def world() -> World:
     """Of three nodes, two of which came by moves. The first one leads."""
     world = World(partitions=1, member_epochs=MEMBER_EPOCHS, checkers=all_checkers())
-    world.until(lambda: world.serves() and world.leader_of(GROUP) == ONE)
+    world.until(lambda: world.serves() and world.connect_to_leader(GROUP) == ONE)
     world.tick(LONG_TICKS)
     return world
 
@@ -65,7 +65,7 @@ def test_members_that_came_by_moves_serve_like_any_others(world: World) -> None:
     assert stale.status is Status.OK
     assert wire.heard_of(LeadershipResponse)
     leader = world.members[ONE].host
-    leader.scrubber.rounds.ask(GROUP)
+    leader.scrubber.rounds.request(GROUP)
     world.until(lambda: leader.scrubber.rounds.result(GROUP) is not None)
     found = leader.scrubber.rounds.result(GROUP)
     assert found is not None
@@ -74,8 +74,8 @@ def test_members_that_came_by_moves_serve_like_any_others(world: World) -> None:
 
 
 def test_one_of_them_can_lead(world: World) -> None:
-    world.members[ONE].host.transfer(GROUP, THREE)
-    world.until(lambda: world.leader_of(GROUP) == THREE)
+    world.members[ONE].host.transfer_leadership(GROUP, THREE)
+    world.until(lambda: world.connect_to_leader(GROUP) == THREE)
     world.until(world.serves)
     refused = world.get(KEY, at=TWO)
     assert refused.answer is not None
@@ -111,7 +111,7 @@ TO_A_FOLLOWER: dict[str, tuple[int, Callable[[World], Say]]] = {
     "state": (
         SAME,
         lambda world: (
-            lambda me, to, term: StateChunk(
+            lambda me, to, term: SnapshotChunk(
                 me, to, term, _snapshot(world), 1, 0, b"", checksum(b"")
             )
         ),
@@ -121,7 +121,7 @@ TO_A_FOLLOWER: dict[str, tuple[int, Callable[[World], Say]]] = {
         SAME,
         lambda _: (
             lambda me, to, term: ScrubReply(
-                me, to, term, Index(1), Outcome.DIVERGED, 1, is_named=True
+                me, to, term, Index(1), Outcome.DIVERGED, 1, is_suspect=True
             )
         ),
     ),
@@ -141,14 +141,14 @@ def test_a_follower_passes_over_what_was_meant_for_an_earlier_stay(
 ) -> None:
     wire = Wire(world)
     replica = world.members[TWO].host.replicas[GROUP]
-    before = replica.core.glance()
+    before = replica.core.basic_status()
     later, make = TO_A_FOLLOWER[kind]
     message = make(world)(
         member(ONE), member_of(TWO, member_epoch), Term(replica.core.term + later)
     )
     world.members[TWO].host.receive(ONE, [(GROUP, message)])
     world.run()
-    assert replica.core.glance() == before
+    assert replica.core.basic_status() == before
     assert wire.heard == []
     assert world.members[TWO].host.receiver.streams == {}
     assert world.problems() == []
@@ -212,13 +212,13 @@ def test_a_vote_of_an_earlier_stay_elects_nobody(world: World) -> None:
             ]
             host.receive(TWO, [(GROUP, vote) for vote in votes])
         world.tick()
-    assert world.leader_of(GROUP) is None
+    assert world.connect_to_leader(GROUP) is None
 
 
 def test_what_an_earlier_stay_says_of_a_scrub_or_asks_for_is_not_heard(world: World) -> None:
     host = world.members[ONE].host
     core = host.replicas[GROUP].core
-    host.scrubber.rounds.ask(GROUP)
+    host.scrubber.rounds.request(GROUP)
     earlier = member_of(TWO, 0)
     wire = Wire(world)
     wire.lose = lambda message: isinstance(message, ScrubHash)
@@ -226,7 +226,7 @@ def test_what_an_earlier_stay_says_of_a_scrub_or_asks_for_is_not_heard(world: Wo
     mark = wire.heard_of(ScrubHash)[0]
     damaged = ScrubHash(earlier, member(ONE), mark.term, mark.index, 1)
     asked = ReadIndexRequest(earlier, member(ONE), 7)
-    unwanted = StateAck(earlier, member(ONE), 1, 0, refused=True)
+    unwanted = SnapshotAck(earlier, member(ONE), 1, 0, refused=True)
     host.receive(TWO, [(GROUP, damaged), (GROUP, asked), (GROUP, unwanted)])
     wire.lose = lambda _message: False
     world.until(lambda: host.scrubber.rounds.result(GROUP) is not None)

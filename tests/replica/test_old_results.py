@@ -42,7 +42,7 @@ class Cluster(World):
         return replace(super().first_map(), level=self.level)
 
     def result_of(self, command: bytes) -> bytes:
-        leader = self.leader_of(GROUP)
+        leader = self.connect_to_leader(GROUP)
         assert leader is not None
         written = self.write(GROUP, command, leader)
         self.run()

@@ -20,7 +20,7 @@ def test_an_open_write_ends_an_election_timeout_after_leadership_is_lost() -> No
     world = World()
     world.until(world.serves)
     group = group_of(world.partition_of(KEY))
-    me = world.leader_of(group)
+    me = world.connect_to_leader(group)
     assert me is not None
     world.isolate(me)
     written = world.put(KEY, b"open", at=me)
@@ -77,7 +77,7 @@ KEY = b"key"
 def test_reads_asked_for_in_two_rounds_at_once_are_all_answered() -> None:
     world = World()
     world.until(world.serves)
-    leader = world.leader_of(group_of(world.partition_of(KEY)))
+    leader = world.connect_to_leader(group_of(world.partition_of(KEY)))
     assert leader is not None
     first = world.get(KEY)
     world.soon.popleft()()
@@ -108,10 +108,10 @@ def test_a_confirmed_read_waits_until_what_was_committed_before_it_is_applied() 
     raft.on_persisted(alone.take().number)
     request = ReadRequest(Answers(), 0, [KEY])
     replica.waiting_reads.append(request)
-    replica.ask_waiting_reads(context=1, now_us=None)
+    replica.request_read_index(context=1, now_us=None)
     ready = alone.take()
     assert [entry.index for entry in ready.committed] == [written]
     assert [read.context for read in ready.read_states] == [1]
-    assert replica.take_readable() == []
+    assert replica.take_ready_reads() == []
     raft.on_applied(written)
-    assert replica.take_readable() == [request]
+    assert replica.take_ready_reads() == [request]

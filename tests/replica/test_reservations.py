@@ -10,7 +10,7 @@ from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.raft.messages import AppendRequest
 from kvstore.codec.change import Action, Fence
 from kvstore.codec.range_check import KEYS_END, RangeCheck
-from kvstore.codec.steps import StepStatus, decode_step_answer
+from kvstore.codec.steps import StepStatus, decode_step_result
 from kvstore.replica.reservations import RESERVED_S
 from tests.replica.participant import GROUP, Participant, command_of, prepare, resolve
 from tests.replica.world import TICK_MS, TICK_S, Wire, value_of
@@ -75,7 +75,7 @@ def test_the_rest_of_a_command_goes_on_and_all_replicas_agree(world):
     extras = world.do(
         prepare(b"later", get(K)), resolve(b"first"), prepare(b"other", get(b"b")), put(b"c", b"1")
     )
-    assert [decode_step_answer(each).status for each in extras[:3]] == [HELD, DONE, DONE]
+    assert [decode_step_result(each).status for each in extras[:3]] == [HELD, DONE, DONE]
     world.tick(10)
     for member in world.nodes:
         state = member.host.replicas[GROUP].state

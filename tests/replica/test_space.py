@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.replica.space import Space, SpaceWatch
+from kvstore.replica.space import Space, SpaceMonitor
 
 RESERVE = 1000
 WHERE = "the disk of node n1 at /data"
@@ -25,39 +25,39 @@ ENOUGH, SHORT, NONE = Space.ENOUGH, Space.SHORT, Space.NONE
     ],
 )
 def test_space_as_it_goes_and_comes(steps: list[tuple[int, bool, str | None, Space]]) -> None:
-    watch = SpaceWatch(RESERVE, WHERE)
+    watch = SpaceMonitor(RESERVE, WHERE)
     assert watch.space is ENOUGH, "nothing is known yet"
     for free_bytes, log_has_room, refused_by, space in steps:
-        watch.measured(free_bytes, log_has_room=log_has_room)
-        watch.refused(refused_by)
+        watch.record_measurement(free_bytes, log_has_space=log_has_room)
+        watch.record_refusal(refused_by)
         assert watch.space is space
 
 
 def test_the_reason_names_what_is_missing() -> None:
-    watch = SpaceWatch(RESERVE, WHERE)
-    watch.measured(10, log_has_room=True)
+    watch = SpaceMonitor(RESERVE, WHERE)
+    watch.record_measurement(10, log_has_space=True)
     assert "10 bytes are free, and the reserve is 1000" in watch.reason
     assert watch.reason.startswith("the disk of node n1 at /data is short of space: ")
     assert "free some space" in watch.reason
-    watch.measured(5000, log_has_room=False)
+    watch.record_measurement(5000, log_has_space=False)
     assert "the commit log has no space for another segment" in watch.reason
-    watch.refused("the engine")
+    watch.record_refusal("the engine")
     assert "the engine has no room" in watch.reason
 
 
 def test_what_is_short_may_be_something_else_than_space() -> None:
-    watch = SpaceWatch(RESERVE, WHERE)
-    watch.refused("the commit log", "too many open files")
+    watch = SpaceMonitor(RESERVE, WHERE)
+    watch.record_refusal("the commit log", "too many open files")
     assert watch.space is NONE
     assert "takes no writes for now: too many open files" in watch.reason
     assert "free some space" not in watch.reason
-    watch.refused(None)
+    watch.record_refusal(None)
     assert watch.space is ENOUGH
 
 
 def test_without_a_reserve_only_a_refusal_counts() -> None:
-    watch = SpaceWatch(0, WHERE)
-    watch.measured(0, log_has_room=True)
+    watch = SpaceMonitor(0, WHERE)
+    watch.record_measurement(0, log_has_space=True)
     assert watch.space is ENOUGH
-    watch.refused("the commit log")
+    watch.record_refusal("the commit log")
     assert watch.space is NONE

@@ -8,9 +8,9 @@ from kvstore.cluster.ids import GroupId, Index, MemberId, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.peer.host_messages import TracedEntry
 from kvstore.replica import traces as module
-from kvstore.replica.log.log_pipeline import Pending
+from kvstore.replica.log.log_pipeline import PendingReady
 from kvstore.replica.requests import SectionResult, Status, WriteRequest
-from kvstore.replica.traces import Traces
+from kvstore.replica.traces import RequestTracer
 from kvstore.service.kv.batch import BatchReply
 
 GROUP = GroupId(3)
@@ -33,13 +33,13 @@ class Spans:
     def __init__(self) -> None:
         self.told: list[str] = []
 
-    def begin(self, under: bytes, name: str, began_s: float, group: GroupId) -> OpenSpan:
+    def begin(self, parent: bytes, name: str, began_s: float, group: GroupId) -> OpenSpan:
         return OpenSpan(self, name)
 
-    def add(self, under: bytes, name: str, began_s: float, ended_s: float) -> None:
+    def add(self, parent: bytes, name: str, began_s: float, ended_s: float) -> None:
         self.told.append(name)
 
-    def add_write(self, under: bytes, began_s: float, ended_s: float) -> None:
+    def add_write(self, parent: bytes, began_s: float, ended_s: float) -> None:
         self.told.append(f"log write {began_s}-{ended_s}")
 
 
@@ -49,21 +49,21 @@ def spans() -> Spans:
 
 
 @pytest.fixture
-def traces(spans: Spans) -> Traces:
-    return Traces(spans, lambda: 9.0, lambda: (1.0, 2.0))
+def traces(spans: Spans) -> RequestTracer:
+    return RequestTracer(spans, lambda: 9.0, lambda: (1.0, 2.0))
 
 
 def request() -> WriteRequest:
     return WriteRequest(BatchReply(None, 1), 0, b"command")  # type: ignore[arg-type]
 
 
-def persisted(index: int, term: int) -> list[Pending]:
+def persisted(index: int, term: int) -> list[PendingReady]:
     entry = Entry(Index(index), Term(term), EntryKind.NORMAL, b"")
-    return [Pending(GROUP, 1, (), (), [None, (entry,)])]
+    return [PendingReady(GROUP, 1, (), (), [None, (entry,)])]
 
 
-def test_a_follower_tells_when_its_disk_has_the_entry(traces: Traces, spans: Spans) -> None:
-    traces.on_told(GROUP, TracedEntry(MemberId(1), MemberId(2), Index(7), Term(2), UNDER))
+def test_a_follower_tells_when_its_disk_has_the_entry(traces: RequestTracer, spans: Spans) -> None:
+    traces.on_traced_entry(GROUP, TracedEntry(MemberId(1), MemberId(2), Index(7), Term(2), UNDER))
     traces.on_persisted(persisted(index=6, term=2))
     assert spans.told == []
     traces.on_persisted(persisted(index=7, term=2))
@@ -71,14 +71,16 @@ def test_a_follower_tells_when_its_disk_has_the_entry(traces: Traces, spans: Spa
     assert spans.told == ["log write 1.0-2.0"]
 
 
-def test_the_entry_of_another_leader_in_its_place_is_not_it(traces: Traces, spans: Spans) -> None:
-    traces.on_told(GROUP, TracedEntry(MemberId(1), MemberId(2), Index(7), Term(2), UNDER))
+def test_the_entry_of_another_leader_in_its_place_is_not_it(
+    traces: RequestTracer, spans: Spans
+) -> None:
+    traces.on_traced_entry(GROUP, TracedEntry(MemberId(1), MemberId(2), Index(7), Term(2), UNDER))
     traces.on_persisted(persisted(index=7, term=3))
     assert spans.told == []
 
 
 def test_what_is_beyond_the_bound_is_dropped_and_counted(
-    traces: Traces, monkeypatch: pytest.MonkeyPatch
+    traces: RequestTracer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "OPEN_MAX", 2)
     monkeypatch.setattr(module, "UNWRITTEN_MAX", 2)
@@ -89,7 +91,7 @@ def test_what_is_beyond_the_bound_is_dropped_and_counted(
     assert traces.begin(UNDER, "write", GROUP, request(), 0.0) is not None
     for index in range(3):
         entry = TracedEntry(MemberId(1), MemberId(2), Index(index + 1), Term(2), UNDER)
-        traces.on_told(GROUP, entry)
+        traces.on_traced_entry(GROUP, entry)
     assert traces.dropped == 2
 
 
@@ -102,7 +104,7 @@ def test_what_is_beyond_the_bound_is_dropped_and_counted(
     ],
 )
 def test_a_span_says_how_its_request_ended(
-    traces: Traces, spans: Spans, answer: SectionResult | None, told: str
+    traces: RequestTracer, spans: Spans, answer: SectionResult | None, told: str
 ) -> None:
     traced = traces.begin(UNDER, "write", GROUP, request(), 0.0)
     assert traced is not None

@@ -9,7 +9,7 @@ import pytest
 from kvstore.cluster.ids import ReplicaId, group_of
 from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
-from kvstore.replica.apply_queue import LEFT_TICKS, TURN_BYTES_MAX
+from kvstore.replica.apply_queue import DELAY_TICKS, TURN_BYTES_MAX
 from kvstore.replica.host import Host
 from kvstore.replica.reads.read_server import TURN_READ_BYTES_MAX
 from kvstore.replica.requests import Status
@@ -29,10 +29,10 @@ def world(request: pytest.FixtureRequest) -> World:
     world.balancers_rest = True
     for key in keys_of(world):
         group = group_of(world.partition_of(key))
-        leader = world.leader_of(group)
+        leader = world.connect_to_leader(group)
         if leader is not None and leader != LEADER:
-            world.members[leader].host.transfer(group, LEADER)
-    world.tick(2 * LEFT_TICKS)
+            world.members[leader].host.transfer_leadership(group, LEADER)
+    world.tick(2 * DELAY_TICKS)
     return world
 
 
@@ -61,7 +61,7 @@ def test_every_node_applies_one_heavy_command_per_turn_and_keeps_up(world: World
     applied = {host: host.applies.entries_applied for host in hosts}
     rounds: dict[Host, list[int]] = {host: [] for host in hosts}
     puts = [world.put(key, HEAVY, LEADER) for key in keys_of(world) * 3]
-    for _ in range(LEFT_TICKS):
+    for _ in range(DELAY_TICKS):
         while step(world):
             for host in hosts:
                 rounds[host] += [host.rounds] * (host.applies.entries_applied - applied[host])
@@ -88,7 +88,7 @@ def test_one_heavy_read_is_answered_per_turn(world: World) -> None:
     keys, value = keys_of(world), bytes(TURN_READ_BYTES_MAX)
     for key in keys:
         world.put(key, value, LEADER)
-    world.tick(LEFT_TICKS)
+    world.tick(DELAY_TICKS)
     host = world.members[LEADER].host
     gets = [world.get(key, LEADER) for key in keys]
     rounds: list[int] = []

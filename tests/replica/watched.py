@@ -7,10 +7,10 @@ from typing import Any
 from kvstore.cluster.ids import ReplicaId, group_of
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.watch.events import decode_events
-from kvstore.codec.watch.history import HistoryOrder, encode_order
+from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.replica.requests import Status
-from kvstore.replica.watch.events_call import EventsCall, FoundEvents
-from kvstore.replica.watch.key_ranges import KeyRanges
+from kvstore.replica.watch.events_call import EventsCall, EventsResult
+from kvstore.replica.watch.key_ranges import WatchedRanges
 from tests.replica.world import LONG_TICKS, World
 
 KEY = b"key"
@@ -25,16 +25,16 @@ class Watched(World):
         super().__init__(size=size, partitions=1, **settings)
         self.group = group_of(self.partition_of(KEY))
         self.until(self.serves)
-        self.order(HistoryOrder(keeps=True))
+        self.order(RetentionCommand(is_enabled=True))
         self.until(lambda: all(map(self.keeps_history, self.members)))
 
     def keeps_history(self, me: ReplicaId) -> bool:
         state = self.members[me].host.replicas[self.group].state
         return state is not None and state.history.since is not None
 
-    def order(self, order: HistoryOrder) -> None:
+    def order(self, order: RetentionCommand) -> None:
         """Does as the leader when it decides on the history."""
-        self.do(bytes((OperationKind.HISTORY,)), [b""], [encode_order(order)])
+        self.do(bytes((OperationKind.HISTORY,)), [b""], [encode_retention(order)])
 
     def do(self, kinds: bytes, keys: list[bytes], values: list[bytes]) -> None:
         """Writes, in one log entry, until that is acknowledged: leaders may move."""
@@ -53,7 +53,7 @@ class Watched(World):
 
     @property
     def leader(self) -> ReplicaId:
-        found = self.leader_of(self.group)
+        found = self.connect_to_leader(self.group)
         assert found is not None
         return found
 
@@ -94,8 +94,8 @@ class Call:
         self.answers = 0
         self.feeds = world.members[at].host.feeds
         position = {world.group: world.revision(at) if after is None else after}
-        self.call = EventsCall(position, KeyRanges(ranges), self._done, keys_only=keys_only)
-        self.feeds.ask(self.call, wait_ticks)
+        self.call = EventsCall(position, WatchedRanges(ranges), self._done, keys_only=keys_only)
+        self.feeds.poll(self.call, wait_ticks)
 
     def _done(self) -> None:
         self.answers += 1
@@ -106,9 +106,9 @@ class Call:
         return self.answers == 1
 
     @property
-    def found(self) -> FoundEvents:
+    def found(self) -> EventsResult:
         assert self.is_answered
-        (found,) = self.call.answer
+        (found,) = self.call.response
         return found
 
     @property

@@ -50,7 +50,7 @@ from kvstore.replica.admission import AdmissionLimits
 from kvstore.replica.context import HostHooks, Stores
 from kvstore.replica.host import Host
 from kvstore.replica.log.log_records import STICKY_KINDS
-from kvstore.replica.recovery import RecoveredLogs, ReplicaMaker
+from kvstore.replica.recovery import RecoveredLogs, ReplicaFactory
 from kvstore.replica.requests import (
     ReadRequest,
     SectionResult,
@@ -60,10 +60,10 @@ from kvstore.replica.requests import (
     WriteRequest,
 )
 from kvstore.replica.scrub.scrubber import ScrubPolicy
-from kvstore.replica.space import SpaceWatch
+from kvstore.replica.space import SpaceMonitor
 from kvstore.replica.watch.history import HistoryLimits
 from kvstore.storage.apply.applier import apply_round
-from kvstore.storage.apply.meta_machine import MetaMachine
+from kvstore.storage.apply.meta_machine import MetaStateMachine
 from kvstore.system.environment import GroupMessage, PeerMessage
 
 T = TypeVar("T")
@@ -80,9 +80,9 @@ class Answers:
     def __init__(self) -> None:
         self.answer: SectionResult | None = None
 
-    def settle(self, slot: int, answer: SectionResult) -> None:
+    def settle(self, slot: int, result: SectionResult) -> None:
         assert self.answer is None, "answered twice"
-        self.answer = answer
+        self.answer = result
 
     @property
     def status(self) -> Status | None:
@@ -93,7 +93,7 @@ class HeldWorker:
     """Runs a job when the world lets it, and tells of its end in a later turn."""
 
     def __init__(self, world: World, on_persisted: Callable[[], None]) -> None:
-        self._world = world
+        self._environment = world
         self._on_persisted = on_persisted
         self.held: deque[Callable[[], None]] = deque()
         self.is_holding = False
@@ -110,7 +110,7 @@ class HeldWorker:
 
         self.held.append(run)
         if not self.is_holding:
-            self._world.soon.append(self.release)
+            self._environment.soon.append(self.release)
 
     def release(self) -> None:
         while self.held:
@@ -126,13 +126,13 @@ class MovedLocalMember(LocalMember):
 
     member_epochs: Mapping[ReplicaId, int]
 
-    def begins_with(
+    def initial_voters(
         self, founders: Collection[ReplicaId], me: MemberId | None = None
     ) -> frozenset[MemberId]:
         if me is None or me not in {
             member_of(each, member_epoch) for each, member_epoch in self._member_epochs(founders)
         }:
-            return LocalMember.begins_with(self, founders, me)
+            return LocalMember.initial_voters(self, founders, me)
         return frozenset(
             member_of(each, member_epoch) for each, member_epoch in self._member_epochs(founders)
         )
@@ -164,7 +164,7 @@ class Member:
         self.files = files
         self.engine = engine
         self.problem: BaseException | None = None
-        self._world = world
+        self._environment = world
         self.replica_id = me
         self.recovered = recovered = RecoveredLogs()
         files.make_folder("log")
@@ -176,7 +176,7 @@ class Member:
         )
         self.worker = HeldWorker(world, self._on_persisted)
         self.flush_worker = HeldWorker(world, lambda: None)
-        self.maker = ReplicaMaker(
+        self.replica_factory = ReplicaFactory(
             config=RAFT,
             engine=engine,
             reader=log,
@@ -194,7 +194,7 @@ class Member:
                 engine=engine,
                 flush_worker=self.flush_worker,
                 apply_round=partial(apply_round, engine),
-                meta=MetaMachine(engine),
+                meta=MetaStateMachine(engine),
                 snapshot_chunk_bytes=world.snapshot_chunk_bytes,
                 snapshot_bytes_per_tick=world.snapshot_bytes_per_tick,
             ),
@@ -202,13 +202,13 @@ class Member:
             scrub=world.scrub,
             history=world.history,
             contacts=PeerContacts(me, world.members_ids, RAFT.election_ticks_min),
-            space=SpaceWatch(world.disk_reserve_bytes, f"the disk of n{me}"),
+            space=SpaceMonitor(world.disk_reserve_bytes, f"the disk of n{me}"),
             hooks=HostHooks(self._call_soon, world.clock_of(me), self._on_map, self._on_failure),
         )
         local_member = MovedLocalMember(
             me, frozenset(world.members_ids), {}, False, world.member_epochs
         )
-        self.replica_manager = ReplicaManager(self.host, local_member, self.maker, engine)
+        self.replica_manager = ReplicaManager(self.host, local_member, self.replica_factory, engine)
         self.leader_balancer = LeaderBalancer(self.host, me, world.first_map)
         self.compactor = Compactor(
             self.host,
@@ -224,10 +224,10 @@ class Member:
             log=log,
             log_worker=self.worker,
             free_bytes=partial(files.free_bytes, "log"),
-            hasten=self.compactor.hasten,
+            expedite_compaction=self.compactor.expedite,
         )
-        voters = local_member.begins_with(world.members_ids)
-        self.host.add_replica(self.maker.make(META_GROUP, member_of(me, 0), voters))
+        voters = local_member.initial_voters(world.members_ids)
+        self.host.add_replica(self.replica_factory.create(META_GROUP, member_of(me, 0), voters))
         self._on_map()
 
     def serves(self) -> bool:
@@ -244,21 +244,21 @@ class Member:
     def _call_soon(self, round_: Callable[[], None]) -> None:
         def run() -> None:
             round_()
-            if self._world.members.get(self.replica_id) is self:
-                for checker in self._world.checkers:
+            if self._environment.members.get(self.replica_id) is self:
+                for checker in self._environment.checkers:
                     checker.on_round(self)
 
-        self._world.soon.append(run)
+        self._environment.soon.append(run)
 
     def _on_persisted(self) -> None:
-        for checker in self._world.checkers:
+        for checker in self._environment.checkers:
             checker.on_persisted(self)
 
     def _on_map(self) -> None:
         cluster_map = self.host.meta.map
         if cluster_map is None:
             return
-        self.replica_manager.follow(cluster_map)
+        self.replica_manager.open_replicas(cluster_map)
 
     def _on_failure(self, problem: BaseException) -> None:
         self.problem = problem
@@ -398,7 +398,7 @@ class World:
         """Those that run: what checkers take for a cluster."""
         return list(self.members.values())
 
-    def leader_of(self, group: GroupId) -> ReplicaId | None:
+    def connect_to_leader(self, group: GroupId) -> ReplicaId | None:
         """The leader of the highest term."""
         found: ReplicaId | None = None
         term = -1
@@ -422,7 +422,7 @@ class World:
 
     def put(self, key: bytes, value: bytes, at: ReplicaId | None = None) -> Answers:
         group = group_of(self.partition_of(key))
-        me = at if at is not None else self.leader_of(group)
+        me = at if at is not None else self.connect_to_leader(group)
         assert me is not None, "no leader"
         command = encode_command(bytes((OperationKind.PUT,)), [key], [value])
         return self.write(group, command, me)
@@ -434,7 +434,7 @@ class World:
 
     def get(self, key: bytes, at: ReplicaId | None = None) -> Answers:
         group = group_of(self.partition_of(key))
-        me = at if at is not None else self.leader_of(group)
+        me = at if at is not None else self.connect_to_leader(group)
         assert me is not None, "no leader"
         answers = Answers()
         self.members[me].host.read(group, ReadRequest(answers, 0, [key]), LONG_TICKS)

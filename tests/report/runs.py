@@ -9,7 +9,7 @@ from pathlib import Path
 from random import Random
 
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.operation import Ending, Kind, Operation
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 
 MS = 1_000_000
 S = 1_000_000_000
@@ -185,27 +185,29 @@ def _operation(
         if random.random() < 0.5:
             counters[name] = counters.get(name, 0) + 1
             return Operation(
-                client, Kind.INCREMENT, name, invoked_ns, Ending.OK, returned_ns, input=b"1"
+                client, OpKind.INCREMENT, name, invoked_ns, OpOutcome.OK, returned_ns, input=b"1"
             )
         output = b"%d" % counters.get(name, 0)
-        return Operation(client, Kind.GET, name, invoked_ns, Ending.OK, returned_ns, output=output)
+        return Operation(
+            client, OpKind.GET, name, invoked_ns, OpOutcome.OK, returned_ns, output=output
+        )
     if fate < 0.6:
         return Operation(
-            *(client, Kind.GET, key, invoked_ns, Ending.OK, returned_ns),
+            *(client, OpKind.GET, key, invoked_ns, OpOutcome.OK, returned_ns),
             output=registers.get(key),
         )
     value = b"%d-%d" % (client, invoked_ns)
     if fate > 0.995:
-        return Operation(client, Kind.PUT, key, invoked_ns, Ending.UNKNOWN, input=value)
+        return Operation(client, OpKind.PUT, key, invoked_ns, OpOutcome.UNKNOWN, input=value)
     registers[key] = value
-    return Operation(client, Kind.PUT, key, invoked_ns, Ending.OK, returned_ns, input=value)
+    return Operation(client, OpKind.PUT, key, invoked_ns, OpOutcome.OK, returned_ns, input=value)
 
 
 def lose_a_write(run: MadeUpRun) -> Operation:
     """Makes the last register read after a write an old one; that read."""
     of_key = [e for e in run.history.operations if e.key == b"register/3" and e.is_ok]
-    first = next(each for each in of_key if each.op is Kind.PUT)
-    read = [each for each in of_key if each.op is Kind.GET][-1]
+    first = next(each for each in of_key if each.op is OpKind.PUT)
+    read = [each for each in of_key if each.op is OpKind.GET][-1]
     read.output = first.input
     return read
 

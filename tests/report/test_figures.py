@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.proof.judge.operation import Ending, Kind, Operation, Receipt
-from kvstore.proof.report.chart import Axis, Panel, clock, round_up, short
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
+from kvstore.proof.report.chart import Panel, TimeAxis, format_compact, format_run_time, round_up
 from kvstore.proof.report.figures import (
     BUCKETS_MAX,
     errors_by_kind,
@@ -15,7 +15,7 @@ from kvstore.proof.report.figures import (
     recoveries_of,
     series_of,
 )
-from kvstore.proof.report.run import Errors, Events, Fault, Leaders, RunInfo
+from kvstore.proof.report.run import ErrorsEvent, LeadersEvent, RecordedFault, RunEvents, RunInfo
 from tests.report.runs import BEGIN, MS, S, at
 
 
@@ -31,17 +31,19 @@ def run_of(seconds: float) -> RunInfo:
 
 def get(end_s: float, took_ms: float) -> Operation:
     end_ns = at(end_s)
-    return Operation(1, Kind.GET, b"k", end_ns - int(took_ms * MS), Ending.OK, end_ns)
+    return Operation(1, OpKind.GET, b"k", end_ns - int(took_ms * MS), OpOutcome.OK, end_ns)
 
 
 def test_each_second_has_its_figures() -> None:
     operations = [
         *(get(0.5, ms) for ms in range(1, 101)),
-        Operation(1, Kind.PUT, b"k", at(0.9), Ending.OK, at(1.2), input=b"1"),
-        Operation(1, Kind.PUT, b"k", at(1.1), Ending.FAIL, at(1.3), input=b"1"),
-        Operation(1, Kind.PUT, b"k", at(1.5), Ending.UNKNOWN, input=b"1"),
+        Operation(1, OpKind.PUT, b"k", at(0.9), OpOutcome.OK, at(1.2), input=b"1"),
+        Operation(1, OpKind.PUT, b"k", at(1.1), OpOutcome.FAIL, at(1.3), input=b"1"),
+        Operation(1, OpKind.PUT, b"k", at(1.5), OpOutcome.UNKNOWN, input=b"1"),
     ]
-    events = Events(errors=[Errors(at(1), "Unavailable", 4), Errors(at(1), "Fenced", 1)])
+    events = RunEvents(
+        errors=[ErrorsEvent(at(1), "Unavailable", 4), ErrorsEvent(at(1), "Fenced", 1)]
+    )
     series, latency = series_of(run_of(2), operations, events)
     first, second = series.buckets
     assert (first.reads, first.writes, first.ok_per_s) == (100, 0, 100.0)
@@ -53,8 +55,8 @@ def test_each_second_has_its_figures() -> None:
 def test_reads_that_were_answered_are_counted_by_level_the_most_frequent_first() -> None:
     asked = [get(1, 1) for _ in range(6)]
     for each, level in zip(asked, ("stale", "session", "session", "linearizable"), strict=False):
-        each.receipt = Receipt(1, level=level)
-    asked[5].outcome = Ending.FAIL
+        each.receipt = RecordedReceipt(1, level=level)
+    asked[5].outcome = OpOutcome.FAIL
     assert list(reads_by_level(asked).items()) == [
         ("linearizable", 2),
         ("session", 2),
@@ -64,19 +66,19 @@ def test_reads_that_were_answered_are_counted_by_level_the_most_frequent_first()
 
 
 def test_a_second_without_operations_has_no_latency() -> None:
-    series, latency = series_of(run_of(3), [], Events())
+    series, latency = series_of(run_of(3), [], RunEvents())
     assert [bucket.p99_ms for bucket in series.buckets] == [None] * 3
     assert (latency.p50_ms, latency.max_ms) == (None, None)
 
 
 def test_the_rate_of_a_short_last_second_is_of_what_there_was_of_it() -> None:
-    series, _latency = series_of(run_of(1.5), [get(1.2, 1), get(1.4, 1)], Events())
+    series, _latency = series_of(run_of(1.5), [get(1.2, 1), get(1.4, 1)], RunEvents())
     assert [bucket.ok_per_s for bucket in series.buckets] == [0.0, 4.0]
 
 
 @pytest.mark.parametrize("seconds", [0, 1, 899, 900, 901, 1800, 86_400])
 def test_there_are_never_more_points_than_a_chart_may_have(seconds: int) -> None:
-    series, _latency = series_of(run_of(seconds), [get(seconds, 1), get(-5, 1)], Events())
+    series, _latency = series_of(run_of(seconds), [get(seconds, 1), get(-5, 1)], RunEvents())
     assert 1 <= len(series.buckets) <= BUCKETS_MAX
     assert len(series.buckets) * series.width_s >= seconds
     assert sum(bucket.reads for bucket in series.buckets) == 2
@@ -92,8 +94,8 @@ def test_percentiles_are_by_nearest_rank(
     assert percentile(values, share) == expected
 
 
-def fault(kind: str, begin_ms: float | None, end_ms: float | None) -> Fault:
-    return Fault(1, kind, (), "", BEGIN, None, begin_ms, end_ms)
+def fault(kind: str, begin_ms: float | None, end_ms: float | None) -> RecordedFault:
+    return RecordedFault(1, kind, (), "", BEGIN, None, begin_ms, end_ms)
 
 
 def test_recovery_is_told_for_each_kind_and_for_all() -> None:
@@ -109,12 +111,14 @@ def test_recovery_is_told_for_each_kind_and_for_all() -> None:
 
 
 def test_errors_are_added_up_by_kind() -> None:
-    events = Events(errors=[Errors(1, "A", 2), Errors(2, "B", 9), Errors(3, "A", 3)])
+    events = RunEvents(
+        errors=[ErrorsEvent(1, "A", 2), ErrorsEvent(2, "B", 9), ErrorsEvent(3, "A", 3)]
+    )
     assert list(errors_by_kind(events).items()) == [("B", 9), ("A", 5)]
 
 
 def test_changes_of_leaders_are_added_up() -> None:
-    assert leader_changes(Events(leaders=[Leaders(1, {}, 2), Leaders(2, {}, 3)])) == 5
+    assert leader_changes(RunEvents(leaders=[LeadersEvent(1, {}, 2), LeadersEvent(2, {}, 3)])) == 5
 
 
 def test_scales_have_round_tops_and_values_their_place() -> None:
@@ -123,21 +127,21 @@ def test_scales_have_round_tops_and_values_their_place() -> None:
     ]
     linear = Panel(10.0, 100.0, 50.0)
     assert [linear.y_of(value) for value in (0, 25, 50, 80)] == [110.0, 60.0, 10.0, 10.0]
-    powers = Panel(10.0, 100.0, 100.0, low=0)
+    powers = Panel(10.0, 100.0, 100.0, exponent_min=0)
     assert [powers.y_of(value) for value in (0, 1, 10, 100)] == [110.0, 110.0, 60.0, 10.0]
     assert powers.grid() == [1.0, 10.0, 100.0]
 
 
 @pytest.mark.parametrize("length_s", [0.5, 1.0, 7.0, 60.0, 1800.0, 86_400.0, 10_000_000.0])
 def test_a_time_axis_has_a_handful_of_labels(length_s: float) -> None:
-    ticks = Axis(length_s).ticks()
+    ticks = TimeAxis(length_s).ticks()
     assert 1 <= len(ticks) <= 18
     assert all(0 <= tick <= length_s for tick in ticks)
 
 
 def test_numbers_and_times_are_short() -> None:
-    assert [short(value) for value in (0.5, 12, 999, 1500, 2.5e6)] == [
+    assert [format_compact(value) for value in (0.5, 12, 999, 1500, 2.5e6)] == [
         *("0.5", "12", "999", "1.5k", "2.5M")
     ]
-    assert [clock(second) for second in (45, 125, 3725)] == ["45 s", "2:05", "1:02:05"]
+    assert [format_run_time(second) for second in (45, 125, 3725)] == ["45 s", "2:05", "1:02:05"]
     assert S == 1000 * MS

@@ -12,9 +12,9 @@ import pytest
 
 from kvstore.errors import ConfigurationError
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.judge import Limits
-from kvstore.proof.judge.judgement import Ruling
-from kvstore.proof.judge.operation import Ending, Kind, Operation
+from kvstore.proof.judge.judge import SearchLimits
+from kvstore.proof.judge.judgement import Verdict
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 from kvstore.proof.report.charts import FAULTS_DRAWN_MAX
 from kvstore.proof.report.report import write_report
 from tests.report.pages import Page, read_page
@@ -24,7 +24,7 @@ from tests.report.runs import BEGIN, MadeUpRun, at, lose_a_write, stormy_run
 @pytest.fixture(scope="module")
 def good(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = stormy_run(seconds=40, clients=4).write(tmp_path_factory.mktemp("good"))
-    assert write_report(directory).verdict is Ruling.FINE
+    assert write_report(directory).verdict is Verdict.FINE
     return directory
 
 
@@ -33,7 +33,7 @@ def bad(tmp_path_factory: pytest.TempPathFactory) -> Path:
     run = stormy_run(2, seconds=20, clients=4)
     lose_a_write(run)
     directory = run.write(tmp_path_factory.mktemp("bad"))
-    assert write_report(directory).verdict is Ruling.VIOLATION
+    assert write_report(directory).verdict is Verdict.VIOLATION
     return directory
 
 
@@ -192,7 +192,7 @@ def test_a_run_that_was_interrupted_says_so(tmp_path: Path, good: Path) -> None:
 def test_a_run_in_which_nothing_was_asked_is_undecided(tmp_path: Path) -> None:
     directory = MadeUpRun(seconds=0).write(tmp_path)
     (directory / "events.jsonl").unlink()
-    assert write_report(directory).verdict is Ruling.UNDECIDED
+    assert write_report(directory).verdict is Verdict.UNDECIDED
     page = read_page(directory)
     assert page.headings[0] == "Undecided"
     assert "there is no operation in it" in page.text_of["open"]
@@ -201,18 +201,20 @@ def test_a_run_in_which_nothing_was_asked_is_undecided(tmp_path: Path) -> None:
 def test_what_time_did_not_suffice_for_is_undecided(good: Path, tmp_path: Path) -> None:
     for name in ("run.json", "history.jsonl", "events.jsonl"):
         (tmp_path / name).write_bytes((good / name).read_bytes())
-    judgement = write_report(tmp_path, Limits(should_stop=lambda: True))
-    assert judgement.verdict is Ruling.UNDECIDED
+    judgement = write_report(tmp_path, SearchLimits(should_stop=lambda: True))
+    assert judgement.verdict is Verdict.UNDECIDED
     assert "no time left" in read_page(tmp_path).text_of["open"]
     assert verdict(tmp_path)["verdict"] == "undecided"
 
 
 def test_the_total_of_the_banks_comes_from_the_run(tmp_path: Path) -> None:
-    read = Operation(1, Kind.BALANCES, b"bank/0", at(1), Ending.OK, at(2), outputs=(b"4", b"5"))
+    read = Operation(
+        1, OpKind.BALANCES, b"bank/0", at(1), OpOutcome.OK, at(2), outputs=(b"4", b"5")
+    )
     run = MadeUpRun(history=History([read]), info={"bank_total": 10})
-    assert write_report(run.write(tmp_path)).verdict is Ruling.VIOLATION
+    assert write_report(run.write(tmp_path)).verdict is Verdict.VIOLATION
     assert "add up to 9, not to 10" in read_page(tmp_path).text_of["counterexample"]
-    assert write_report(tmp_path, bank_total=9).verdict is Ruling.FINE
+    assert write_report(tmp_path, bank_total=9).verdict is Verdict.FINE
 
 
 def test_what_comes_from_outside_is_escaped(tmp_path: Path) -> None:
@@ -228,11 +230,13 @@ def test_what_comes_from_outside_is_escaped(tmp_path: Path) -> None:
     run.say("node", 1, node=nasty, state="down")
     run.say("error", 1, kind=nasty, count=1)
     key = nasty[:-1].encode()
-    run.history.add(Operation(1, Kind.PUT, key, at(1), Ending.OK, at(2), input=key))
-    run.history.add(Operation(2, Kind.GET, key, at(3), Ending.OK, at(4)))
-    run.history.add(Operation(2, Kind.INCREMENT, key + b"?", at(3), Ending.OK, at(4), input=b"1"))
-    run.history.add(Operation(2, Kind.PUT, key + b"?", at(3), Ending.OK, at(4), input=b"1"))
-    assert write_report(run.write(tmp_path)).verdict is Ruling.VIOLATION
+    run.history.add(Operation(1, OpKind.PUT, key, at(1), OpOutcome.OK, at(2), input=key))
+    run.history.add(Operation(2, OpKind.GET, key, at(3), OpOutcome.OK, at(4)))
+    run.history.add(
+        Operation(2, OpKind.INCREMENT, key + b"?", at(3), OpOutcome.OK, at(4), input=b"1")
+    )
+    run.history.add(Operation(2, OpKind.PUT, key + b"?", at(3), OpOutcome.OK, at(4), input=b"1"))
+    assert write_report(run.write(tmp_path)).verdict is Verdict.VIOLATION
     page = read_page(tmp_path)
     assert not any(tag == "img" or name == "onerror" for tag, name, _value in page.attributes)
     assert "<img" not in page.source
@@ -254,11 +258,11 @@ def test_a_page_is_bounded_whatever_the_run_was(tmp_path: Path) -> None:
     for number in range(3000):
         key = b"bank/%d" % (number % 1000) + b"k" * 1000
         outputs = (b"1" * 1000, b"%d" % number)
-        times = (at(number), Ending.OK, at(number) + 5)
-        read = Operation(number, Kind.BALANCES, key, *times, outputs=outputs)
+        times = (at(number), OpOutcome.OK, at(number) + 5)
+        read = Operation(number, OpKind.BALANCES, key, *times, outputs=outputs)
         run.history.add(read)
-        run.history.add(Operation(1, Kind.ADD, key + b"s", *times, input=b"1"))
-        run.history.add(Operation(1, Kind.GET, key + b"s", *times))
+        run.history.add(Operation(1, OpKind.ADD, key + b"s", *times, input=b"1"))
+        run.history.add(Operation(1, OpKind.GET, key + b"s", *times))
     assert write_report(run.write(tmp_path), bank_total=0).violations == 3000
     page = read_page(tmp_path)
     assert len(page.source) < 2_000_000
@@ -268,7 +272,7 @@ def test_a_page_is_bounded_whatever_the_run_was(tmp_path: Path) -> None:
 
 def test_a_report_is_replaced_whole(good: Path) -> None:
     before = (good / "report.html").read_text()
-    assert write_report(good).verdict is Ruling.FINE
+    assert write_report(good).verdict is Verdict.FINE
     assert (good / "report.html").read_text() == before
     assert {path.name for path in good.iterdir()} == {
         *("run.json", "history.jsonl", "events.jsonl", "report.html", "verdict.json"),
@@ -299,7 +303,7 @@ def killed(run: MadeUpRun, directory: Path, cut: int) -> Path:
 def test_a_run_that_was_killed_is_judged_by_what_is_whole_and_says_so(tmp_path: Path) -> None:
     run = stormy_run(seconds=20, clients=4)
     judgement = write_report(killed(run, tmp_path, cut=12))
-    assert judgement.verdict is Ruling.FINE
+    assert judgement.verdict is Verdict.FINE
     assert judgement.operations == len(run.history.operations) - 1
     record = verdict(tmp_path)
     assert "is torn, and was left out" in record["notes"][0]
@@ -313,9 +317,11 @@ def test_a_run_that_was_killed_between_two_lines_is_missing_its_end_as_well(
     run = stormy_run(seconds=20, clients=4)
     late = max(each.returned_ns or 0 for each in run.history.operations) + 1
     key = b"register/late"
-    run.history.add(Operation(1, Kind.GET, key, late, Ending.OK, late + 1, output=b"unheard of"))
+    run.history.add(
+        Operation(1, OpKind.GET, key, late, OpOutcome.OK, late + 1, output=b"unheard of")
+    )
     judgement = write_report(killed(run, tmp_path, cut=0))
-    assert judgement.verdict is Ruling.UNDECIDED
+    assert judgement.verdict is Verdict.UNDECIDED
     assert "killed before it finished" in judgement.notes[0]
 
 

@@ -9,9 +9,16 @@ from pathlib import Path
 import pytest
 
 from kvstore.errors import ConfigurationError
-from kvstore.proof.judge.judgement import Ruling
+from kvstore.proof.judge.judgement import Verdict
 from kvstore.proof.report.report import write_report
-from kvstore.proof.report.run import Errors, Leaders, NodeState, parse_events, read_events, read_run
+from kvstore.proof.report.run import (
+    ErrorsEvent,
+    LeadersEvent,
+    NodeStateEvent,
+    parse_events,
+    read_events,
+    read_run,
+)
 from tests.report.runs import BEGIN, NODES, MadeUpRun, at
 
 BEGINS = {"at_ns": 5, "event": "fault-begins", "fault": "kill", "targets": ["n1"], "id": 1}
@@ -110,9 +117,9 @@ def test_the_other_events_are_sorted_by_time() -> None:
         ],
         "e",
     )
-    assert found.states == [NodeState(8, "n1", "paused"), NodeState(9, "n1", "down")]
-    assert found.errors == [Errors(7, "Unavailable", 3)]
-    assert found.leaders == [Leaders(6, {"n1": 5}, 2)]
+    assert found.states == [NodeStateEvent(8, "n1", "paused"), NodeStateEvent(9, "n1", "down")]
+    assert found.errors == [ErrorsEvent(7, "Unavailable", 3)]
+    assert found.leaders == [LeadersEvent(6, {"n1": 5}, 2)]
 
 
 def test_changes_of_leaders_that_are_not_told_are_drawn_from_the_numbers() -> None:
@@ -155,7 +162,7 @@ def test_an_answer_that_breaks_a_promise_by_itself_turns_the_verdict(tmp_path: P
     with (directory / "events.jsonl").open("a") as file:
         file.write(json.dumps(told) + "\n")
     judgement = write_report(directory)
-    assert judgement.verdict is Ruling.VIOLATION
+    assert judgement.verdict is Verdict.VIOLATION
     assert judgement.findings[0].text() == "locks end: why"
     assert "locks end: why" in (directory / "report.html").read_text()
 

@@ -8,7 +8,7 @@ from itertools import pairwise
 
 import pytest
 
-from kvstore.proof.judge.operation import Ending, Kind, Operation
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 from kvstore.proof.report.markup import escaped, tag
 from kvstore.proof.report.timeline import OPERATIONS_MAX, timeline_svg
 
@@ -17,13 +17,13 @@ MS = 1_000_000
 
 
 def put(client: int, begin: int, end: int | None, value: bytes = b"1") -> Operation:
-    ending = Ending.UNKNOWN if end is None else Ending.OK
+    ending = OpOutcome.UNKNOWN if end is None else OpOutcome.OK
     end_ns = None if end is None else end * MS
-    return Operation(client, Kind.PUT, b"k", begin * MS, ending, end_ns, input=value)
+    return Operation(client, OpKind.PUT, b"k", begin * MS, ending, end_ns, input=value)
 
 
 def get(client: int, begin: int, end: int, value: bytes | None = b"1") -> Operation:
-    return Operation(client, Kind.GET, b"k", begin * MS, Ending.OK, end * MS, output=value)
+    return Operation(client, OpKind.GET, b"k", begin * MS, OpOutcome.OK, end * MS, output=value)
 
 
 def drawn(*operations: Operation, until_ns: int | None = None) -> list[ET.Element]:

@@ -12,7 +12,7 @@ from kvstore.security.access import (
     AccessChange,
     Role,
     User,
-    hash_of,
+    hash_token,
 )
 from kvstore.security.login import new_token
 
@@ -22,7 +22,7 @@ ADMIN = Role("admin", is_admin=True)
 
 def changed(access: Access, change: AccessChange | None) -> Access:
     assert change is not None
-    after = access.changed(change)
+    after = access.with_change(change)
     assert after.epoch == access.epoch + 1
     return after
 
@@ -59,11 +59,11 @@ def test_without_a_role_or_without_a_user_nothing_is_allowed(access: Access) -> 
 def test_a_token_names_its_user_until_it_is_revoked(access: Access) -> None:
     first, second = new_token(), new_token()
     for token in (first, second):
-        kept = hash_of(token)
+        kept = hash_token(token)
         assert kept is not None
         access = changed(access, rules.add_token(access, "alice", kept))
     assert access.user_of(first) == access.user_of(second) == "alice"
-    kept = hash_of(first)
+    kept = hash_token(first)
     assert kept is not None
     access = changed(access, rules.revoke_tokens(access, "alice", kept.id))
     assert access.user_of(first) is None
@@ -74,7 +74,7 @@ def test_a_token_names_its_user_until_it_is_revoked(access: Access) -> None:
 
 def test_a_new_token_may_end_all_others(access: Access) -> None:
     first, second = new_token(), new_token()
-    kept, later = hash_of(first), hash_of(second)
+    kept, later = hash_token(first), hash_token(second)
     assert kept is not None
     assert later is not None
     access = changed(access, rules.add_token(access, "alice", kept))
@@ -85,11 +85,11 @@ def test_a_new_token_may_end_all_others(access: Access) -> None:
 
 def test_a_token_with_a_right_id_and_a_wrong_secret_is_nobodys(access: Access) -> None:
     token = new_token()
-    kept = hash_of(token)
+    kept = hash_token(token)
     assert kept is not None
     access = changed(access, rules.add_token(access, "alice", kept))
     forged = token[:-43] + new_token()[-43:]
-    assert hash_of(forged) is not None
+    assert hash_token(forged) is not None
     assert access.user_of(forged) is None
     for nonsense in ("", "kvstore", token[:-1], token + "A", token.upper(), "ä" * 68):
         assert access.user_of(nonsense) is None
@@ -97,7 +97,7 @@ def test_a_token_with_a_right_id_and_a_wrong_secret_is_nobodys(access: Access) -
 
 def test_what_is_kept_of_a_token_does_not_have_its_secret() -> None:
     token = new_token()
-    kept = hash_of(token)
+    kept = hash_token(token)
     assert kept is not None
     user = User("alice", tokens=(kept,))
     assert token.split("_", 2)[2] not in repr(user) + repr(Access(1, users=[user]))
@@ -108,7 +108,7 @@ def test_a_change_counts_only_if_nothing_else_has_changed_before(access: Access)
     late = rules.grant(access, "bob", "app")
     assert late is not None
     access = changed(access, rules.remove_user(access, "bob"))
-    assert access.changed(late) is access
+    assert access.with_change(late) is access
     assert "bob" not in access.users
 
 
@@ -145,7 +145,7 @@ def test_refusals_say_what_is_wrong(access: Access) -> None:
     for name in ("", "-x", "a b", "a\n", "ä", "x" * 65, "a/b"):
         with pytest.raises(InvalidArgument, match="a name has 1 to 64"):
             rules.add_user(access, name)
-    kept = [hash_of(new_token()) for _ in range(rules.TOKENS_OF_USER_MAX + 1)]
+    kept = [hash_token(new_token()) for _ in range(rules.TOKENS_PER_USER_MAX + 1)]
     with pytest.raises(InvalidArgument, match="8 tokens, and that is the limit"):
         User("alice", tokens=tuple(each for each in kept if each is not None))
 
@@ -156,7 +156,7 @@ def test_there_are_no_more_users_than_the_limit() -> None:
         rules.add_user(full, "one-more")
     # And where somebody proposes it all the same, all nodes refuse it alike.
     change = AccessChange(1, users={"one-more": User("one-more")})
-    assert full.changed(change) is full
+    assert full.with_change(change) is full
 
 
 def test_roles_cannot_outgrow_a_message_and_older_ones_that_have_can_shrink() -> None:

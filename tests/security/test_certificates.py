@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.errors import ConfigurationError
-from kvstore.security.certificates import certificates_in, create, node_in
+from kvstore.security.certificates import create_certificates, read_certificates, read_node_name
 from tests.conftest import Command, one_sentence
 from tests.service.door import Door
 from tests.support.certs import Certs
@@ -55,31 +55,33 @@ def test_a_user_is_no_server(certs: Certs) -> None:
     words = ["openssl", "verify", "-purpose", "sslserver", "-CAfile", certs.folder / "ca.pem"]
     found = subprocess.run([*words, certs.folder / "ada.pem"], capture_output=True, check=False)
     assert found.returncode != 0
-    assert node_in(certs.folder / "ada.pem") is None
-    assert node_in(certs.folder / "n1.pem") == "n1"
+    assert read_node_name(certs.folder / "ada.pem") is None
+    assert read_node_name(certs.folder / "n1.pem") == "n1"
 
 
 def test_the_ca_stays_and_signs_new_ones(tmp_path: Path) -> None:
-    assert create(tmp_path, ["n1"])
+    assert create_certificates(tmp_path, ["n1"])
     ca, first = (tmp_path / "ca.pem").read_bytes(), (tmp_path / "n1.pem").read_bytes()
-    assert not create(tmp_path, ["n1", "n4"], hosts=["kv.example.org", "10.0.0.4"], days=7)
+    assert not create_certificates(
+        tmp_path, ["n1", "n4"], hosts=["kv.example.org", "10.0.0.4"], days=7
+    )
     assert (tmp_path / "ca.pem").read_bytes() == ca
     assert (tmp_path / "n1.pem").read_bytes() != first
     week = datetime.now(UTC) + timedelta(days=7)
-    assert abs(certificates_in(tmp_path / "n4.pem")[0].not_valid_after_utc - week) < timedelta(
+    assert abs(read_certificates(tmp_path / "n4.pem")[0].not_valid_after_utc - week) < timedelta(
         minutes=1
     )
 
 
 def test_a_ca_without_its_key_signs_nothing(tmp_path: Path) -> None:
-    create(tmp_path, ["n1"])
+    create_certificates(tmp_path, ["n1"])
     (tmp_path / "ca.key").unlink()
     with pytest.raises(ConfigurationError, match=r"ca\.key: No such file or directory; both files"):
-        create(tmp_path, ["n2"])
-    create(tmp_path / "other", ["n1"])
+        create_certificates(tmp_path, ["n2"])
+    create_certificates(tmp_path / "other", ["n1"])
     (tmp_path / "other" / "ca.key").rename(tmp_path / "ca.key")
     with pytest.raises(ConfigurationError, match=r"ca\.key is not the key of .*ca\.pem"):
-        create(tmp_path, ["n2"])
+        create_certificates(tmp_path, ["n2"])
 
 
 @pytest.mark.parametrize(

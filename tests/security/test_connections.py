@@ -22,7 +22,7 @@ from kvstore.net.http2.connecting import connect
 from kvstore.net.http2.handler import Handler
 from kvstore.security import certificates
 from kvstore.security.caller import Caller
-from kvstore.security.tls import Credentials, Tls
+from kvstore.security.tls import Tls, TlsCredentials
 from kvstore.service.peer.peer_service import ROUNDS
 from kvstore.service.rpc import handshakes, listener
 from tests.http2.support import OPTIONS, path, until
@@ -33,7 +33,7 @@ from tests.support.certs import Certs
 class Port(Door):
     """A node's port that also tells callers who they are."""
 
-    def __init__(self, tls: Credentials | None) -> None:
+    def __init__(self, tls: TlsCredentials | None) -> None:
         self.callers: list[Caller] = []
         who = Handler(self._who, bytes, bytes)
         super().__init__(more=[{path("Who"): who, ROUNDS.path: who}], tls=tls)
@@ -43,7 +43,7 @@ class Port(Door):
         return request
 
 
-async def met(port: Port, tls: Credentials | None) -> Caller:
+async def met(port: Port, tls: TlsCredentials | None) -> Caller:
     """Whom the node takes a caller for that speaks the library's way."""
     dialer = port.dialer(tls)
     try:
@@ -54,7 +54,7 @@ async def met(port: Port, tls: Credentials | None) -> Caller:
         await dialer.close()
 
 
-async def problem_of(port: Port, tls: Credentials | None) -> str:
+async def problem_of(port: Port, tls: TlsCredentials | None) -> str:
     """Why such a caller is not taken."""
     dialer = port.dialer(tls)
     try:
@@ -136,7 +136,7 @@ async def test_a_user_of_another_ca_is_not_taken(
     secure: Port, certs: Certs, strangers: Certs
 ) -> None:
     mixed = Tls(certs.files().ca, *(strangers.folder / f"ada.{each}" for each in ("pem", "key")))
-    said = await problem_of(secure, Credentials(mixed))
+    said = await problem_of(secure, TlsCredentials(mixed))
     assert "the node does not accept the certificate given here: another CA has signed it" in said
     assert await refusal_of(secure, mixed)
 
@@ -158,7 +158,7 @@ async def test_expired_certificates_are_named(tmp_path: Path) -> None:
 async def test_a_server_of_the_same_ca_that_is_no_node_is_not_taken(
     certs: Certs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(certificates, "NODE", "https://example.org/")
+    monkeypatch.setattr(certificates, "NODE_URI_PREFIX", "https://example.org/")
     certs.make(nodes=["web"])
     async with Port(certs.of("web")) as port:
         said = await problem_of(port, certs.of())
@@ -212,7 +212,7 @@ async def test_callers_that_are_turned_away_are_logged_once(
 ) -> None:
     mixed = Tls(certs.files().ca, *(strangers.folder / f"ada.{each}" for each in ("pem", "key")))
     with capture_logs() as logs:
-        for tls in (Credentials(mixed), None, None):
+        for tls in (TlsCredentials(mixed), None, None):
             await problem_of(secure, tls)
     assert [each["event"] for each in logs] == ["a caller is rejected"]
     assert "the certificate of the caller was not signed by a CA in" in logs[0]["reason"]
@@ -246,7 +246,7 @@ async def test_tls_1_2_is_a_setting_and_what_is_older_is_refused(
     assert await speak(secure, ssl.TLSVersion.TLSv1_3) == "TLSv1.3"
     with pytest.raises(ssl.SSLError, match=r"(?i)alert protocol version"):
         await speak(secure, ssl.TLSVersion.TLSv1_2)
-    async with Port(Credentials(certs.files("n1"), "1.2")) as port:
+    async with Port(TlsCredentials(certs.files("n1"), "1.2")) as port:
         assert await speak(port, ssl.TLSVersion.TLSv1_2) == "TLSv1.2"
         with pytest.raises(ssl.SSLError), pytest.warns(DeprecationWarning, match="TLSv1_1"):
             await speak(port, ssl.TLSVersion.TLSv1_1)
@@ -287,18 +287,18 @@ async def test_a_busy_node_tells_peers_from_clients_before_their_handshakes(
 ):
     monkeypatch.setattr(handshakes, "WAIT_S_MAX", 60)
     queue = secure.server._handshakes
-    assert await queue.enter(is_peer=False)
+    assert await queue.acquire(is_peer=False)
     dial = partial(connect, secure.address, 20, tls=certs.of("n2"))
     dialing = [asyncio.create_task(dial(is_peer=is_peer)) for is_peer in (True, False, False)]
     await until(lambda: (len(queue._peers), len(queue._clients)) == (1, 2))
-    queue.leave()
+    queue.release()
     for link in await asyncio.gather(*dialing):
-        link.lose("the test is over")
+        link.disconnect("the test is over")
 
 
 async def test_a_handshake_that_does_not_go_on_is_cut_off(secure: Port, certs: Certs) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(serving, "_HANDSHAKE_S", 0.05)
+        patch.setattr(serving, "_HANDSHAKE_TIMEOUT_S", 0.05)
         patch.setattr(listener, "_TIMEOUT_S", 0.05)
         for said in (b"", b"\x16", b"\x16\x03\x01\x02\x00\x01"):
             reader, writer = await visit(secure)
@@ -384,7 +384,7 @@ def test_files_that_cannot_be_used_are_named(
         )
         (certs.folder / "locked.key").write_bytes(locked)
     with pytest.raises(ConfigurationError, match=said):
-        Credentials(Tls(*(certs.folder / name for name in files)))
+        TlsCredentials(Tls(*(certs.folder / name for name in files)))
 
 
 def test_no_repr_shows_more_than_the_names_of_files(certs: Certs) -> None:
@@ -414,5 +414,5 @@ async def test_a_python_that_cannot_name_x25519_offers_another_single_group(
         chosen.append(name)
 
     monkeypatch.setattr(ssl.SSLContext, "set_ecdh_curve", choose_by_old_names)
-    assert (await met(secure, Credentials(certs.files("ada")))).user == "ada"
+    assert (await met(secure, TlsCredentials(certs.files("ada")))).user == "ada"
     assert set(chosen) == {"prime256v1"}

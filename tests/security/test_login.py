@@ -20,7 +20,7 @@ def test_a_token_is_shown_as_any_grpc_client_can_show_it() -> None:
 def test_a_token_in_a_file_is_read_again_when_the_file_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(login, "LOOK_S", 0.0)
+    monkeypatch.setattr(login, "RELOAD_INTERVAL_S", 0.0)
     file, first, second = tmp_path / "token", new_token(), new_token()
     file.write_text(f"{first}\n")
     shown = with_token(file)

@@ -5,51 +5,60 @@ from __future__ import annotations
 import pytest
 
 from kvstore.errors import ConfigurationError
-from kvstore.security.requirements import Requirements, inherited
+from kvstore.security.requirements import SecurityRequirements, effective_requirements
 
-NOTHING = Requirements()
-PLAIN = Requirements("off", "off")
-OPTIONAL = Requirements("optional", "off")
-ENCRYPTED = Requirements("required", "off")
-USERS = Requirements("required", "on")
-WITH_CERTIFICATES = Requirements("required")
-REFUSES_PLAIN = Requirements("required")
+NOTHING = SecurityRequirements()
+PLAIN = SecurityRequirements("off", "off")
+OPTIONAL = SecurityRequirements("optional", "off")
+ENCRYPTED = SecurityRequirements("required", "off")
+USERS = SecurityRequirements("required", "on")
+WITH_CERTIFICATES = SecurityRequirements("required")
+REFUSES_PLAIN = SecurityRequirements("required")
 
 
 def test_a_new_cluster_requires_only_what_it_is_given() -> None:
-    assert inherited(NOTHING, NOTHING, {}) == PLAIN
-    assert inherited(WITH_CERTIFICATES, NOTHING, {"a:1": ENCRYPTED}) == ENCRYPTED
+    assert effective_requirements(NOTHING, NOTHING, {}) == PLAIN
+    assert effective_requirements(WITH_CERTIFICATES, NOTHING, {"a:1": ENCRYPTED}) == ENCRYPTED
 
 
 def test_the_last_start_or_one_peer_is_enough_to_require_users() -> None:
-    assert inherited(WITH_CERTIFICATES, USERS, {"a:1": ENCRYPTED}) == USERS
-    assert inherited(WITH_CERTIFICATES, ENCRYPTED, {"a:1": ENCRYPTED, "b:1": USERS}) == USERS
+    assert effective_requirements(WITH_CERTIFICATES, USERS, {"a:1": ENCRYPTED}) == USERS
+    assert (
+        effective_requirements(WITH_CERTIFICATES, ENCRYPTED, {"a:1": ENCRYPTED, "b:1": USERS})
+        == USERS
+    )
 
 
 @pytest.mark.parametrize("given", [PLAIN, OPTIONAL, ENCRYPTED])
-def test_explicit_flags_weaken_a_node(given: Requirements) -> None:
-    assert inherited(given, USERS, {"a:1": USERS}) == given
+def test_explicit_flags_weaken_a_node(given: SecurityRequirements) -> None:
+    assert effective_requirements(given, USERS, {"a:1": USERS}) == given
 
 
-@pytest.mark.parametrize("given", [NOTHING, Requirements(auth="off")])
-def test_a_node_without_certificates_is_refused_where_tls_is_required(given: Requirements) -> None:
+@pytest.mark.parametrize("given", [NOTHING, SecurityRequirements(auth="off")])
+def test_a_node_without_certificates_is_refused_where_tls_is_required(
+    given: SecurityRequirements,
+) -> None:
     with pytest.raises(ConfigurationError, match=r"last start .* add --tls-cert"):
-        inherited(given, ENCRYPTED, {})
+        effective_requirements(given, ENCRYPTED, {})
     with pytest.raises(ConfigurationError, match="the node at b:1 requires TLS"):
-        inherited(given, PLAIN, {"a:1": OPTIONAL, "b:1": REFUSES_PLAIN})
+        effective_requirements(given, PLAIN, {"a:1": OPTIONAL, "b:1": REFUSES_PLAIN})
 
 
 @pytest.mark.parametrize("tls", ["optional", "off"])
 def test_giving_up_tls_does_not_give_up_users_in_passing(tls: str) -> None:
     with pytest.raises(ConfigurationError, match="add --auth off"):
-        inherited(Requirements(tls), USERS, {})
-    assert inherited(Requirements(tls), ENCRYPTED, {}) == Requirements(tls, "off")
+        effective_requirements(SecurityRequirements(tls), USERS, {})
+    assert effective_requirements(SecurityRequirements(tls), ENCRYPTED, {}) == SecurityRequirements(
+        tls, "off"
+    )
 
 
 def test_another_cluster_at_a_stale_address_does_not_stop_a_plain_one() -> None:
-    assert inherited(NOTHING, PLAIN, {"a:1": PLAIN, "b:1": REFUSES_PLAIN}) == PLAIN
+    assert effective_requirements(NOTHING, PLAIN, {"a:1": PLAIN, "b:1": REFUSES_PLAIN}) == PLAIN
 
 
 def test_given_values_are_not_checked_against_each_other() -> None:
     """The settings do that. Simulated nodes require users without TLS."""
-    assert inherited(Requirements(auth="on"), NOTHING, {}) == Requirements("off", "on")
+    assert effective_requirements(
+        SecurityRequirements(auth="on"), NOTHING, {}
+    ) == SecurityRequirements("off", "on")

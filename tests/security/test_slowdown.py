@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvstore.security import slowdown
-from kvstore.security.slowdown import DELAY_S_MAX, FORGIVEN_S, Slowdown, delay_s
+from kvstore.security.slowdown import DELAY_S_MAX, RESET_AFTER_S, WrongTokenCounter, delay_s
 
 
 def test_each_wrong_token_in_a_row_takes_twice_as_long_up_to_a_limit() -> None:
@@ -13,8 +13,8 @@ def test_each_wrong_token_in_a_row_takes_twice_as_long_up_to_a_limit() -> None:
 
 
 def test_addresses_are_counted_apart() -> None:
-    counts = Slowdown()
-    assert [counts.note_wrong("a", 0), counts.note_wrong("a", 1), counts.note_wrong("b", 1)] == [
+    counts = WrongTokenCounter()
+    assert [counts.record("a", 0), counts.record("a", 1), counts.record("b", 1)] == [
         1,
         2,
         1,
@@ -22,14 +22,14 @@ def test_addresses_are_counted_apart() -> None:
 
 
 def test_after_a_while_it_begins_anew() -> None:
-    counts = Slowdown()
-    counts.note_wrong("a", 0)
-    assert counts.note_wrong("a", FORGIVEN_S) == 2
-    assert counts.note_wrong("a", 2 * FORGIVEN_S + 1) == 1
+    counts = WrongTokenCounter()
+    counts.record("a", 0)
+    assert counts.record("a", RESET_AFTER_S) == 2
+    assert counts.record("a", 2 * RESET_AFTER_S + 1) == 1
 
 
 def test_many_addresses_take_a_bounded_room() -> None:
-    counts = Slowdown()
+    counts = WrongTokenCounter()
     for number in range(slowdown.ADDRESSES_MAX + 10):
-        counts.note_wrong(str(number), 0)
+        counts.record(str(number), 0)
     assert len(counts._wrong) == slowdown.ADDRESSES_MAX

@@ -10,7 +10,7 @@ import grpc.aio
 
 from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.dialer import Dialer
-from kvstore.security.tls import Credentials
+from kvstore.security.tls import TlsCredentials
 from kvstore.service.rpc.handlers import Methods
 from kvstore.service.server import REQUESTS_BYTES_MAX, NodeServer
 from tests.http2.support import OPTIONS, Service, unused_port
@@ -23,7 +23,7 @@ class Door:
         self,
         host: str = "127.0.0.1",
         more: Sequence[Methods] = (),
-        tls: Credentials | None = None,
+        tls: TlsCredentials | None = None,
         requests_bytes: int = REQUESTS_BYTES_MAX,
     ) -> None:
         self._more = more
@@ -39,14 +39,14 @@ class Door:
     async def __aexit__(self, *_exception: object) -> None:
         await self.server.stop(None)
 
-    def dialer(self, tls: Credentials | None = None) -> Dialer:
+    def dialer(self, tls: TlsCredentials | None = None) -> Dialer:
         return Dialer(
             self.address,
             connect_timeout_s=20,
             backoff_s_min=0.01,
             backoff_s_max=0.01,
             idle_s=20,
-            answer_s=20,
+            ping_timeout_s=20,
             tls=tls,
         )
 

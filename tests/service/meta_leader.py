@@ -16,7 +16,7 @@ from kvstore.net.wire.map import map_to_wire
 from kvstore.replica.requests import ReadRequest, SectionResult, Status
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.node_view import NodeView
-from kvstore.service.rpc.handlers import with_status
+from kvstore.service.rpc.handlers import with_error_status
 
 
 class MetaLeader:
@@ -72,6 +72,6 @@ class MetaLeader:
 async def asked(answer: Any, request: Any) -> Any:
     """What `answer` gives for `request`, or how the call ended."""
     try:
-        return await with_status(answer)(request, object())
+        return await with_error_status(answer)(request, object())
     except CallFailed as end:
         return str(end)

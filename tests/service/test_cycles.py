@@ -11,20 +11,20 @@ from random import Random
 import pytest
 
 from kvstore.client import AsyncClient
-from kvstore.client.watch.feed import Following
-from kvstore.client.watch.subscribers import Subscriber
+from kvstore.client.watch.feed import FeedSubscription
+from kvstore.client.watch.subscribers import FeedSubscriber
 from kvstore.client.watch.watch_run import WatchRun
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2.served_call import ServedCall
 from kvstore.net.http2.serving import ServerLink
 from kvstore.service.kv.gateway_watch import WatchCalls
-from kvstore.service.rpc.handlers import KV, service
+from kvstore.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import running
 from tests.http2.support import until
 from tests.service.door import Door, link_of
 from tests.support.certs import Certs
 
-KINDS = (ServerLink, ServedCall, WatchRun, Following, Subscriber)
+KINDS = (ServerLink, ServedCall, WatchRun, FeedSubscription, FeedSubscriber)
 
 
 @pytest.fixture
@@ -50,7 +50,7 @@ async def test_a_watcher_that_leaves_is_freed_without_a_collection(
     async with (
         running() as cluster,
         AsyncClient(cluster.endpoints, random=Random(1)) as kv,
-        Door(more=[service(KV, WatchCalls(lambda: kv))], tls=tls) as door,
+        Door(more=[service_methods(KV, WatchCalls(lambda: kv))], tls=tls) as door,
     ):
         dialer = door.dialer(tls)
         link = await link_of(dialer)

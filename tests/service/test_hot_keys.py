@@ -12,8 +12,8 @@ from kvstore.codec.routing import key_hash
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.proof.bench.generators import Zipfian
 from kvstore.replica.requests import SectionResult, Status
-from kvstore.service.hot_keys import NAMED_MAX, HotKeys, places_of
-from kvstore.service.load import HotBy, Load
+from kvstore.service.hot_keys import TOP_KEYS_MAX, HotKeySketch, counter_indexes
+from kvstore.service.load import HotBy, LoadTracker
 
 KEYS = 1_000_000
 NODES = 3
@@ -25,7 +25,7 @@ SECONDS = 60
 def test_the_ten_hottest_of_a_million_keys() -> None:
     """Each node sees its own keys, and looks at one operation of 64."""
     draw = Zipfian(KEYS, Random(1))
-    loads = [Load() for _ in range(NODES)]
+    loads = [LoadTracker() for _ in range(NODES)]
     asked: list[list[bytes]] = [[] for _ in loads]
     found: list[SectionResult | None] = [
         SectionResult(Status.OK, encode_optional_list([b"value"] * PER_CALL))
@@ -40,7 +40,7 @@ def test_the_ten_hottest_of_a_million_keys() -> None:
             request = pb.BatchRequest(
                 partition_ids=[0], kinds=[pb.SECTION_KIND_READ], bodies=[encode_list(asked[node])]
             )
-            loads[node].note(request, found, now_s, now_s)
+            loads[node].record_batch(request, found, now_s, now_s)
             asked[node].clear()
     hottest = sorted(
         (each for load in loads for each in load.hottest(HotBy.READS, 10, now_s)),
@@ -52,26 +52,26 @@ def test_the_ten_hottest_of_a_million_keys() -> None:
 
 
 def test_memory_is_bounded_however_many_keys_there_are() -> None:
-    keys = HotKeys()
+    keys = HotKeySketch()
     tracemalloc.start()
     for number in range(50_000):
         key = b"%d" % number
-        keys.add(key, places_of(key), 1)
+        keys.add(key, counter_indexes(key), 1)
     size, _peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert size < 64 << 10, "beside the cells, which are there from the beginning"
 
 
 def test_a_weight_is_never_too_low_and_only_the_heaviest_are_named() -> None:
-    keys = HotKeys()
+    keys = HotKeySketch()
     true: dict[bytes, int] = {}
     random = Random(1)
     for _ in range(20_000):
         key = b"%d" % int(random.paretovariate(0.5))
         true[key] = true.get(key, 0) + 3
-        keys.add(key, places_of(key), 3)
-    assert len(true) > 10 * NAMED_MAX
-    assert all(keys.weight(places_of(key)) >= weight for key, weight in true.items())
-    assert len(keys.named) == NAMED_MAX
+        keys.add(key, counter_indexes(key), 3)
+    assert len(true) > 10 * TOP_KEYS_MAX
+    assert all(keys.weight(counter_indexes(key)) >= weight for key, weight in true.items())
+    assert len(keys.top_keys) == TOP_KEYS_MAX
     hottest = sorted(true, key=true.__getitem__)[-10:]
-    assert set(hottest) <= keys.named.keys()
+    assert set(hottest) <= keys.top_keys.keys()

@@ -13,7 +13,7 @@ from kvstore.codec.read_level import encode_level_read, with_bound
 from kvstore.codec.results import CommandOutcome, encode_refusal, encode_results
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.requests import SectionResult, Status
-from kvstore.service.load import WINDOW_S, HotBy, Load
+from kvstore.service.load import WINDOW_S, HotBy, LoadTracker
 
 NOW_S = 1000.0
 KEYS = [b"a", b"bb", b"ccc"]
@@ -34,8 +34,8 @@ def done(result: bytes) -> list[SectionResult | None]:
 
 
 def test_each_write_counts_for_its_partition_its_key_and_the_latencies() -> None:
-    load = Load()
-    load.note(
+    load = LoadTracker()
+    load.record_batch(
         call(pb.SECTION_KIND_WRITE, puts(KEYS)), done(encode_results([1, 2, 3])), 999.0, NOW_S
     )
     assert load.writes[3] == 3
@@ -62,26 +62,28 @@ def test_each_write_counts_for_its_partition_its_key_and_the_latencies() -> None
 def test_reads_of_all_levels_count_with_what_they_found(
     kind: int, body: bytes, result: bytes
 ) -> None:
-    load = Load()
-    load.note(call(kind, body), done(result), NOW_S, NOW_S)
+    load = LoadTracker()
+    load.record_batch(call(kind, body), done(result), NOW_S, NOW_S)
     assert load.reads[3] == sum(load.latencies[kind].counts) == 3
     sizes = {each.key: each.per_s for each in load.hottest(HotBy.BYTES, 9, NOW_S + 1)}
     assert sizes == {b"a": 5.0, b"bb": 2.0, b"ccc": 3.0}
 
 
 def test_what_was_not_done_counts_by_its_reason_alone() -> None:
-    load = Load()
+    load = LoadTracker()
     request = call(pb.SECTION_KIND_WRITE, puts(KEYS))
-    load.note(request, [SectionResult(Status.OVERLOADED)], NOW_S, NOW_S)
-    load.note(request, done(encode_refusal(CommandOutcome.SESSION_UNKNOWN, 1 << 20)), NOW_S, NOW_S)
+    load.record_batch(request, [SectionResult(Status.OVERLOADED)], NOW_S, NOW_S)
+    load.record_batch(
+        request, done(encode_refusal(CommandOutcome.SESSION_UNKNOWN, 1 << 20)), NOW_S, NOW_S
+    )
     assert load.refused[Status.OVERLOADED] == 1
     assert not any(load.writes)
 
 
 def test_rates_and_hot_keys_are_of_late() -> None:
-    load = Load()
+    load = LoadTracker()
     request, answers = call(pb.SECTION_KIND_WRITE, puts([b"old"])), done(encode_results([1]))
-    load.note(request, answers, NOW_S, NOW_S)
+    load.record_batch(request, answers, NOW_S, NOW_S)
     assert load.rates(PartitionId(3), NOW_S + 2).writes == 0.5
     assert load.hottest(HotBy.WRITES, 1, NOW_S + WINDOW_S)
     later_s = NOW_S + 3 * WINDOW_S

@@ -14,7 +14,7 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
-from kvstore.client.transport.retry import Verdict, judge
+from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.errors import ConfigurationError
 from kvstore.net.http2 import frames, serving
 from kvstore.net.http2.frames import FrameType
@@ -118,9 +118,9 @@ async def test_a_client_may_ask_often_whether_the_node_is_there(door: Door) -> N
 
 
 async def test_a_client_that_vanished_does_not_stay(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert server._IDLE_S + server._ANSWER_S == 80
+    assert server._IDLE_S + server._PING_TIMEOUT_S == 80
     monkeypatch.setattr(server, "_IDLE_S", 0.1)
-    monkeypatch.setattr(server, "_ANSWER_S", 0.1)
+    monkeypatch.setattr(server, "_PING_TIMEOUT_S", 0.1)
     async with Door() as door:
         reader, writer = await visit(door)
         writer.write(OPENING)  # and no answer to a ping
@@ -131,7 +131,7 @@ async def test_a_client_that_vanished_does_not_stay(monkeypatch: pytest.MonkeyPa
 async def test_a_visitor_that_says_nothing_is_sent_away(
     door: Door, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(serving, "_HANDSHAKE_S", 0.05)
+    monkeypatch.setattr(serving, "_HANDSHAKE_TIMEOUT_S", 0.05)
     for said in (b"", OPENING[:10], OPENING[:-1]):
         reader, writer = await visit(door)
         writer.write(said)
@@ -143,7 +143,7 @@ async def test_a_visitor_that_says_nothing_is_sent_away(
 async def test_who_has_said_what_it_takes_may_rest(
     door: Door, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(serving, "_HANDSHAKE_S", 0.05)
+    monkeypatch.setattr(serving, "_HANDSHAKE_TIMEOUT_S", 0.05)
     dialer = door.dialer()
     link = await link_of(dialer)
     await asyncio.sleep(0.1)
@@ -208,7 +208,7 @@ async def test_visitors_that_leave_at_once_leave_nothing(door: Door) -> None:
         writer.write(OPENING)
         await writer.drain()
         writer.transport.abort()
-    await until(lambda: not door.server.links and not door.server._arrivals)
+    await until(lambda: not door.server.links and not door.server._setup_tasks)
 
 
 # --- large requests
@@ -236,7 +236,7 @@ async def test_large_requests_of_a_greedy_client_are_refused_and_another_is_serv
         assert outcomes.count(large) == 4, "half of the room"
         for each in outcomes:
             if isinstance(each, CallFailed):
-                assert judge(each, "n1").verdict is Verdict.OVERLOADED
+                assert classify_error(each, "n1").verdict is RetryVerdict.OVERLOADED
             if isinstance(each, grpc.aio.AioRpcError):
                 assert each.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
                 assert "send fewer at once" in (each.details() or "")

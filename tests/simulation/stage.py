@@ -15,13 +15,13 @@ from kvstore.cluster.ids import PartitionId, group_of
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.routing import key_hash
 from kvstore.net.methods import Method
-from kvstore.proof.simulation.cluster import Cluster
+from kvstore.proof.simulation.cluster import SimulatedCluster
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.channel import SimulatedChannel
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.runtime.machine import Machine
-from kvstore.proof.simulation.runtime.process_loop import endings_unheard
-from kvstore.proof.simulation.runtime.trace import Trace
+from kvstore.proof.simulation.runtime.machine import SimulatedMachine
+from kvstore.proof.simulation.runtime.process_loop import unraisable_errors_ignored
+from kvstore.proof.simulation.runtime.trace import RunTrace
 from kvstore.replica.replica import Replica
 from kvstore.security.login import NO_LOGIN, Login
 from tests.simulation.test_smooth_moves import PARTITIONS, a_cluster
@@ -43,7 +43,7 @@ def key_in(partition: int, prefix: str = "key/") -> str:
 class Stage:
     """Three healthy nodes with default settings. Time passes only while a test waits."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimulatedCluster) -> None:
         self.cluster = cluster
         self._numbers = count(1)
 
@@ -74,7 +74,9 @@ class Stage:
         return [each for each in self.cluster.nodes if each is not node]
 
     def transfer(self, partition: int, to: SimulatedNode) -> None:
-        self.leader(partition).host.transfer(group_of(PartitionId(partition)), to.replica_id)
+        self.leader(partition).host.transfer_leadership(
+            group_of(PartitionId(partition)), to.replica_id
+        )
         self.until(lambda: (replica := replica_of(to, partition)) and replica.is_leader)
 
 
@@ -82,12 +84,12 @@ def replica_of(node: SimulatedNode, partition: int) -> Replica | None:
     return node.host.replicas.get(group_of(PartitionId(partition)))
 
 
-class Program(Machine):
+class Program(SimulatedMachine):
     """A process with one client, `kv`."""
 
     def __init__(self, stage: Stage, name: str, token: str | None) -> None:
         super().__init__(stage.cluster.kernel, name)
-        self._stage = stage
+        self._driver = stage
         self._loop = self.new_process()
         self.sent: list[tuple[str, Any]] = []
         """Each request that was let through, with the name of its node."""
@@ -105,13 +107,13 @@ class Program(Machine):
         return self._loop.create_task(job)
 
     def run(self, job: Coroutine[Any, Any, T]) -> T:
-        return self._stage.result(self.start(job))
+        return self._driver.result(self.start(job))
 
     def start_until(self, job: Coroutine[Any, Any, T], holds: Holds) -> asyncio.Task[T]:
         """Runs `job` up to the first request that `holds` keeps back."""
         self.holds = holds
         task = self.start(job)
-        self._stage.until(lambda: self.held)
+        self._driver.until(lambda: self.held)
         return task
 
     def release(self) -> None:
@@ -122,7 +124,7 @@ class Program(Machine):
                 gate.set_result(None)
 
     def _open(self, address: str, login: Login = NO_LOGIN) -> _Gate:
-        cluster = self._stage.cluster
+        cluster = self._driver.cluster
         return _Gate(self, cluster.machine_at(address), self.open_channel(cluster, address, login))
 
 
@@ -144,13 +146,13 @@ class _Gate:
 
 @contextmanager
 def a_stage(**settings: object) -> Iterator[Stage]:
-    stage = Stage(a_cluster(Kernel(1, Trace()), None, **settings))
+    stage = Stage(a_cluster(Kernel(1, RunTrace()), None, **settings))
     try:
         for node in stage.cluster.machines.values():
             node.start()
         stage.wait(6.0)
         yield stage
     finally:
-        with endings_unheard():
-            stage.cluster.kernel.end()
+        with unraisable_errors_ignored():
+            stage.cluster.kernel.shut_down()
             gc.collect()

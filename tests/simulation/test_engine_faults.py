@@ -10,9 +10,9 @@ from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.proof.simulation.run import run_seed
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
-from kvstore.proof.simulation.runtime.trace import Report, Trace
+from kvstore.proof.simulation.runtime.trace import RunTrace, SeedReport
 from kvstore.proof.simulation.runtime.workers import FlushWorker
-from kvstore.proof.simulation.shape import Profile
+from kvstore.proof.simulation.shape import FaultProfile
 from kvstore.replica.rounds import Rounds
 
 ALONE, AMONG_THREE = 14, 17
@@ -20,9 +20,9 @@ READING_ALONE = (31, 97, 99)
 """Clients of a single node wait for reads when its engine takes entries again."""
 
 
-def run_with(kind: str, seed: int, *, busy: bool) -> Report:
+def run_with(kind: str, seed: int, *, busy: bool) -> SeedReport:
     """A run with one kind of fault."""
-    return run_seed(seed, Profile(kind, (kind,), busy=float(busy)), all_checkers)
+    return run_seed(seed, FaultProfile(kind, (kind,), busy_share=float(busy)), all_checkers)
 
 
 @pytest.mark.parametrize(
@@ -41,13 +41,13 @@ def test_no_promise_is_broken(kind: str, seed: int, busy: bool) -> None:
 
 
 def test_reads_that_nobody_serves_after_a_stall_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Rounds, "_serve_what_waited", lambda _rounds: None)
+    monkeypatch.setattr(Rounds, "_schedule_ready_reads", lambda _rounds: None)
     found = {run_with("stalled engine", seed, busy=False).failure for seed in READING_ALONE}
     assert "reads are served" in {failure.invariant for failure in found if failure is not None}
 
 
 def test_a_process_may_end_when_its_engine_is_flushed_and_nobody_was_told() -> None:
-    kernel = Kernel(1, Trace())
+    kernel = Kernel(1, RunTrace())
     loop = ProcessLoop(kernel, "p")
     seen: list[str] = []
     worker = FlushWorker(loop, Random(1), loop.kill)

@@ -45,7 +45,7 @@ def fences_are_never_too_old(patch: pytest.MonkeyPatch) -> None:
 
 
 def locks_outlive_a_pause(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Lock, "is_lost", property(lambda lock: lock._lost is not None))
+    patch.setattr(Lock, "is_lost", property(lambda lock: lock._lost_reason is not None))
 
 
 def pinned_scans_go_on_in_what_there_is_now(patch: pytest.MonkeyPatch) -> None:
@@ -59,7 +59,7 @@ def forged_tokens_are_believed(patch: pytest.MonkeyPatch) -> None:
         for partition, index in claims.items():
             dispatcher.routing.floors[partition] = index
 
-    patch.setattr(tokens, "confirm", believe)
+    patch.setattr(tokens, "confirm_indexes", believe)
 
 
 def sessions_do_not_say_what_they_have_seen(patch: pytest.MonkeyPatch) -> None:

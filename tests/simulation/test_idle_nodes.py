@@ -152,7 +152,7 @@ def test_a_node_with_an_outdated_map_monitors_the_new_member_of_its_group(scene:
 def test_a_node_monitors_a_leader_while_it_forwards_calls_there(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(peers, "CALLED_TICKS", 60)
+    monkeypatch.setattr(peers, "MONITOR_AFTER_CALL_TICKS", 60)
     with idle_cluster(12, partitions=1) as idle:
         scene = Scene(idle)
         gateway, leader = scene.spare[0], scene.stage.leader(PARTITION)
@@ -194,7 +194,7 @@ def test_a_node_returns_at_a_new_address_after_all_its_neighbors_are_gone(scene:
     )
     for node in scene.voters:
         node.crash()
-    returning.move("elsewhere:7001")
+    returning.change_address("elsewhere:7001")
     returning.start()
     scene.idle.until(lambda: any(node.address == "elsewhere:7001" for node in scene.map.nodes))
 

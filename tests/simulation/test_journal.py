@@ -10,43 +10,43 @@ from kvstore.client import Consistency, Receipt
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import judge
-from kvstore.proof.judge.judgement import Ruling
-from kvstore.proof.judge.operation import Ending, Kind, Operation
-from kvstore.proof.simulation.clients.journal import Levels, Ttl, ends_of
+from kvstore.proof.judge.judgement import Verdict
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
+from kvstore.proof.simulation.clients.journal import FreshnessChecker, TtlWrite, expiry_deletes
 
 S = 1_000_000_000
 KEY = b"key"
 
 
-def put(begins_s: float, value: bytes, ttl_s: float = 10) -> Ttl:
-    return _done(Kind.PUT, begins_s, input=value), ttl_s
+def put(begins_s: float, value: bytes, ttl_s: float = 10) -> TtlWrite:
+    return _done(OpKind.PUT, begins_s, input=value), ttl_s
 
 
-def touch(begins_s: float, value: bytes, ttl_s: float = 10) -> Ttl:
-    return _done(Kind.CAS, begins_s, input=value, expected=value, applied=True), ttl_s
+def touch(begins_s: float, value: bytes, ttl_s: float = 10) -> TtlWrite:
+    return _done(OpKind.CAS, begins_s, input=value, expected=value, applied=True), ttl_s
 
 
-def touch_without_answer(begins_s: float, value: bytes, ttl_s: float) -> Ttl:
+def touch_without_answer(begins_s: float, value: bytes, ttl_s: float) -> TtlWrite:
     begins_ns = int(begins_s * S)
-    return Operation(1, Kind.CAS, KEY, begins_ns, Ending.UNKNOWN, None, value, value), ttl_s
+    return Operation(1, OpKind.CAS, KEY, begins_ns, OpOutcome.UNKNOWN, None, value, value), ttl_s
 
 
 def get(begins_s: float, value: bytes | None) -> Operation:
-    return _done(Kind.GET, begins_s, output=value)
+    return _done(OpKind.GET, begins_s, output=value)
 
 
-def _done(kind: Kind, begins_s: float, **fields: object) -> Operation:
+def _done(kind: OpKind, begins_s: float, **fields: object) -> Operation:
     begins_ns = int(begins_s * S)
-    return Operation(1, kind, KEY, begins_ns, Ending.OK, begins_ns + S, **fields)  # type: ignore[arg-type]
+    return Operation(1, kind, KEY, begins_ns, OpOutcome.OK, begins_ns + S, **fields)  # type: ignore[arg-type]
 
 
 def is_right(
-    *found: Ttl | Operation, fastest: float = 1.0, jumps: Sequence[tuple[int, float]] = ()
+    *found: TtlWrite | Operation, fastest: float = 1.0, jumps: Sequence[tuple[int, float]] = ()
 ) -> bool:
     ttls = [each for each in found if isinstance(each, tuple)]
     operations = [each[0] if isinstance(each, tuple) else each for each in found]
-    history = History([*operations, *ends_of(ttls, fastest, jumps)])
-    return judge(history).verdict is Ruling.FINE
+    history = History([*operations, *expiry_deletes(ttls, fastest, jumps)])
+    return judge(history).verdict is Verdict.FINE
 
 
 def test_a_key_may_end_once_its_ttl_is_over_and_not_before() -> None:
@@ -84,26 +84,28 @@ def receipt(index: int, level: Consistency, age_s: float | None = None) -> Recei
 
 
 @pytest.fixture
-def levels() -> Levels:
+def levels() -> FreshnessChecker:
     """Index 5 was acknowledged after 1 s, and index 7 after 2 s."""
-    levels = Levels(slowest=0.8)
+    levels = FreshnessChecker(clock_rate_min=0.8)
     levels.on_write(1, receipt(5, Consistency.LINEARIZABLE), 1 * S)
     levels.on_write(1, receipt(7, Consistency.LINEARIZABLE), 2 * S)
     return levels
 
 
 @pytest.mark.parametrize(("index", "age_s"), [(7, 0.0), (5, 1.0), (5, 0.9), (0, 2.0)])
-def test_a_stale_read_may_be_as_old_as_it_says(levels: Levels, index: int, age_s: float) -> None:
+def test_a_stale_read_may_be_as_old_as_it_says(
+    levels: FreshnessChecker, index: int, age_s: float
+) -> None:
     levels.on_read(1, receipt(index, Consistency.STALE, age_s), 3 * S)
 
 
 @pytest.mark.parametrize(("index", "age_s"), [(5, 0.0), (5, 0.7), (4, 1.5)])
-def test_one_that_is_older_is_found(levels: Levels, index: int, age_s: float) -> None:
+def test_one_that_is_older_is_found(levels: FreshnessChecker, index: int, age_s: float) -> None:
     with pytest.raises(Violation, match="as it said, there had been"):
         levels.on_read(1, receipt(index, Consistency.STALE, age_s), 3 * S)
 
 
-def test_a_session_read_may_not_go_back(levels: Levels) -> None:
+def test_a_session_read_may_not_go_back(levels: FreshnessChecker) -> None:
     levels.on_read(2, receipt(5, Consistency.SESSION), 3 * S)
     with pytest.raises(Violation, match="its session had seen 7"):
         levels.on_read(1, receipt(5, Consistency.SESSION), 3 * S)

@@ -7,14 +7,14 @@ import pytest
 from kvstore.cluster.raft.role.replication import Replication
 from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.proof.simulation.run import run_seed
-from kvstore.proof.simulation.runtime.trace import Report
-from kvstore.proof.simulation.shape import Profile
+from kvstore.proof.simulation.runtime.trace import SeedReport
+from kvstore.proof.simulation.shape import FaultProfile
 from kvstore.replica.admission import Admission
 
 
-def run_with(kind: str, seed: int) -> Report:
+def run_with(kind: str, seed: int) -> SeedReport:
     """A busy run with one kind of fault."""
-    return run_seed(seed, Profile(kind, (kind,), busy=1.0), all_checkers)
+    return run_seed(seed, FaultProfile(kind, (kind,), busy_share=1.0), all_checkers)
 
 
 @pytest.fixture
@@ -24,12 +24,12 @@ def requests_in_place_of_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def speaks_steadily(replication: Replication) -> bool:
         peers = list(replication.progress.values())
-        is_steady = all(peer.spoken_ticks >= 2 for peer in peers)
+        is_steady = all(peer.sending_ticks >= 2 for peer in peers)
         for peer in peers:
-            peer.spoken_ticks = 0
+            peer.sending_ticks = 0
         return is_steady
 
-    monkeypatch.setattr(Replication, "speaks_steadily", speaks_steadily)
+    monkeypatch.setattr(Replication, "check_steady_traffic", speaks_steadily)
     monkeypatch.setattr(Admission, "may_commit", Admission.reaches_majority)
 
 

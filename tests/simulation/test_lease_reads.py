@@ -9,20 +9,20 @@ import asyncio
 
 import pytest
 
-from kvstore.proof.simulation.cluster import Cluster
-from kvstore.proof.simulation.faults.scene import both_ways
+from kvstore.proof.simulation.cluster import SimulatedCluster
+from kvstore.proof.simulation.faults.scene import links_between
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.runtime.machine import Machine
-from kvstore.proof.simulation.runtime.trace import Trace
+from kvstore.proof.simulation.runtime.machine import SimulatedMachine
+from kvstore.proof.simulation.runtime.trace import RunTrace
 from tests.simulation.test_smooth_moves import a_cluster
 
 KEY = "key"
 
 
-class Counter(Machine):
+class Counter(SimulatedMachine):
     """Writes numbers to a key, and notes when each was acknowledged."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimulatedCluster) -> None:
         super().__init__(cluster.kernel, "writer")
         self._cluster = cluster
         self.known: list[tuple[float, int]] = []
@@ -31,7 +31,7 @@ class Counter(Machine):
         self.new_process().spawn(self._write())
 
     async def _write(self) -> None:
-        client = self.open_client(self._cluster, self.kernel.random("writer"), knows_all=True)
+        client = self.open_client(self._cluster, self.kernel.random("writer"), all_endpoints=True)
         number = 0
         while True:
             number += 1
@@ -40,7 +40,7 @@ class Counter(Machine):
             await asyncio.sleep(0.005)
 
 
-class Reader(Machine):
+class Reader(SimulatedMachine):
     """Reads the key, and notes how many reads missed what the writer knew when they began."""
 
     def __init__(self, writer: Counter) -> None:
@@ -54,7 +54,7 @@ class Reader(Machine):
 
     async def _read(self) -> None:
         cluster = self._writer._cluster
-        client = self.open_client(cluster, self.kernel.random("reader"), knows_all=True)
+        client = self.open_client(cluster, self.kernel.random("reader"), all_endpoints=True)
         while True:
             known = self._writer.known[-1][1] if self._writer.known else 0
             found = int(await client.get(KEY, timeout_s=60) or 0)
@@ -63,16 +63,16 @@ class Reader(Machine):
             await asyncio.sleep(0.005)
 
 
-def started(seed: int, rates: dict[str, float]) -> Cluster:
+def started(seed: int, rates: dict[str, float]) -> SimulatedCluster:
     """A cluster of one partition that has a leader, with clocks of these rates."""
-    cluster = a_cluster(Kernel(seed, Trace()), rates, partitions=1, lease_reads=1000)
+    cluster = a_cluster(Kernel(seed, RunTrace()), rates, partitions=1, lease_reads=1000)
     for node in cluster.machines.values():
         node.start()
     cluster.kernel.run_until(6 * NS_PER_S)
     return cluster
 
 
-def stale_reads(cluster: Cluster) -> int:
+def stale_reads(cluster: SimulatedCluster) -> int:
     """How many reads were stale while the leader was cut off from all but the reader."""
     kernel = cluster.kernel
     writer = Counter(cluster)
@@ -82,7 +82,7 @@ def stale_reads(cluster: Cluster) -> int:
     kernel.run_until(kernel.now_ns + NS_PER_S)
     (leader,) = cluster.leader_names()
     others = [name for name in cluster.machines if name != leader]
-    for link in both_ways([leader], [*others, "writer"]):
+    for link in links_between([leader], [*others, "writer"]):
         cluster.network.cut(*link)
     kernel.run_until(kernel.now_ns + 3 * NS_PER_S)
     assert reader.reads > 100

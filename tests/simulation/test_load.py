@@ -8,18 +8,18 @@ from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.proof.simulation.faults import PROFILES
 from kvstore.proof.simulation.run import run_seed
 from kvstore.proof.simulation.runtime.kernel import Kernel
-from kvstore.proof.simulation.runtime.trace import Trace
-from kvstore.proof.simulation.shape import Profile, Shape, draw_shape
+from kvstore.proof.simulation.runtime.trace import RunTrace
+from kvstore.proof.simulation.shape import FaultProfile, RunConfig, draw_config
 
 SEEDS = 300
 
 
-def shapes(profile: Profile) -> list[Shape]:
-    kernels = [Kernel(seed, Trace()) for seed in range(SEEDS)]
-    return [draw_shape(each.random("shape"), each.random("busy"), profile) for each in kernels]
+def shapes(profile: FaultProfile) -> list[RunConfig]:
+    kernels = [Kernel(seed, RunTrace()) for seed in range(SEEDS)]
+    return [draw_config(each.random("shape"), each.random("busy"), profile) for each in kernels]
 
 
-def operations_per_s(shape: Shape) -> float:
+def operations_per_s(shape: RunConfig) -> float:
     return shape.load.clients * shape.load.workers / shape.load.think_s_mean
 
 
@@ -40,7 +40,7 @@ def test_some_seeds_of_everything_are_busy_and_none_of_the_profiles_for_one_kind
 
 
 def test_busy_clients_are_answered_as_often_as_they_ask() -> None:
-    profile = replace(PROFILES["calm"], busy=1.0)
+    profile = replace(PROFILES["calm"], busy_share=1.0)
     report = run_seed(16, profile, all_checkers)
     assert report.failure is None
     assert report.operations["ok"] / report.virtual_s > 30, "its end, without load, counts too"

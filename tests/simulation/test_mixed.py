@@ -11,48 +11,50 @@ from typing import Any
 import pytest
 
 from kvstore.client.dispatch.routing import Routing
-from kvstore.client.lock.lock_wait import Waiter
+from kvstore.client.lock.lock_wait import LockWaiter
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.cluster import levels
 from kvstore.proof.judge.call import Feature
-from kvstore.proof.judge.mixed.meetings import PAIRS
+from kvstore.proof.judge.mixed.meetings import FEATURE_PAIRS
 from kvstore.proof.simulation.campaign import Task, run_task
 from kvstore.proof.simulation.faults import PROFILES
-from kvstore.proof.simulation.run import Run, run_seed
-from kvstore.proof.simulation.runtime.trace import Report, Trace
-from kvstore.proof.simulation.shape import Profile, Shape
-from kvstore.proof.simulation.soundness import Soundness
+from kvstore.proof.simulation.run import SimulationRun, run_seed
+from kvstore.proof.simulation.runtime.trace import RunTrace, SeedReport
+from kvstore.proof.simulation.shape import FaultProfile, RunConfig
+from kvstore.proof.simulation.soundness import QuorumTracker
 from kvstore.proof.workloads.mixed import workload
 from kvstore.replica.reads.read_server import ScanViews
 from kvstore.replica.requests import ReadRequest, SectionResult
 from kvstore.replica.reservations import Reservations
 from kvstore.storage.apply.changes import PartitionChanges
-from kvstore.storage.apply.two_phase import Pass
+from kvstore.storage.apply.two_phase import RunMode
 from kvstore.storage.state.intents import Intents
 
-WITHOUT_FAULTS = replace(PROFILES["mixed"], kinds=(), drifting_clocks=False)
+WITHOUT_FAULTS = replace(PROFILES["mixed"], fault_kinds=(), drifting_clocks=False)
 SEEDS_MAX = 60
 """Each test ends with the first seed that shows what it looks for."""
 
-Fits = Callable[[Shape], bool]
+Fits = Callable[[RunConfig], bool]
 
 
-def is_small(shape: Shape) -> bool:
+def is_small(shape: RunConfig) -> bool:
     """One node costs least, and is enough for partitions to get in each other's way."""
     return shape.nodes == 1 and shape.any_settings.partitions > 2
 
 
-def has_three_nodes(shape: Shape) -> bool:
+def has_three_nodes(shape: RunConfig) -> bool:
     return shape.nodes == 3
 
 
-def is_lopsided(shape: Shape) -> bool:
+def is_lopsided(shape: RunConfig) -> bool:
     return len(shape.distances_s) > 1 and shape.nodes == 3 and shape.any_settings.partitions > 2
 
 
-def reports(profile: Profile, fits: Fits = is_small) -> Iterator[Report]:
+def reports(profile: FaultProfile, fits: Fits = is_small) -> Iterator[SeedReport]:
     """Runs the seeds whose shape fits. The checkers of Raft stay off, which is quicker."""
-    seeds = (seed for seed in count() if fits(Run(seed, profile, Trace(None), ()).shape))
+    seeds = (
+        seed for seed in count() if fits(SimulationRun(seed, profile, RunTrace(None), ()).config)
+    )
     return (run_seed(seed, profile, lambda: ()) for seed in islice(seeds, SEEDS_MAX))
 
 
@@ -60,11 +62,13 @@ def first_failure(
     monkeypatch: pytest.MonkeyPatch, *features: Feature, fits: Fits = is_small
 ) -> str:
     """The first failure of the mixed workload in phases with only these features."""
-    monkeypatch.setattr(workload, "USES", {each: workload.USES[each] for each in features})
+    monkeypatch.setattr(
+        workload, "FEATURE_ACTIONS", {each: workload.FEATURE_ACTIONS[each] for each in features}
+    )
     return first_failure_of(reports(WITHOUT_FAULTS, fits))
 
 
-def first_failure_of(runs: Iterator[Report]) -> str:
+def first_failure_of(runs: Iterator[SeedReport]) -> str:
     for report in runs:
         if report.failure is not None:
             return report.failure.detail
@@ -72,7 +76,7 @@ def first_failure_of(runs: Iterator[Report]) -> str:
 
 
 def test_every_feature_has_a_use() -> None:
-    assert workload.USES.keys() == set(Feature)
+    assert workload.FEATURE_ACTIONS.keys() == set(Feature)
 
 
 def test_every_pair_of_features_meets_on_one_key() -> None:
@@ -80,9 +84,9 @@ def test_every_pair_of_features_meets_on_one_key() -> None:
     for report in reports(WITHOUT_FAULTS):
         assert (report.failure, report.undecided) == (None, 0), f"seed {report.seed}"
         met.update(report.meetings)
-        if met.keys() == PAIRS:
+        if met.keys() == FEATURE_PAIRS:
             return
-    pytest.fail(f"never met: {sorted(PAIRS - met.keys())}")
+    pytest.fail(f"never met: {sorted(FEATURE_PAIRS - met.keys())}")
 
 
 @pytest.mark.parametrize("profile", ["mixed", "progress"])
@@ -95,14 +99,14 @@ def test_promises_are_kept_and_a_seed_repeats_exactly(profile: str) -> None:
 
 def test_an_upgrade_goes_through_all_feature_levels(monkeypatch: pytest.MonkeyPatch) -> None:
     seen: set[int] = set()
-    follow = Soundness.follow
+    follow = QuorumTracker.record_map
 
-    def noted(soundness: Soundness, cluster_map: Any) -> None:
+    def noted(soundness: QuorumTracker, cluster_map: Any) -> None:
         follow(soundness, cluster_map)
         seen.add(cluster_map.level)
 
-    monkeypatch.setattr(Soundness, "follow", noted)
-    for report in reports(replace(PROFILES["upgrade"], kinds=()), has_three_nodes):
+    monkeypatch.setattr(QuorumTracker, "record_map", noted)
+    for report in reports(replace(PROFILES["upgrade"], fault_kinds=()), has_three_nodes):
         assert report.failure is None, f"seed {report.seed}"
         if report.meetings and seen == set(range(levels.LEVEL + 1)):
             return
@@ -116,12 +120,14 @@ def test_an_upgrade_goes_through_all_feature_levels(monkeypatch: pytest.MonkeyPa
 def test_fenced_transactions_that_stop_nodes_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     attempt = PartitionChanges._attempt
 
-    def checks_again(changes: PartitionChanges, part: Any, reason: Pass, clock_ms: int) -> Any:
-        return attempt(changes, part, Pass.COMMIT if reason is Pass.RESOLVE else reason, clock_ms)
+    def checks_again(changes: PartitionChanges, part: Any, reason: RunMode, clock_ms: int) -> Any:
+        return attempt(
+            changes, part, RunMode.COMMIT if reason is RunMode.RESOLVE else reason, clock_ms
+        )
 
     monkeypatch.setattr(PartitionChanges, "_attempt", checks_again)
     monkeypatch.setattr(Intents, "has_other_token", lambda *_: False)
-    monkeypatch.setattr(Reservations, "admitted", lambda _self, _state, data: data)
+    monkeypatch.setattr(Reservations, "enforce", lambda _self, _state, data: data)
     monkeypatch.setattr("kvstore.proof.judge.mixed.judge.order_by_fences", lambda *_: None)
     found = first_failure(monkeypatch, Feature.FENCED_TRANSACTION)
     assert "cannot be done" in found
@@ -137,10 +143,10 @@ def test_a_former_holder_that_passes_a_transaction_is_found(
 
 
 def test_a_lock_that_does_not_fence_its_partition_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def without_fence(_waiter: Waiter, _token: int) -> bool:
+    async def without_fence(_waiter: LockWaiter, _token: int) -> bool:
         return True
 
-    monkeypatch.setattr(Waiter, "_confirm", without_fence)
+    monkeypatch.setattr(LockWaiter, "_fence_and_renew", without_fence)
     assert 'of lock "mixed/{a}/lock"' in first_failure(monkeypatch, Feature.LOCK, Feature.FENCE)
 
 
@@ -149,7 +155,7 @@ def test_a_commit_inside_run_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def at_any_time(transaction: AsyncTransaction[bytes], **how: bool) -> Awaitable[None]:
         if transaction._turn is not None:  # in `run`, which takes a second commit for a refusal
-            transaction._open()
+            transaction._require_open()
             transaction._may_commit = True
         return commit(transaction, **how)
 
@@ -161,7 +167,7 @@ def test_a_commit_inside_run_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_near_cache_that_misses_its_own_transaction_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Routing, "note_write", lambda *_: None)
+    monkeypatch.setattr(Routing, "raise_write_floor", lambda *_: None)
     found = first_failure(monkeypatch, Feature.CROSS_PARTITION, Feature.NEAR_CACHE)
     assert "which the session had seen" in found
 
@@ -176,20 +182,20 @@ def test_a_scan_that_shows_an_effect_before_its_cause_is_found(
 
 
 def test_a_scan_that_does_not_advance_the_session_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    answer = ScanViews.answer
+    answer = ScanViews.serve
 
     def without_index(*arguments: Any) -> SectionResult:
         given = answer(*arguments)
         return SectionResult(given.status, given.result, given.detail)
 
-    monkeypatch.setattr(ScanViews, "answer", without_index)
+    monkeypatch.setattr(ScanViews, "serve", without_index)
     features = (Feature.PUT, Feature.CONSISTENT_SCAN, Feature.SESSION_READ)
     found = first_failure(monkeypatch, *features, fits=is_lopsided)
     assert "which the session had seen" in found
 
 
 def test_readers_that_starve_a_writer_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Reservations, "admitted", lambda _self, _state, data: data)
+    monkeypatch.setattr(Reservations, "enforce", lambda _self, _state, data: data)
     assert "on a healthy cluster" in first_failure_of(
         reports(PROFILES["progress"], has_three_nodes)
     )

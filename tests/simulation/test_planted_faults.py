@@ -15,10 +15,10 @@ from kvstore.cluster.raft.messages import Entry
 from kvstore.proof.simulation.campaign import Task, run_task
 from kvstore.proof.simulation.checkers import Violation, all_checkers, states
 from kvstore.proof.simulation.fingerprint import fingerprint
-from kvstore.proof.simulation.run import Run
+from kvstore.proof.simulation.run import SimulationRun
 from kvstore.proof.simulation.runtime.disk import MemoryFile
 from kvstore.proof.simulation.runtime.engine import SilentDamage
-from kvstore.proof.simulation.runtime.trace import Failure
+from kvstore.proof.simulation.runtime.trace import RunFailure
 from kvstore.replica.host import Host
 from kvstore.replica.proposer import Proposer
 from kvstore.replica.replica import Replica
@@ -27,7 +27,7 @@ from kvstore.replica.scrub import scrub_rounds
 from tests.replica.world import World
 
 
-def failure_of(profile: str, *seeds: int) -> Failure:
+def failure_of(profile: str, *seeds: int) -> RunFailure:
     """What the first of `seeds` that fails has found."""
     for seed in seeds:
         failure = run_task(Task(seed, profile)).failure
@@ -45,10 +45,10 @@ def test_reads_that_nobody_confirmed_are_found(monkeypatch: pytest.MonkeyPatch) 
     def read(host: Host, group: GroupId, request: ReadRequest, _expires_in_ticks: int) -> None:
         replica = host.replicas.get(group)
         if replica is None or not replica.is_leader:
-            request.settle(host.admission.refusal(replica))
+            request.settle(host.admission.not_leader_result(replica))
             return
         replica.confirmed_reads.append((Index(0), [request]))
-        host._scheduler.touch(replica)
+        host._scheduler.mark_dirty(replica)
 
     monkeypatch.setattr(Host, "read", read)
     assert failure_of("pauses", *range(12, 32)).invariant in ("what clients saw", "levels of reads")
@@ -75,11 +75,11 @@ def answer_of_a_deposed_leader() -> None:
     world = World(partitions=1, checkers=checkers)
     world.until(world.serves)
     group = group_of(world.partition_of(b"key"))
-    old = world.leader_of(group)
+    old = world.connect_to_leader(group)
     assert old is not None
     world.isolate(old)
     lost = world.put(b"key", b"lost", at=old)
-    world.until(lambda: world.leader_of(group) not in (None, old))
+    world.until(lambda: world.connect_to_leader(group) not in (None, old))
     world.put(b"key", b"instead")
     world.tick()
     world.heal()
@@ -114,9 +114,9 @@ def test_an_error_that_nobody_handles_is_found(monkeypatch: pytest.MonkeyPatch) 
 @pytest.fixture
 def damaged_follower(monkeypatch: pytest.MonkeyPatch) -> None:
     """When all is well again, a value of a follower changes in silence."""
-    incarnations = Run._see_that_it_lives
+    incarnations = SimulationRun._check_liveness
 
-    def then_damaged(run: Run, healthy: list[str]) -> None:
+    def then_damaged(run: SimulationRun, healthy: list[str]) -> None:
         incarnations(run, healthy)
         for name in healthy:
             node = run.cluster.machines[name]
@@ -127,28 +127,30 @@ def damaged_follower(monkeypatch: pytest.MonkeyPatch) -> None:
                 return
         raise AssertionError("nobody follows with data")
 
-    monkeypatch.setattr(Run, "_see_that_it_lives", then_damaged)
+    monkeypatch.setattr(SimulationRun, "_check_liveness", then_damaged)
 
 
 @pytest.mark.usefixtures("damaged_follower")
 def test_a_scrub_that_blames_the_majority_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     def inverted(
         configuration: Configuration, hashes: Mapping[ReplicaId, int | None]
-    ) -> scrub.Verdict:
-        found = scrub.verdict(configuration, hashes)
+    ) -> scrub.HashComparison:
+        found = scrub.compare_hashes(configuration, hashes)
         if found.outcome is not scrub.Outcome.DIVERGED:
             return found
-        right = hashes[found.named[0]]
-        return replace(found, hash=right, named=tuple(set(hashes) - set(found.named)))
+        right = hashes[found.suspects[0]]
+        return replace(found, hash=right, suspects=tuple(set(hashes) - set(found.suspects)))
 
-    monkeypatch.setattr(scrub_rounds, "verdict", inverted)
+    monkeypatch.setattr(scrub_rounds, "compare_hashes", inverted)
     assert failure_of("calm", 3).invariant == "nodes go on"
 
 
 @pytest.mark.usefixtures("damaged_follower")
 def test_damage_that_no_scrub_finds_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
-        scrub_rounds, "verdict", lambda _c, hashes: scrub.Verdict(scrub.Outcome.AGREED, 0)
+        scrub_rounds,
+        "compare_hashes",
+        lambda _c, hashes: scrub.HashComparison(scrub.Outcome.AGREED, 0),
     )
     assert failure_of("calm", 3).invariant == "damage is found"
 

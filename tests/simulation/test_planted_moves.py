@@ -15,7 +15,7 @@ def test_data_that_are_deleted_while_the_group_needs_them_are_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The end of a move is told before the group has followed."""
-    monkeypatch.setattr(moves, "_has_followed", lambda _replica, _info: True)
+    monkeypatch.setattr(moves, "_group_matches_map", lambda _replica, _info: True)
     assert failure_of("elastic", *range(3, 8)).invariant == "let go before deleted"
 
 
@@ -26,5 +26,5 @@ def test_a_drain_that_never_ends_and_does_not_say_why_is_found(
         return ()
 
     monkeypatch.setattr(planner, "_moves_from", nothing)
-    monkeypatch.setattr(run, "_REST_S_MAX", 30.0)  # nothing is gained by waiting for longer
+    monkeypatch.setattr(run, "_CONVERGENCE_S_MAX", 30.0)  # nothing is gained by waiting for longer
     assert failure_of("elastic", *range(22, 26)).invariant == "rest"

@@ -13,7 +13,7 @@ import pytest
 
 from kvstore.proof.simulation.campaign import Task, run_task, run_traced
 from kvstore.proof.simulation.faults import PROFILES
-from kvstore.proof.simulation.faults.scene import KINDS
+from kvstore.proof.simulation.faults.scene import FAULT_KINDS
 from kvstore.proof.simulation.run import run_seed
 from tools.same_traces import HASH_SEEDS, compare, start
 
@@ -75,9 +75,11 @@ def test_a_trace_file_has_all_events_and_changes_nothing(tmp_path: Path) -> None
 
 
 def test_every_kind_of_fault_is_in_a_profile_and_every_profile_knows_its_kinds() -> None:
-    used = {kind for each in PROFILES.values() for kind in (*each.kinds, *each.elastic_kinds)}
-    assert used == set(KINDS)
+    used = {kind for each in PROFILES.values() for kind in (*each.fault_kinds, *each.elastic_kinds)}
+    assert used == set(FAULT_KINDS)
     faults = {
-        name for name, kind in KINDS.items() if kind.profiles not in (("moves",), ("elastic",))
+        name
+        for name, kind in FAULT_KINDS.items()
+        if kind.profiles not in (("moves",), ("elastic",))
     }
-    assert set(PROFILES["everything"].kinds) == faults
+    assert set(PROFILES["everything"].fault_kinds) == faults

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from kvstore.proof.simulation.campaign import Task, run_task
-from kvstore.proof.simulation.runtime.trace import Report
+from kvstore.proof.simulation.runtime.trace import SeedReport
 
 # Quick ones. test_profiles.py has more, and `make simulate` runs thousands.
 SEEDS = [("everything", 0), ("everything", 1), ("elastic", 1)]
 
 
-def clean(task: Task) -> Report:
+def clean(task: Task) -> SeedReport:
     report = run_task(task)
     assert report.failure is None, f"{report.failure.invariant}: {report.failure.detail}"
     return report

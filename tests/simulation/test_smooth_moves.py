@@ -16,13 +16,13 @@ import pytest
 
 from kvstore.client import AsyncClient
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.proof.simulation.cluster import Cluster
+from kvstore.proof.simulation.cluster import SimulatedCluster
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.runtime.machine import Machine
-from kvstore.proof.simulation.runtime.network import Conditions
-from kvstore.proof.simulation.runtime.trace import Trace
-from kvstore.proof.simulation.shape import PORT, Load, Shape, node_names
+from kvstore.proof.simulation.runtime.machine import SimulatedMachine
+from kvstore.proof.simulation.runtime.network import NetworkConditions
+from kvstore.proof.simulation.runtime.trace import RunTrace
+from kvstore.proof.simulation.shape import PORT, ClientLoad, RunConfig, node_names
 
 PARTITIONS = 4
 DISK_S = 0.002
@@ -31,7 +31,9 @@ WRITE_S_MAX = 0.1
 MOVED_S_MAX = 30.0
 
 
-def a_cluster(kernel: Kernel, rates: Mapping[str, float] | None = None, **more: object) -> Cluster:
+def a_cluster(
+    kernel: Kernel, rates: Mapping[str, float] | None = None, **more: object
+) -> SimulatedCluster:
     """Three nodes with default settings but for `more`, whose logs soon turn over, so that whole
     states move. `rates`: of their clocks."""
     names = node_names(3)
@@ -52,18 +54,20 @@ def a_cluster(kernel: Kernel, rates: Mapping[str, float] | None = None, **more: 
         )
         for name in names
     }
-    no_load = Load(0, 0, 1, 1.0, 1.0, 0, 0.0, 0.0, 1)
-    shape = Shape(len(names), settings, Conditions(), DISK_S, no_load, 0.0, dict(rates or {}))
-    return Cluster(kernel, shape, ())
+    no_load = ClientLoad(0, 0, 1, 1.0, 1.0, 0, 0.0, 0.0, 1)
+    shape = RunConfig(
+        len(names), settings, NetworkConditions(), DISK_S, no_load, 0.0, dict(rates or {})
+    )
+    return SimulatedCluster(kernel, shape, ())
 
 
-class Writer(Machine):
+class Writer(SimulatedMachine):
     """Writes to each partition, again and again, and notes how long that takes."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimulatedCluster) -> None:
         super().__init__(cluster.kernel, "writer")
         self._cluster = cluster
-        self.took_s: Final[list[float]] = []
+        self.duration_s: Final[list[float]] = []
 
     def start(self) -> None:
         self.new_process().spawn(self._write_all())
@@ -81,11 +85,11 @@ class Writer(Machine):
         while True:
             began_s = self._cluster.now_s
             await client.put(key, bytes(200))
-            self.took_s.append(self._cluster.now_s - began_s)
+            self.duration_s.append(self._cluster.now_s - began_s)
             await asyncio.sleep(0.03)
 
 
-def run_until_it_holds(cluster: Cluster, node: SimulatedNode, partitions: int) -> None:
+def run_until_it_holds(cluster: SimulatedCluster, node: SimulatedNode, partitions: int) -> None:
     def has_settled() -> bool:
         cluster_map = cluster.map
         return (
@@ -101,7 +105,7 @@ def run_until_it_holds(cluster: Cluster, node: SimulatedNode, partitions: int) -
 
 @pytest.mark.parametrize("seed", [1, 3])
 def test_nobody_waits_while_a_node_joins_and_is_drained(seed: int) -> None:
-    kernel = Kernel(seed, Trace())
+    kernel = Kernel(seed, RunTrace())
     cluster = a_cluster(kernel)
     for node in cluster.machines.values():
         node.start()
@@ -114,5 +118,5 @@ def test_nobody_waits_while_a_node_joins_and_is_drained(seed: int) -> None:
     run_until_it_holds(cluster, new, PARTITIONS * 3 // 4)
     cluster.operator.drain(new)
     run_until_it_holds(cluster, new, 0)
-    assert len(writer.took_s) > 500
-    assert max(writer.took_s) < WRITE_S_MAX
+    assert len(writer.duration_s) > 500
+    assert max(writer.duration_s) < WRITE_S_MAX

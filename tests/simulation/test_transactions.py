@@ -19,7 +19,7 @@ FOUND_BY = ("transactions read one moment", "what clients saw")
 
 def reads_do_not_ask_the_primary(patch: pytest.MonkeyPatch) -> None:
     """A committed transaction is not seen where its part is still to be done."""
-    patch.setattr(IntentReads, "defers", lambda *_: False)
+    patch.setattr(IntentReads, "defer_if_blocked", lambda *_: False)
 
 
 def an_aborted_transaction_commits(patch: pytest.MonkeyPatch) -> None:
@@ -43,7 +43,7 @@ def busy_with_transactions(monkeypatch: pytest.MonkeyPatch) -> None:
     chosen = {name: guest.WORKLOADS[name] for name in ("lists", "transfers", "watch")}
     monkeypatch.setattr(guest, "WORKLOADS", chosen)
     monkeypatch.setattr(guest, "_WORKLOADS_MAX", 2)
-    monkeypatch.setattr(guest, "_WATCHED", 0.0)
+    monkeypatch.setattr(guest, "_WATCH_SHARE", 0.0)
 
 
 @pytest.mark.usefixtures("busy_with_transactions")

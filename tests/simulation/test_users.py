@@ -22,7 +22,7 @@ def a_connection_keeps_the_rights_of_its_beginning(patch: pytest.MonkeyPatch) ->
 
     def caller_context_of(keeper: AuthInterceptor, context: Context) -> CallerContext:
         shown = context.headers.get(TOKEN_HEADER), context.headers.get(USER_HEADER)
-        return context.callers.get(shown) or look_up(keeper, context)
+        return context.caller_cache.get(shown) or look_up(keeper, context)
 
     patch.setattr(AuthInterceptor, "_caller_context_of", caller_context_of)
 

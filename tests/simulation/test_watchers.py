@@ -12,7 +12,7 @@ from kvstore.codec.tokens import WatchCursor
 from kvstore.errors import HistoryGone
 from kvstore.proof.simulation.campaign import Task, run_task
 from kvstore.replica.replica import Replica
-from kvstore.replica.watch.events_call import EventsCall, FoundEvents
+from kvstore.replica.watch.events_call import EventsCall, EventsResult
 from kvstore.storage.state.history import History, HistoryPage
 
 Plant = Callable[[pytest.MonkeyPatch], None]
@@ -20,14 +20,14 @@ Plant = Callable[[pytest.MonkeyPatch], None]
 
 def a_cursor_stays_where_its_watch_began(patch: pytest.MonkeyPatch) -> None:
     """cockroach#35963"""
-    place = WatchRun.place.fget
+    place = WatchRun.position.fget
     assert place is not None
 
     def first_place(run: WatchRun) -> WatchCursor:
         now: WatchCursor = place(run)
         return run._since if run._since.revisions and now.covered is None else now
 
-    patch.setattr(WatchRun, "place", property(first_place))
+    patch.setattr(WatchRun, "position", property(first_place))
 
 
 def who_was_away_for_too_long_is_not_told(patch: pytest.MonkeyPatch) -> None:
@@ -47,12 +47,12 @@ def who_was_away_for_too_long_is_not_told(patch: pytest.MonkeyPatch) -> None:
 
 def progress_is_ahead_of_what_is_applied(patch: pytest.MonkeyPatch) -> None:
     """tikv/migration#193"""
-    completed = EventsCall.completed
+    completed = EventsCall.finish_result
 
-    def ahead(call: EventsCall, replica: Replica, through: int, index: Index) -> FoundEvents:
+    def ahead(call: EventsCall, replica: Replica, through: int, index: Index) -> EventsResult:
         return completed(call, replica, through + 1, index)
 
-    patch.setattr(EventsCall, "completed", ahead)
+    patch.setattr(EventsCall, "finish_result", ahead)
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.record import Record
 from kvstore.storage.apply.applier import apply_round
-from kvstore.storage.apply.header_cache import HeadCache
+from kvstore.storage.apply.header_cache import HeaderCache
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.state.partition_state import PartitionState
 
@@ -77,7 +77,7 @@ def log_entries(pairs: Sequence[tuple[int, bytes]], term: int = 1) -> list[Entry
 def apply_commands(
     engine: Engine,
     work: Sequence[tuple[PartitionState, Sequence[tuple[int, bytes]]]],
-    heads: HeadCache | None = None,
+    heads: HeaderCache | None = None,
 ) -> list[list[bytes]]:
     """A round of commands by index, all of one term."""
     return apply_round(engine, [(state, log_entries(pairs)) for state, pairs in work], heads)

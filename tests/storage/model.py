@@ -10,7 +10,7 @@ from copy import copy
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from kvstore.codec.change import Action, ChangeStatus, Mutation, append_of, increment_of
+from kvstore.codec.change import Action, ChangeStatus, Mutation, unpack_append, unpack_increment
 from kvstore.codec.range_check import RangeCheck
 from kvstore.codec.record import Record
 from kvstore.codec.steps import StepStatus
@@ -174,9 +174,9 @@ class Partition:
             version, created = (old.version, old.create_revision) if old else (0, self.revision)
             self.records[key] = Record(value, version + 1, created, self.revision, expiry_ms)
         if fence is not None and (key is not None or self.rules):
-            self.fences[fence.lock] = max(fence.token, self._token_seen(fence.lock))
+            self.fences[fence.lock] = max(fence.token, self._highest_token(fence.lock))
 
-    def _token_seen(self, lock):
+    def _highest_token(self, lock):
         return max(self.token_floor, self.fences.get(lock, 0))
 
     def _raisefloors(self, revision, token):
@@ -188,7 +188,7 @@ class Partition:
         old, fence = self.records.get(key), change.fence
         if self._is_held(key):
             return HELD
-        if fence and self._token_seen(fence.lock) > fence.token:
+        if fence and self._highest_token(fence.lock) > fence.token:
             return ChangeStatus.FENCED
         if fence and self._waits(fence):
             return HELD
@@ -210,12 +210,12 @@ class Partition:
                 return ChangeStatus.ABSENT
             value = None if action is Action.DELETE else old.value
         elif action is Action.INCREMENT:
-            by, initial = increment_of(change.operand)
+            by, initial = unpack_increment(change.operand)
             if old and not old.value.removeprefix(b"-").isdigit():
                 return ChangeStatus.NOT_A_NUMBER
             value = b"%d" % ((int(old.value) if old else initial) + by)
         elif action is Action.APPEND:
-            bytes_max, suffix = append_of(change.operand)
+            bytes_max, suffix = unpack_append(change.operand)
             value = (old.value if old else b"") + suffix
             if len(value) > bytes_max:
                 return ChangeStatus.TOO_LARGE

@@ -47,7 +47,7 @@ class Key:
     partition: int
     revisions: list[int] = field(default_factory=lambda: [0])
     """Of each value, by its number."""
-    known_s: list[float] = field(default_factory=lambda: [0.0])
+    fresh_as_of_s: list[float] = field(default_factory=lambda: [0.0])
     """When somebody knew that it was written."""
 
 
@@ -110,7 +110,7 @@ class CachedReads:
                 return
             revision = record.mod_revision
         key.revisions.append(revision)
-        key.known_s.append(monotonic())
+        key.fresh_as_of_s.append(monotonic())
         seen.append(Seen(0.0, name, number, ""))
 
     # --- the judge
@@ -124,7 +124,7 @@ class CachedReads:
                 floor = floors.get(key.partition, 0)
                 if seen.number == len(key.revisions):
                     continue  # its writer does not know yet that it was written
-                if seen.level and seen.number < self._least(key, seen, floor):
+                if seen.level and seen.number < self._weight_min(key, seen, floor):
                     yield f"client {client} had seen revision {floor}: {seen}"
                 floors[key.partition] = max(floor, key.revisions[seen.number])
 
@@ -138,12 +138,12 @@ class CachedReads:
         """How many there were."""
         return sum(len(key.revisions) - 1 for key in self.keys.values())
 
-    def _least(self, key: Key, seen: Seen, floor: int) -> int:
+    def _weight_min(self, key: Key, seen: Seen, floor: int) -> int:
         """The oldest value that the read may give."""
         if seen.level == "session":
             return bisect_right(key.revisions, floor) - 1
         age_s = seen.level.max_staleness_s if isinstance(seen.level, Stale) else 0.0
-        return bisect_right(key.known_s, seen.began_s - age_s) - 1
+        return bisect_right(key.fresh_as_of_s, seen.began_s - age_s) - 1
 
 
 def _names(client: int) -> list[bytes]:

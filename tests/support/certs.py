@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.security import certificates
-from kvstore.security.tls import Credentials, Tls
+from kvstore.security.tls import Tls, TlsCredentials
 
 
 class Certs:
@@ -21,14 +21,14 @@ class Certs:
     def make(
         self, *, nodes: list[str] | None = None, users: list[str] | None = None, days: int = 90
     ) -> None:
-        certificates.create(self.folder, nodes or [], users or [], days=days)
+        certificates.create_certificates(self.folder, nodes or [], users or [], days=days)
 
     def make_expired(
         self, *, nodes: list[str] | None = None, users: list[str] | None = None
     ) -> None:
         """Certificates that were valid until yesterday."""
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(certificates, "_CLOCKS_DIFFER", timedelta(days=9))
+            patch.setattr(certificates, "_CLOCK_SKEW", timedelta(days=9))
             self.make(nodes=nodes, users=users, days=-1)
 
     def files(self, name: str | None = None, *, is_optional: bool = False) -> Tls:
@@ -38,8 +38,8 @@ class Certs:
             return Tls(ca, is_optional=is_optional)
         return Tls(ca, self.folder / f"{name}.pem", self.folder / f"{name}.key", is_optional)
 
-    def of(self, name: str | None = None, *, is_optional: bool = False) -> Credentials:
-        return Credentials(self.files(name, is_optional=is_optional))
+    def of(self, name: str | None = None, *, is_optional: bool = False) -> TlsCredentials:
+        return TlsCredentials(self.files(name, is_optional=is_optional))
 
     def read(self, name: str) -> bytes:
         return (self.folder / name).read_bytes()

@@ -43,11 +43,11 @@ class CutChannel(DirectChannel):
 
     def __init__(self, address: str, cuts: Cuts) -> None:
         super().__init__(address)
-        self._cuts = cuts
+        self._snapshot_faults = cuts
 
     async def call(self, method: Method[Any, Any], request: Any, timeout_s: float) -> Any:
         response = await super().call(method, request, timeout_s)
-        cuts = self._cuts
+        cuts = self._snapshot_faults
         parts = zip(request.kinds, response.statuses, strict=True) if method is BATCH else ()
         applied = sum(kind == _WRITE and status == _OK for kind, status in parts)
         if not applied or cuts.random.random() >= cuts.share:

@@ -10,16 +10,16 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvstore import AsyncClient, Tls
-from kvstore.client.admin.access import Users
+from kvstore.client.admin.access import UserManager
 from kvstore.cluster.ids import META_GROUP, PartitionId, group_of
 from kvstore.cluster.levels import LEVEL
 from kvstore.local.plan import free_ports
 from kvstore.node.node import Node
-from kvstore.node.process import real_seams
+from kvstore.node.process import real_dependencies
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.security import certificates
 from kvstore.security.access import Role
-from kvstore.security.tls import Credentials
+from kvstore.security.tls import TlsCredentials
 from kvstore.system.real import SystemClock
 from tests.support.turns import settled
 
@@ -37,7 +37,7 @@ class Guarded:
         self.addresses = {name: f"{HOST}:{port}" for name, port in zip(NAMES, ports, strict=True)}
         self.folder = folder
         self.certs = folder / "certs"
-        certificates.create(self.certs, NAMES, ["ada", "eve"], [HOST])
+        certificates.create_certificates(self.certs, NAMES, ["ada", "eve"], [HOST])
         self.nodes: dict[str, Node] = {}
         self.election_ms = 600
         self.tokens: dict[str, str] = {}
@@ -50,7 +50,7 @@ class Guarded:
     async def join(self, name: str, **settings: Any) -> None:
         """Adds a node."""
         (port,) = free_ports(HOST, 1)
-        certificates.create(self.certs, [name], hosts=[HOST])
+        certificates.create_certificates(self.certs, [name], hosts=[HOST])
         peers, self.addresses[name] = self.endpoints, f"{HOST}:{port}"
         await self.start(name, join=peers, **settings)
 
@@ -71,8 +71,8 @@ class Guarded:
             disk_reserve_bytes=0,
         )
         loop = asyncio.get_running_loop()
-        tls = None if settings.tls_files is None else Credentials(settings.tls_files)
-        seams = replace(real_seams(loop, SystemClock(), {}, tls), level=level)
+        tls = None if settings.tls_files is None else TlsCredentials(settings.tls_files)
+        seams = replace(real_dependencies(loop, SystemClock(), {}, tls), level=level)
         self.nodes[name] = await Node.start(settings, seams)
 
     async def stop(self, name: str) -> None:
@@ -94,7 +94,7 @@ class Guarded:
     async def make(self, user: str, *roles: Role) -> None:
         """A user with these roles and a token. A node's certificate is enough for that."""
         async with self.client(certificate="n1", timeout_s=120) as client:
-            users = Users(client)
+            users = UserManager(client)
             await users.add(user)
             for role in roles:
                 await users.set_role(role)
@@ -111,7 +111,7 @@ class Guarded:
             ):
                 await asyncio.sleep(0.02)
 
-    def leader_of(self, partition: PartitionId) -> str:
+    def connect_to_leader(self, partition: PartitionId) -> str:
         """The node that leads it."""
         group = group_of(partition)
         return next(n for n, node in self.nodes.items() if node.host.replicas[group].is_leader)

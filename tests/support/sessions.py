@@ -40,10 +40,10 @@ class SessionWorkload:
     """By partition, the highest that was seen."""
     numbers: Counter[str] = field(default_factory=Counter)
     """By key, the highest that was seen."""
-    _running: list[asyncio.Task[None]] = field(default_factory=list)
+    _require_process: list[asyncio.Task[None]] = field(default_factory=list)
 
     def start(self) -> None:
-        self._running = [
+        self._require_process = [
             asyncio.create_task(self._run(number, Random(self.seed * 100_003 + number)))
             for number in range(self.tasks)
         ]
@@ -53,14 +53,14 @@ class SessionWorkload:
         wanted = self.reads + count
         async with asyncio.timeout(within_s):
             while self.reads < wanted:
-                for task in self._running:
+                for task in self._require_process:
                     if task.done():
                         task.result()
                 await asyncio.sleep(0.01)
 
     async def finish(self) -> None:
         self.stop.set()
-        await asyncio.gather(*self._running)
+        await asyncio.gather(*self._require_process)
 
     def _key(self, number: int) -> str:
         return f"{self.prefix}{number}"

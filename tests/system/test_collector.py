@@ -8,9 +8,9 @@ from unittest.mock import Mock
 import pytest
 
 from kvstore.system import collector
-from kvstore.system.collector import LOAD_MIN, SPARE_BYTES, Collector, Usage
+from kvstore.system.collector import LOAD_MIN, SPARE_BYTES, GcController, ProcessUsage
 
-BUSY = Usage(load=LOAD_MIN, blocks=1_000_000, resident_bytes=100 << 20)
+BUSY = ProcessUsage(load=LOAD_MIN, blocks=1_000_000, resident_bytes=100 << 20)
 
 
 class Process:
@@ -20,7 +20,7 @@ class Process:
         self.gc = Mock()
         monkeypatch.setattr(collector, "gc", self.gc)
         self.usage = BUSY
-        self.collector = Collector(lambda: self.usage)
+        self.collector = GcController(lambda: self.usage)
         self.collector.check()
 
     def collects_all_at(self, **usage: int) -> bool:
@@ -36,7 +36,7 @@ def process(monkeypatch: pytest.MonkeyPatch) -> Process:
 
 
 def test_few_callers_leave_the_collector_alone() -> None:
-    idle = Collector(lambda: replace(BUSY, load=LOAD_MIN - 1))
+    idle = GcController(lambda: replace(BUSY, load=LOAD_MIN - 1))
     idle.check()
     assert not idle.is_freezing
 

@@ -11,11 +11,11 @@ from tests.test_compiled_classes import compiled_modules, name_of
 
 
 def test_the_module_that_tells_the_form_is_one_that_the_wheel_compiles() -> None:
-    assert machine._ONE_OF_THEM in map(name_of, compiled_modules())
+    assert machine._COMPILED_MODULE in map(name_of, compiled_modules())
 
 
 def test_what_is_edited_is_never_compiled() -> None:
-    assert machine.installed_form() == machine.INTERPRETED
+    assert machine.installed_build() == machine.INTERPRETED
 
 
 @pytest.mark.parametrize(
@@ -30,4 +30,4 @@ def test_a_library_in_the_place_of_a_source_is_compiled(
 ) -> None:
     spec = ModuleSpec("kvstore.cluster.ids", None, origin=origin)
     monkeypatch.setattr(machine, "find_spec", {"kvstore.cluster.ids": spec}.__getitem__)
-    assert machine.installed_form() == expected
+    assert machine.installed_build() == expected

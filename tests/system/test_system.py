@@ -543,7 +543,7 @@ def test_an_answer_to_a_closed_loop_is_dropped() -> None:
 
 def test_a_rotten_byte_is_read_wrong_until_it_is_written_again() -> None:
     files, file = crashable(b"abcd")
-    files.rot("/file", 1, 0b10)
+    files.flip_bits("/file", 1, 0b10)
     assert file.pread(4, 0) == b"a" + bytes((ord("b") ^ 0b10,)) + b"cd"
     assert file.pread(2, 2) == b"cd"
     files.crash()
@@ -555,11 +555,11 @@ def test_a_rotten_byte_is_read_wrong_until_it_is_written_again() -> None:
 
 def test_a_disk_that_is_watched_does_not_fail_nor_count() -> None:
     files, file = crashable(b"abcd")
-    files.rot("/file", 1, 0b10)
+    files.flip_bits("/file", 1, 0b10)
     files.fail("read")
-    files.is_watched = True
+    files.is_inspected = True
     assert file.pread(4, 0) == b"abcd"
-    files.is_watched = False
+    files.is_inspected = False
     with pytest.raises(OSError, match="Input/output error"):
         file.pread(4, 0)
 

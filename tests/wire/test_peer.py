@@ -24,7 +24,7 @@ from kvstore.cluster.raft.snapshot import SnapshotMeta
 from kvstore.cluster.scrub import Outcome
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.peer.host_messages import (
-    ROW,
+    ROW_LENGTH,
     KeepAliveReply,
     LeadershipRequest,
     LeadershipResponse,
@@ -32,16 +32,16 @@ from kvstore.codec.peer.host_messages import (
     ReadIndexResponse,
     ScrubHash,
     ScrubReply,
-    StateAck,
-    StateChunk,
+    SnapshotAck,
+    SnapshotChunk,
     TracedEntry,
 )
 from kvstore.generated.cluster.v1 import peer_pb2
-from kvstore.net.wire.peer import Introduction, decode_introduction, decode_round, encode_round
+from kvstore.net.wire.peer import PeerHandshake, decode_handshake, decode_round, encode_round
 from kvstore.system.environment import GroupMessage, PeerMessage
 
 ME, PEER = ReplicaId(1), ReplicaId(2)
-SAID = Introduction("cluster", (1 << 64) - 1, 7, "10.0.0.1:7001")
+SAID = PeerHandshake("cluster", (1 << 64) - 1, 7, "10.0.0.1:7001")
 INDEX = st.integers(0, (1 << 63) - 8).map(Index)
 HASH = st.none() | st.integers(0, (1 << 64) - 1)
 TERM = st.integers(0, (1 << 64) - 1).map(Term)
@@ -108,7 +108,7 @@ MESSAGES: st.SearchStrategy[PeerMessage] = st.one_of(
     st.builds(LeadershipResponse, st.just(ME), st.just(PEER), ROWS),
     st.builds(SnapshotRequest, st.just(ME), st.just(PEER), TERM, snapshots()),
     st.builds(
-        StateChunk,
+        SnapshotChunk,
         st.just(ME),
         st.just(PEER),
         TERM,
@@ -121,7 +121,7 @@ MESSAGES: st.SearchStrategy[PeerMessage] = st.one_of(
         FLAG,
     ),
     st.builds(
-        StateAck,
+        SnapshotAck,
         st.just(ME),
         st.just(PEER),
         st.integers(0, (1 << 64) - 1),
@@ -140,7 +140,7 @@ def moved(draw: st.DrawFn) -> PeerMessage:
     """A message of a group, or of several, that sender or receiver came to by a move."""
     message = draw(MESSAGES)
     if isinstance(message, LeadershipRequest | LeadershipResponse):
-        for at in range(0, len(message.numbers), ROW):
+        for at in range(0, len(message.numbers), ROW_LENGTH):
             if draw(FLAG):
                 members = member_of(ME, draw(MEMBER_EPOCH)), member_of(PEER, draw(MEMBER_EPOCH))
                 message.member_epochs[at] = members
@@ -166,7 +166,7 @@ def test_a_round_comes_back_as_it_went_the_common_messages_first(
     sent = encode_round(ME, PEER, SAID, messages).SerializeToString()
     received = peer_pb2.Round.FromString(sent)
     assert decode_round(received) == sorted(messages, key=_is_rare)
-    assert decode_introduction(received) == SAID
+    assert decode_handshake(received) == SAID
 
 
 @pytest.mark.parametrize("kind", [LeadershipRequest, LeadershipResponse])
@@ -246,7 +246,7 @@ def test_messages_of_groups_that_nobody_moved_to_have_the_bytes_of_f8b6424() -> 
         (GroupId(2), VoteRequest(ME, PEER, Term(3), Index(4), Term(2))),
         (META_GROUP, LeadershipRequest(ME, PEER, [1, 3, 9, 5])),
     ]
-    said = Introduction("cluster", 5, 7, "10.0.0.1:7001")
+    said = PeerHandshake("cluster", 5, 7, "10.0.0.1:7001")
     assert encode_round(ME, PEER, said, messages).SerializeToString().hex() == (
         "080110021a07636c7573746572220a08021001180320042802220910129a0104010309052a21090500000000"
         "0000001107000000000000001a0d31302e302e302e313a3730303132190a0e03010305020401050203040901"

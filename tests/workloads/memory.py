@@ -13,7 +13,7 @@ from kvstore.cluster import levels
 from kvstore.errors import DeadlineExceeded, OutcomeUnknown
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.operation import Operation
-from kvstore.proof.workloads.session import Answer, Journal
+from kvstore.proof.workloads.session import OperationJournal, RecordedResult
 from tests.support.virtual_time import clock_ns
 
 T = TypeVar("T")
@@ -32,7 +32,7 @@ class Mistake(Enum):
     OLD_READS = "now and then, a transaction reads the last value but one"
 
 
-class ListJournal(Journal):
+class ListJournal(OperationJournal):
     """Keeps all that has ended."""
 
     def __init__(self) -> None:
@@ -42,7 +42,7 @@ class ListJournal(Journal):
     def begin(self, operation: Operation, ttl_s: float | None) -> None:
         """See Journal."""
 
-    def end(self, operation: Operation, answer: Answer, error: str | None) -> None:
+    def end(self, operation: Operation, result: RecordedResult, error: str | None) -> None:
         """See Journal."""
         self.history.add(operation)
 

@@ -13,11 +13,11 @@ from kvstore.errors import KVStoreError
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import judge
-from kvstore.proof.judge.judgement import Ruling
-from kvstore.proof.judge.operation import Ending, Kind
-from kvstore.proof.workloads.lists import Lists
-from kvstore.proof.workloads.session import Session
-from kvstore.proof.workloads.transfers import Transfers
+from kvstore.proof.judge.judgement import Verdict
+from kvstore.proof.judge.operation import OpKind, OpOutcome
+from kvstore.proof.workloads.lists import ListWorkload
+from kvstore.proof.workloads.session import WorkloadSession
+from kvstore.proof.workloads.transfers import TransferWorkload
 from kvstore.proof.workloads.workload import Workload
 from tests.support.virtual_time import run
 from tests.workloads.memory import ListJournal, MemoryClient, Mistake
@@ -32,13 +32,13 @@ async def _load(workload: Workload, seed: int, mistake: Mistake) -> History:
     client: Any = MemoryClient({}, random, mistake)
 
     async def work(number: int) -> None:
-        session = Session(number, client, journal, lambda: client)
+        session = WorkloadSession(number, client, journal, lambda: client)
         for _ in range(_STEPS):
             with suppress(KVStoreError):
                 await workload.step(session, random)
 
     await asyncio.gather(*(work(number) for number in range(_CLIENTS)))
-    last = Session(_CLIENTS, client, journal, lambda: client)
+    last = WorkloadSession(_CLIENTS, client, journal, lambda: client)
     for key in workload.all_objects():
         with suppress(KVStoreError):
             await workload.read_back(last, key)
@@ -46,18 +46,18 @@ async def _load(workload: Workload, seed: int, mistake: Mistake) -> History:
 
 
 @pytest.mark.parametrize("seed", range(5))
-@pytest.mark.parametrize("kind", [Lists, Transfers])
+@pytest.mark.parametrize("kind", [ListWorkload, TransferWorkload])
 def test_a_store_that_keeps_its_promise_is_fine(kind: type[Workload], seed: int) -> None:
     history = run(_load(kind(b""), seed, Mistake.NOTHING))
     judgement = judge(history, bank_total=0)
-    assert judgement.verdict is Ruling.FINE, judgement.findings[0].text()
-    assert {each.outcome for each in history.operations} == set(Ending)
+    assert judgement.verdict is Verdict.FINE, judgement.findings[0].text()
+    assert {each.outcome for each in history.operations} == set(OpOutcome)
 
 
 @pytest.mark.parametrize("mistake", [each for each in Mistake if each is not Mistake.NOTHING])
 def test_lists_show_every_mistake(mistake: Mistake) -> None:
-    judgement = judge(run(_load(Lists(b""), 1, mistake)))
-    assert judgement.verdict is Ruling.VIOLATION
+    judgement = judge(run(_load(ListWorkload(b""), 1, mistake)))
+    assert judgement.verdict is Verdict.VIOLATION
 
 
 @pytest.mark.parametrize(
@@ -66,18 +66,21 @@ def test_lists_show_every_mistake(mistake: Mistake) -> None:
 )
 def test_transfers_show_money_that_is_made_or_lost(mistake: Mistake) -> None:
     try:
-        history = run(_load(Transfers(b""), 1, mistake))
+        history = run(_load(TransferWorkload(b""), 1, mistake))
     except Violation:
         return  # A transaction saw it by itself.
-    assert judge(history, bank_total=0).verdict is Ruling.VIOLATION
+    assert judge(history, bank_total=0).verdict is Verdict.VIOLATION
 
 
 def test_each_try_that_was_overtaken_stands_in_the_history_as_failed() -> None:
-    history = run(_load(Lists(b""), 1, Mistake.NOTHING))
-    transactions = [each for each in history.operations if each.op is Kind.TXN]
-    failed = [each for each in transactions if each.outcome is Ending.FAIL]
+    history = run(_load(ListWorkload(b""), 1, Mistake.NOTHING))
+    transactions = [each for each in history.operations if each.op is OpKind.TXN]
+    failed = [each for each in transactions if each.outcome is OpOutcome.FAIL]
     assert len(failed) > 20
     written = [
-        step.value for each in transactions for step in each.steps or () if step.op is not Kind.GET
+        step.value
+        for each in transactions
+        for step in each.steps or ()
+        if step.op is not OpKind.GET
     ]
     assert len(written) == len(set(written))

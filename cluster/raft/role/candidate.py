@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvstore.cluster.ids import MemberId, Term
 from kvstore.cluster.raft.messages import VoteRequest
-from kvstore.cluster.raft.quorum import Tally, tally
+from kvstore.cluster.raft.quorum import VoteResult, tally
 from kvstore.cluster.raft.ready import Role
 from kvstore.cluster.raft.state import ReplicaState
 
@@ -18,7 +18,7 @@ class Candidate:
         self._state = state
         self._votes: dict[MemberId, bool] = {state.replica: True}
 
-    def ask(self, *, handover: bool = False) -> Tally:
+    def request_votes(self, *, handover: bool = False) -> VoteResult:
         """Requests votes or pre-votes, depending on the role. A sole voter wins immediately.
 
         The candidate's own configuration decides which votes count (4.1). Its own vote does not
@@ -28,7 +28,7 @@ class Candidate:
         log = state.log
         pre_vote = state.role is Role.PRE_CANDIDATE
         term = Term(state.term + 1) if pre_vote else state.term
-        for peer in sorted(state.configuration.electors - {state.replica}):
+        for peer in sorted(state.configuration.all_voters - {state.replica}):
             state.send(
                 VoteRequest(
                     state.replica, peer, term, log.last_index, log.last_term, pre_vote, handover
@@ -36,10 +36,10 @@ class Candidate:
             )
         return self._tally()
 
-    def count(self, voter: MemberId, granted: bool) -> Tally:
+    def record_vote(self, voter: MemberId, granted: bool) -> VoteResult:
         """Counts one response and returns the tally. Only a voter's first response counts."""
         self._votes.setdefault(voter, granted)
         return self._tally()
 
-    def _tally(self) -> Tally:
+    def _tally(self) -> VoteResult:
         return tally(self._state.configuration, self._votes)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvstore.cluster.errors import InvariantViolation, MemoryLost
+from kvstore.cluster.errors import AcknowledgedEntriesLost, InvariantViolation
 from kvstore.cluster.ids import Index, MemberId
 from kvstore.cluster.raft.messages import (
     AppendRequest,
@@ -37,7 +37,7 @@ class Follower:
         """Appends the entries if the preceding entry matches; otherwise rejects with a hint."""
         state = self._state
         log = state.log
-        if not self._precedes(request):
+        if not self._matches_previous(request):
             self._reject(request)
             return
         entries = request.entries
@@ -46,13 +46,13 @@ class Follower:
             entries = entries[behind:]
         log.merge(entries)
         if log.configurations.current is not state.configuration:
-            state.follow_log()
+            state.update_configuration()
         index = request.prev_index + len(request.entries)
         self._matched = max(self._matched, index)
         log.commit_to(Index(min(request.commit, index)))
         self._accept(request.sender, Index(index))
 
-    def _precedes(self, request: AppendRequest) -> bool:
+    def _matches_previous(self, request: AppendRequest) -> bool:
         """Returns whether the log matches the request's `prev_index` and `prev_term`."""
         log = self._state.log
         index = request.prev_index
@@ -85,7 +85,7 @@ class Follower:
     def _reject(self, request: AppendRequest) -> None:
         state = self._state
         log = state.log
-        hint = log.last_that_could_match(request.prev_index, request.prev_term, log.commit)
+        hint = log.find_conflict_by_term(request.prev_index, request.prev_term, log.commit)
         state.send(
             AppendResponse(
                 state.replica,
@@ -124,7 +124,7 @@ class Follower:
             log.commit_to(index)
         else:
             log.restore(snapshot)
-            state.follow_log()
+            state.update_configuration()
         self._matched = max(self._matched, index)
         self._accept(request.sender, index)
 
@@ -134,7 +134,7 @@ class Follower:
         state = self._state
         log = state.log
         self.on_commit(request.sender, request.commit)
-        if request.fall_quiet and log.commit == log.last_index == request.commit:
+        if request.quiesce and log.commit == log.last_index == request.commit:
             state.quiet = True
             return
         protection_us = 0 if state.protection is None else state.protection.duration_us
@@ -153,7 +153,7 @@ class Follower:
         """
         log = self._state.log
         if commit > log.last_index:
-            raise MemoryLost(
+            raise AcknowledgedEntriesLost(
                 f"replica {leader} knows {commit} to be persisted here, but the log ends at "
                 f"{log.last_index}: acknowledged entries were lost"
             )

@@ -14,11 +14,15 @@ from kvstore.cluster.raft.messages import (
     EntryKind,
     HeartbeatResponse,
 )
-from kvstore.cluster.raft.quorum import agreed, is_majority
-from kvstore.cluster.raft.role.membership import LearnerNotReady, Membership, VotersNotHeard
+from kvstore.cluster.raft.quorum import is_majority, quorum_value
+from kvstore.cluster.raft.role.membership import (
+    LearnerNotReady,
+    MembershipChanger,
+    VotersUnreachable,
+)
 from kvstore.cluster.raft.role.read_service import ReadService
 from kvstore.cluster.raft.role.replication import Replication
-from kvstore.cluster.raft.role.transfer import Transfer
+from kvstore.cluster.raft.role.transfer import LeaderTransfer
 from kvstore.cluster.raft.state import ReplicaState
 
 
@@ -36,7 +40,7 @@ class Leader:
         "_now",
         "_state",
         "_term_start",
-        "has_left",
+        "is_removed",
         "progress",
         "reads",
         "replication",
@@ -60,16 +64,16 @@ class Leader:
         self._heartbeat_due = False
         self._append_due = True
         self.replication = Replication(state)
-        self.replication.follow_configuration(self._now - config.election_ticks_min)
+        self.replication.update_peers(self._now - config.election_ticks_min)
         self.progress = self.replication.progress
-        self.transfer = Transfer(state, self.progress)
-        self.has_left = False
+        self.transfer = LeaderTransfer(state, self.progress)
+        self.is_removed = False
         """Whether this leader's removal from the voters is committed, so that it must step down."""
         self.uncommitted_bytes = 0
         """The payload size of this term's proposals that no `Ready` has returned as committed."""
         # Older entries are committed only together with one of this term (3.6.2, figure 3.7).
         self._term_start = log.last_index + 1
-        self._membership = Membership(state, self._term_start)
+        self._membership = MembershipChanger(state, self._term_start)
         self.reads = ReadService(state, self.progress, self.transfer, self._term_start)
         log.append(Entry(Index(self._term_start), state.term, EntryKind.NORMAL, b""))
 
@@ -84,7 +88,7 @@ class Leader:
         """Appends `data` to the log and returns its index. The entry is sent with the
         next `Ready`."""
         if self.transfer.to is not None:
-            self.transfer.require_none()
+            self.transfer.check_not_running()
         state = self._state
         uncommitted = self.uncommitted_bytes + len(data)
         if uncommitted > state.config.uncommitted_bytes_max:
@@ -100,11 +104,13 @@ class Leader:
 
     def propose_membership(self, change: MembershipChange) -> Index:
         """Starts a configuration change (4.3), if the rules in membership.py allow it."""
-        self.transfer.require_none()
-        self._membership.require_none()
+        self.transfer.check_not_running()
+        self._membership.check_can_start()
         try:
-            configuration = self._membership.next(change, self.progress, self.is_active)
-        except (LearnerNotReady, VotersNotHeard):
+            configuration = self._membership.next_configuration(
+                change, self.progress, self.is_active
+            )
+        except (LearnerNotReady, VotersUnreachable):
             # Stay awake for the retry. If the group became quiescent again, every retry would fail.
             self._awake_until = self._now + self._state.config.election_ticks_min
             raise
@@ -114,9 +120,9 @@ class Leader:
         """Appends `configuration`, and immediately starts replicating to exactly its members."""
         state = self._state
         entry = state.log.append_configuration(state.term, configuration)
-        state.follow_log()
+        state.update_configuration()
         self._membership.on_appended()
-        self.replication.follow_configuration(self._now - state.config.election_ticks_min)
+        self.replication.update_peers(self._now - state.config.election_ticks_min)
         self.reads.on_configuration()
         self.uncommitted_bytes += len(entry.data)
         self._append_due = True
@@ -126,10 +132,10 @@ class Leader:
         """Commits the entries that a majority has persisted, if they include an entry
         of this term."""
         log = self._state.log
-        index = agreed(self._state.configuration, self._persisted_by)
+        index = quorum_value(self._state.configuration, self._match_index)
         if index > log.commit and index >= self._term_start:
             log.commit_to(Index(index))
-            if self._membership.is_open:
+            if self._membership.may_be_changing:
                 self._continue_change()
 
     def _continue_change(self) -> None:
@@ -137,9 +143,9 @@ class Leader:
         configuration = self._membership.on_commit(may_append=self.transfer.to is None)
         if configuration is not None:
             self._append_configuration(configuration)
-        self.has_left = self._membership.has_left
+        self.is_removed = self._membership.is_removed
 
-    def _persisted_by(self, replica: MemberId) -> int:
+    def _match_index(self, replica: MemberId) -> int:
         progress = self.progress.get(replica)
         return self._state.log.persisted if progress is None else progress.match
 
@@ -169,12 +175,12 @@ class Leader:
             return False
         self._heartbeat_elapsed = 0
         self.replication.expire_snapshots(self._now)
-        is_steady = self.replication.speaks_steadily()
+        is_steady = self.replication.check_steady_traffic()
         # Do not become quiescent under steady traffic: the next request would wake the group.
-        state.quiet = not is_steady and self._may_fall_quiet()
+        state.quiet = not is_steady and self._can_quiesce()
         if state.quiet:
             self.reads.drop_lease()
-        if not is_steady or self.reads.wants_heartbeats:
+        if not is_steady or self.reads.needs_heartbeats:
             self._heartbeat_due = bool(state.peers)
         return True
 
@@ -183,9 +189,9 @@ class Leader:
         progress = self.progress.get(replica)
         if progress is None:
             return replica == self._state.replica
-        return self._now - progress.heard_at < self._state.config.election_ticks_min
+        return self._now - progress.last_contact_at < self._state.config.election_ticks_min
 
-    def _may_fall_quiet(self) -> bool:
+    def _can_quiesce(self) -> bool:
         """Returns whether the group may stop ticking: every peer is active and caught up, and no
         work is pending."""
         log = self._state.log
@@ -216,7 +222,7 @@ class Leader:
         if progress is None:
             return
         log = self._state.log
-        progress.heard_at = self._now
+        progress.last_contact_at = self._now
         if response.accepted:
             if response.index > log.last_index:
                 raise InvariantViolation(
@@ -224,16 +230,16 @@ class Leader:
                     f"{response.term}, but its leader's log ends at {log.last_index}"
                 )
             # Acknowledging a committed entry, as the last replica of three does, commits nothing.
-            if progress.accepted(response.index) and progress.match > log.commit:
+            if progress.on_accepted(response.index) and progress.match > log.commit:
                 self.advance_commit()
             if response.sender == self.transfer.to:
                 self.transfer.advance()
         else:
-            could_match = log.last_that_could_match(
+            could_match = log.find_conflict_by_term(
                 response.hint_index, response.hint_term, progress.match
             )
-            progress.rejected(response.index, could_match)
-        if progress.wants(log.last_index):
+            progress.on_rejected(response.index, could_match)
+        if progress.needs_append(log.last_index):
             self._append_due = True
 
     def on_heartbeat_response(self, response: HeartbeatResponse) -> None:
@@ -241,19 +247,19 @@ class Leader:
         progress = self.progress.get(response.sender)
         if progress is None:
             return
-        progress.heard_at = self._now
+        progress.last_contact_at = self._now
         last_index = self._state.log.last_index
-        progress.heartbeat_answered(last_index)
-        if progress.wants(last_index):
+        progress.on_heartbeat_response(last_index)
+        if progress.needs_append(last_index):
             self._append_due = True
         if response.read_round:
-            self.reads.on_answer(progress, response.read_round, response.protection_us)
+            self.reads.on_response(progress, response.read_round, response.protection_us)
 
     def on_snapshot_failed(self, peer: MemberId, index: Index) -> None:
         """Records that the snapshot at `index` that was sent to `peer` will not arrive."""
         progress = self.progress.get(peer)
         if progress is not None and index and progress.snapshot_index == index:
-            progress.snapshot_failed()
+            progress.on_snapshot_failed()
 
     # Reads
 
@@ -262,23 +268,23 @@ class Leader:
         `read_round`."""
         progress = self.progress.get(peer)
         if progress is not None:
-            progress.heard_at = self._now
-            self.reads.on_answer(progress, read_round)
+            progress.last_contact_at = self._now
+            self.reads.on_response(progress, read_round)
 
     # Transfer and removal
 
-    def hand_over(self, to: MemberId) -> None:
+    def transfer_leadership(self, to: MemberId) -> None:
         """Transfers leadership to `to` once it has the whole log. Rejects proposals meanwhile."""
         self.reads.drop_lease()
         self.transfer.begin(to)
 
     def resign(self) -> None:
         """Asks another voter to campaign, as the last act before stepping down (4.2.2)."""
-        self.transfer.appoint_heir(self.is_active)
+        self.transfer.appoint_successor(self.is_active)
 
     # Bundle assembly
 
-    def collect(self, now_us: int | None) -> None:
+    def send_pending(self, now_us: int | None) -> None:
         """Sends what is due: one ReadIndex round for all waiting reads, heartbeats and entries."""
         if self.reads.begin_round():
             self._heartbeat_due = True

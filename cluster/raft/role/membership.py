@@ -41,39 +41,39 @@ class LearnerNotReady(ProposalRefused):
     """A proposed voter is not yet a learner, has not caught up, or was not heard from recently."""
 
 
-class VotersNotHeard(ProposalRefused):
+class VotersUnreachable(ProposalRefused):
     """Too few of the proposed voters were heard from recently, so they might never reach a
     quorum."""
 
 
-class Membership:
+class MembershipChanger:
     """Validates and completes membership changes for one leader in one term."""
 
-    __slots__ = ("_state", "_term_start", "has_left", "is_open")
+    __slots__ = ("_state", "_term_start", "is_removed", "may_be_changing")
 
     def __init__(self, state: ReplicaState, term_start: int) -> None:
         self._state = state
         self._term_start = term_start
-        self.is_open = True
+        self.may_be_changing = True
         """Whether a change may be in progress, so that `on_commit` must be called. Initially True,
         since a previous leader may have started one."""
-        self.has_left = False
+        self.is_removed = False
         """Whether the leader's own removal is committed, so that it must step down."""
 
-    def require_none(self) -> None:
+    def check_can_start(self) -> None:
         """Raises ChangeTooEarly or ChangeInProgress if no membership change may begin now."""
         log = self._state.log
         if log.commit < self._term_start:
             raise ChangeTooEarly(
                 f"entry {self._term_start}, the first of term {self._state.term}, is not committed"
             )
-        held = log.configurations
-        if held.current.is_joint:
-            raise ChangeInProgress(f"the change at {held.current_index} is not completed")
-        if held.current_index > log.commit:
-            raise ChangeInProgress(f"the change at {held.current_index} is not committed")
+        history = log.configurations
+        if history.current.is_joint:
+            raise ChangeInProgress(f"the change at {history.current_index} is not completed")
+        if history.current_index > log.commit:
+            raise ChangeInProgress(f"the change at {history.current_index} is not committed")
 
-    def next(
+    def next_configuration(
         self,
         change: MembershipChange,
         progress: Mapping[MemberId, Progress],
@@ -82,7 +82,7 @@ class Membership:
         """Returns the configuration to append for `change`. No other change may be in progress.
 
         `is_active` says whether a member was heard from recently. Raises NothingToChange,
-        LearnerNotReady or VotersNotHeard.
+        LearnerNotReady or VotersUnreachable.
         """
         current = self._state.configuration
         if (change.voters, change.learners) == (current.voters, current.learners):
@@ -94,8 +94,8 @@ class Membership:
         if change.voters != current.voters and not is_majority(
             Configuration(change.voters), is_active
         ):
-            raise VotersNotHeard(f"no majority of {sorted(change.voters)} has responded lately")
-        return current.changed_by(change)
+            raise VotersUnreachable(f"no majority of {sorted(change.voters)} has responded lately")
+        return current.with_change(change)
 
     def _require_caught_up(self, replica: MemberId, progress: Progress | None) -> None:
         """Raises LearnerNotReady if promoting `replica` would delay commits (4.2.1)."""
@@ -111,7 +111,7 @@ class Membership:
 
     def on_appended(self) -> None:
         """Records that this leader appended a configuration."""
-        self.is_open = True
+        self.may_be_changing = True
 
     def on_commit(self, *, may_append: bool) -> Configuration | None:
         """Continues a membership change after a commit, or after an abandoned leadership transfer.
@@ -119,15 +119,15 @@ class Membership:
         Once the joint configuration is committed, returns the final configuration to append, if
         `may_append`. Otherwise returns None.
         """
-        if not self.is_open:  # called because a transfer was abandoned
+        if not self.may_be_changing:  # called because a transfer was abandoned
             return None
         state = self._state
         log = state.log
-        held = log.configurations
-        if not self._term_start <= log.commit >= held.current_index:
+        history = log.configurations
+        if not self._term_start <= log.commit >= history.current_index:
             return None
-        if held.current.is_joint:
-            return held.current.left() if may_append else None
-        self.is_open = False
-        self.has_left = not held.current.elects(state.replica)
+        if history.current.is_joint:
+            return history.current.leave_joint() if may_append else None
+        self.may_be_changing = False
+        self.is_removed = not history.current.is_voter(state.replica)
         return None

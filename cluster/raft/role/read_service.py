@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from kvstore.cluster.ids import MemberId
 from kvstore.cluster.raft.lease import Lease
 from kvstore.cluster.raft.progress import Progress
-from kvstore.cluster.raft.quorum import agreed
-from kvstore.cluster.raft.reads import Reads
+from kvstore.cluster.raft.quorum import quorum_value
+from kvstore.cluster.raft.reads import ReadIndexQueue
 from kvstore.cluster.raft.ready import ReadState
-from kvstore.cluster.raft.role.transfer import Transfer
+from kvstore.cluster.raft.role.transfer import LeaderTransfer
 from kvstore.cluster.raft.state import ReplicaState
 
 
@@ -23,8 +23,8 @@ class ReadService:
 
     __slots__ = (
         "_lease",
-        "_lease_needs_us",
         "_progress",
+        "_protection_us_min",
         "_reads",
         "_state",
         "_term_start",
@@ -36,7 +36,7 @@ class ReadService:
         self,
         state: ReplicaState,
         progress: Mapping[MemberId, Progress],
-        transfer: Transfer,
+        transfer: LeaderTransfer,
         term_start: int,
     ) -> None:
         config = state.config
@@ -44,13 +44,13 @@ class ReadService:
         self._progress = progress
         self._transfer = transfer
         self._term_start = term_start
-        self._reads = Reads(config.reads_waiting_max)
+        self._reads = ReadIndexQueue(config.reads_waiting_max)
         self._lease: Lease | None = None
-        self._lease_needs_us = 0
+        self._protection_us_min = 0
         """How long a voter must promise to elect no other leader for its response to extend the
         lease."""
         if config.lease is not None:
-            self._lease_needs_us = config.lease.protection_us(config.election_ticks_min)
+            self._protection_us_min = config.lease.protection_us(config.election_ticks_min)
             self._lease = Lease(config.lease.lease_us(config.election_ticks_min))
         self._was_leased = False
 
@@ -77,9 +77,9 @@ class ReadService:
         """Adds a read, which is confirmed by the lease or waits for the next ReadIndex round."""
         commit = self._state.log.commit
         lease = self._usable_lease()
-        has_lease = lease is not None and now_us is not None and lease.holds(now_us)
+        has_lease = lease is not None and now_us is not None and lease.is_valid(now_us)
         if has_lease and commit >= self._term_start:
-            self._reads.serve(context, commit)
+            self._reads.add_confirmed(context, commit)
             self._was_leased = True
         else:
             self._reads.add(context)
@@ -91,12 +91,12 @@ class ReadService:
         if not self._reads.waiting or commit < self._term_start:
             return False
         self._reads.begin_round(commit)
-        if self._state.timer.alone:
+        if self._state.timer.is_sole_voter:
             self._confirm()
             return False
         return True
 
-    def begin_unsent_round(self) -> int:
+    def begin_host_round(self) -> int:
         """Starts a ReadIndex round for which the host asks the peers, so that no heartbeats are
         sent.
 
@@ -108,7 +108,7 @@ class ReadService:
         return self._reads.round
 
     @property
-    def wants_heartbeats(self) -> bool:
+    def needs_heartbeats(self) -> bool:
         """Whether heartbeats are needed to confirm waiting reads or to renew the lease."""
         return bool(self._reads.open_round) or self._usable_lease() is not None
 
@@ -125,7 +125,7 @@ class ReadService:
         lease.begin_round(number, now_us)
         return number
 
-    def on_answer(self, progress: Progress, read_round: int, protection_us: int = 0) -> None:
+    def on_response(self, progress: Progress, read_round: int, protection_us: int = 0) -> None:
         """Records that the peer with `progress` responded to leadership check `read_round`, and
         confirms the reads that now have a quorum.
 
@@ -133,7 +133,7 @@ class ReadService:
         """
         if read_round > progress.read_round:
             progress.read_round = read_round
-            if protection_us >= self._lease_needs_us:
+            if protection_us >= self._protection_us_min:
                 progress.protected_round = read_round
             if self._reads.open_round or self._lease is not None:
                 self._confirm()
@@ -160,20 +160,20 @@ class ReadService:
         """Returns the lease, or None if leases are off, the group is quiet, a transfer is in
         progress, or TimeoutNow was sent in this term."""
         transfer = self._transfer
-        if transfer.to is not None or transfer.was_told or self._state.quiet:
+        if transfer.to is not None or transfer.has_sent_timeout_now or self._state.quiet:
             return None
         return self._lease
 
     def _confirm(self) -> None:
-        confirmed = agreed(self._state.configuration, self._confirmed_by)
+        confirmed = quorum_value(self._state.configuration, self._confirmed_round_of)
         self._reads.confirm(confirmed)
         if self._lease is not None:
-            self._lease.confirm(agreed(self._state.configuration, self._protected_by))
+            self._lease.confirm(quorum_value(self._state.configuration, self._protected_round_of))
 
-    def _confirmed_by(self, replica: MemberId) -> int:
+    def _confirmed_round_of(self, replica: MemberId) -> int:
         progress = self._progress.get(replica)
         return self._reads.round if progress is None else progress.read_round
 
-    def _protected_by(self, replica: MemberId) -> int:
+    def _protected_round_of(self, replica: MemberId) -> int:
         progress = self._progress.get(replica)
         return self._reads.round if progress is None else progress.protected_round

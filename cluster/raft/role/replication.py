@@ -28,7 +28,7 @@ class Replication:
         self.progress: dict[MemberId, Progress] = {}
         """The progress of every peer, by ascending id. The dict is mutated but never replaced."""
 
-    def follow_configuration(self, heard_at: int) -> None:
+    def update_peers(self, last_contact_at: int) -> None:
         """Updates `progress` to the current configuration: adds new members, as if last heard
         from at tick `last_contact_at`, and drops removed ones."""
         state = self._state
@@ -38,12 +38,12 @@ class Replication:
         for peer in state.peers:
             self.progress[peer] = before.get(peer) or Progress(
                 next_index=state.log.last_index + 1,
-                heard_at=heard_at,
+                last_contact_at=last_contact_at,
                 messages_max=config.inflight_messages_max,
                 bytes_max=config.inflight_bytes_max,
             )
 
-    def speaks_steadily(self) -> bool:
+    def check_steady_traffic(self) -> bool:
         """Returns whether replication traffic makes heartbeats redundant, unless reads need them.
 
         That is so if, since the last call, each peer was sent a request in every tick and responded
@@ -56,21 +56,23 @@ class Replication:
         ticks = max(_STEADY_TICKS_MIN, self._state.config.heartbeat_ticks)
         is_steady = bool(self.progress)
         for progress in self.progress.values():
-            is_steady = is_steady and progress.has_taken_request and progress.spoken_ticks >= ticks
-            progress.has_taken_request = False
-            progress.spoken_ticks = 0
+            is_steady = (
+                is_steady and progress.has_append_response and progress.sending_ticks >= ticks
+            )
+            progress.has_append_response = False
+            progress.sending_ticks = 0
         return is_steady
 
     def send_heartbeats(self, read_round: int) -> None:
         """Sends each peer a heartbeat, whose response confirms `read_round`."""
         state = self._state
         for peer in self.progress:
-            known = self.commit_known_to(peer)
+            commit = self.commit_index_for(peer)
             state.send(
-                HeartbeatRequest(state.replica, peer, state.term, known, read_round, state.quiet)
+                HeartbeatRequest(state.replica, peer, state.term, commit, read_round, state.quiet)
             )
 
-    def commit_known_to(self, peer: MemberId) -> Index:
+    def commit_index_for(self, peer: MemberId) -> Index:
         """Returns the commit index that is safe to send to `peer` without entries. Beyond `match`,
         the peer's log may still hold entries of other leaders."""
         return Index(min(self._state.log.commit, self.progress[peer].match))
@@ -91,21 +93,21 @@ class Replication:
         recently and has no snapshot in flight."""
         state = self._state
         log = state.log
-        if progress.state is ProgressState.SNAPSHOT or not progress.wants(log.last_index):
+        if progress.state is ProgressState.SNAPSHOT or not progress.needs_append(log.last_index):
             return
-        if now - progress.heard_at >= state.config.election_ticks_min:
+        if now - progress.last_contact_at >= state.config.election_ticks_min:
             return
         index = log.applied
         snapshot = SnapshotMeta(index, log.term(index), log.configurations.at(index))
         state.send(SnapshotRequest(state.replica, peer, state.term, snapshot))
-        progress.snapshot_sent(index, now)
+        progress.on_snapshot_sent(index, now)
 
     def expire_snapshots(self, now: int) -> None:
         """Abandons the snapshots that were not acknowledged in time."""
         ticks_max = self._state.config.snapshot_ticks_max
         for progress in self.progress.values():
             if progress.snapshot_index and now - progress.snapshot_at >= ticks_max:
-                progress.snapshot_failed()
+                progress.on_snapshot_failed()
 
     def _send_entries(
         self,
@@ -116,18 +118,18 @@ class Replication:
     ) -> None:
         while True:
             entries, size = self._next_batch(progress, batches)
-            if not entries and not progress.owes_request:
+            if not entries and not progress.is_request_due:
                 return
             self._send_append(peer, progress.next - 1, entries)
-            progress.sent(len(entries), size, now)
+            progress.on_sent(len(entries), size, now)
 
     def _next_batch(self, progress: Progress, batches: dict[tuple[int, int], _Batch]) -> _Batch:
         """Returns the next entries to send, or none if all were sent or the window is full."""
         log = self._state.log
-        room = progress.room()
-        if progress.next > log.last_index or room <= 0:
+        sendable = progress.sendable_bytes()
+        if progress.next > log.last_index or sendable <= 0:
             return (), 0
-        key = (progress.next, min(room, self._state.config.append_bytes_max))
+        key = (progress.next, min(sendable, self._state.config.append_bytes_max))
         batch = batches.get(key)
         if batch is None:
             entries = log.entries(*key)

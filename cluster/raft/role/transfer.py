@@ -19,22 +19,29 @@ from kvstore.cluster.raft.progress import Progress
 from kvstore.cluster.raft.state import ReplicaState
 
 
-class Transfer:
+class LeaderTransfer:
     """Runs the leadership transfers of one leader in one term, one at a time."""
 
-    __slots__ = ("_elapsed", "_is_told", "_progress", "_state", "to", "was_told")
+    __slots__ = (
+        "_elapsed",
+        "_is_target_notified",
+        "_progress",
+        "_state",
+        "has_sent_timeout_now",
+        "to",
+    )
 
     def __init__(self, state: ReplicaState, progress: Mapping[MemberId, Progress]) -> None:
         self._state = state
         self._progress = progress
         self._elapsed = 0
-        self._is_told = False
+        self._is_target_notified = False
         self.to: MemberId | None = None
         """The target of the transfer in progress, if any."""
-        self.was_told = False
+        self.has_sent_timeout_now = False
         """Whether TimeoutNow was sent in this term. The message may be delayed indefinitely."""
 
-    def require_none(self) -> None:
+    def check_not_running(self) -> None:
         """Raises TransferInProgress if a transfer is in progress."""
         if self.to is not None:
             raise TransferInProgress(f"leadership is being handed to replica {self.to}")
@@ -48,20 +55,20 @@ class Transfer:
             return
         if to not in self._state.configuration.voters:
             raise ValueError(f"replica {to} is not a voter of this group")
-        self.require_none()
+        self.check_not_running()
         self.to = to
         self._elapsed = 0
-        self._is_told = False
+        self._is_target_notified = False
         self.advance()
 
     def advance(self) -> None:
         """Sends TimeoutNow, at most once per transfer, if the target has caught up."""
         to = self.to
-        if to is None or self._is_told:
+        if to is None or self._is_target_notified:
             return
         if self._progress[to].match == self._state.log.last_index:
-            self._is_told = True
-            self._tell(to)
+            self._is_target_notified = True
+            self._send_timeout_now(to)
 
     def tick(self) -> bool:
         """Advances by one tick. Returns whether the transfer was just abandoned, which happens
@@ -74,16 +81,16 @@ class Transfer:
         self.to = None
         return True
 
-    def appoint_heir(self, is_active: Callable[[MemberId], bool]) -> None:
+    def appoint_successor(self, is_active: Callable[[MemberId], bool]) -> None:
         """Asks the most up-to-date active voter to campaign immediately, so that the group need not
         wait for an election timeout after this leader steps down (4.2.2)."""
         me = self._state.replica
         peers = sorted(self._state.configuration.voters - {me})
         voters = [peer for peer in peers if is_active(peer)]
         if voters:
-            self._tell(max(voters, key=lambda voter: self._progress[voter].match))
+            self._send_timeout_now(max(voters, key=lambda voter: self._progress[voter].match))
 
-    def _tell(self, to: MemberId) -> None:
+    def _send_timeout_now(self, to: MemberId) -> None:
         state = self._state
-        self.was_told = True
+        self.has_sent_timeout_now = True
         state.send(TimeoutNow(state.replica, to, state.term))

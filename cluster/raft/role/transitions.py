@@ -21,7 +21,7 @@ from kvstore.cluster.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from kvstore.cluster.raft.quorum import Tally
+from kvstore.cluster.raft.quorum import VoteResult
 from kvstore.cluster.raft.ready import Role
 from kvstore.cluster.raft.role import voter
 from kvstore.cluster.raft.role.candidate import Candidate
@@ -50,7 +50,7 @@ class Roles:
         if state.role is not Role.FOLLOWER:
             # An existing follower keeps its timer: having refused a vote, it may be the better
             # candidate.
-            state.timer.redraw()
+            state.timer.randomize()
         self._candidate = None
         self.leader = None
         state.quiet = False
@@ -89,7 +89,7 @@ class Roles:
             return
         elif isinstance(response, AppendResponse):
             leader.on_append_response(response)
-            if leader.has_left:
+            if leader.is_removed:
                 self.step_down()
         else:
             leader.on_heartbeat_response(response)
@@ -102,7 +102,7 @@ class Roles:
         if request.term > state.term:
             if voter.protects_leader(state, request):
                 if request.pre_vote:
-                    voter.answer(state, request, granted=False)
+                    voter.send_vote_response(state, request, granted=False)
                 return
             if not request.pre_vote:
                 self.become_follower(request.term, None)
@@ -113,7 +113,7 @@ class Roles:
                     self.become_follower(state.term, None)
                 state.set_vote(state.term, request.sender)
             state.timer.restart()
-        voter.answer(state, request, granted=granted)
+        voter.send_vote_response(state, request, granted=granted)
 
     def on_vote_response(self, response: VoteResponse) -> None:
         """Counts the vote if it belongs to the current campaign."""
@@ -129,39 +129,39 @@ class Roles:
         else:
             current = response.term == state.term and response.pre_vote == is_pre_vote
         if current and campaign is not None:
-            self._settle(campaign.count(response.sender, response.granted))
+            self._on_vote_result(campaign.record_vote(response.sender, response.granted))
 
     # Campaigns
 
     def campaign(self, *, handover: bool = False) -> None:
         """Starts an election, beginning with a pre-vote unless it is a leadership transfer."""
         state = self._state
-        state.timer.redraw()
+        state.timer.randomize()
         if handover:
-            self._stand(handover=True)
+            self._become_candidate(handover=True)
             return
         state.set_leader(Role.PRE_CANDIDATE, None)
         self._candidate = Candidate(state)
-        self._settle(self._candidate.ask())
+        self._on_vote_result(self._candidate.request_votes())
 
-    def _stand(self, *, handover: bool = False) -> None:
+    def _become_candidate(self, *, handover: bool = False) -> None:
         """Starts a real election: enters the next term, votes for this replica, and requests the
         other votes. `handover` marks a leadership transfer."""
         state = self._state
         state.set_vote(Term(state.term + 1), state.replica)
         state.set_leader(Role.CANDIDATE, None)
         self._candidate = Candidate(state)
-        self._settle(self._candidate.ask(handover=handover))
+        self._on_vote_result(self._candidate.request_votes(handover=handover))
 
-    def _settle(self, tally: Tally) -> None:
+    def _on_vote_result(self, tally: VoteResult) -> None:
         """Acts on the votes counted so far: a lost campaign ends, a won pre-vote starts the real
         election, and a won election makes this replica the leader."""
         state = self._state
-        if tally is Tally.LOST:
+        if tally is VoteResult.LOST:
             self.become_follower(state.term, None)
-        elif tally is Tally.WON:
+        elif tally is VoteResult.WON:
             if state.role is Role.PRE_CANDIDATE:
-                self._stand()
+                self._become_candidate()
             else:
                 self._candidate = None
                 state.set_leader(Role.LEADER, state.replica)

@@ -17,7 +17,7 @@ def protects_leader(state: ReplicaState, request: VoteRequest) -> bool:
     """
     if request.handover:
         return False
-    if state.role is Role.LEADER or state.is_bound_against(request.sender):
+    if state.role is Role.LEADER or state.lease_forbids_vote_for(request.sender):
         return True
     return (
         state.leader is not None
@@ -30,7 +30,7 @@ def would_grant(state: ReplicaState, request: VoteRequest) -> bool:
     """Returns whether this replica may grant the vote or pre-vote that `request` asks for."""
     if request.term < state.term:
         return False
-    if not request.handover and state.is_bound_against(request.sender):
+    if not request.handover and state.lease_forbids_vote_for(request.sender):
         return False
     may_vote = (
         state.vote == request.sender
@@ -40,7 +40,7 @@ def would_grant(state: ReplicaState, request: VoteRequest) -> bool:
     return may_vote and state.log.is_up_to_date(request.last_index, request.last_term)
 
 
-def answer(state: ReplicaState, request: VoteRequest, *, granted: bool) -> None:
+def send_vote_response(state: ReplicaState, request: VoteRequest, *, granted: bool) -> None:
     """Responds to `request`. A rejection carries this replica's term, so the sender can catch
     up."""
     term = request.term if granted else state.term

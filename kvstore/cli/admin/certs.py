@@ -6,11 +6,11 @@ from argparse import Namespace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kvstore.cli.parser import Parser, whole
-from kvstore.cli.printing import say
+from kvstore.cli.parser import Parser, integer
+from kvstore.cli.printing import print_message
 from kvstore.errors import ConfigurationError
 from kvstore.spelling.values import split_list
-from kvstore.system.machine import with_home
+from kvstore.system.machine import expand_home
 
 if TYPE_CHECKING:
     from kvstore.cli.options import Options
@@ -41,21 +41,19 @@ def add_create(parser: Parser) -> None:
     )
     parser.option("--hosts HOST,…", text)
     text = "How long the certificates are valid. The CA's is for ten years. [default: 365]"
-    parser.option("--days N", text, whole(1, _DAYS_MAX))
+    parser.option("--days N", text, integer(1, _DAYS_MAX))
     parser.set_defaults(run=_create)
 
 
-def _create(_options: Options, typed: Namespace) -> None:
-    from kvstore.security.certificates import DAYS_DEFAULT, create  # noqa: PLC0415 - not for --help
+def _create(_options: Options, args: Namespace) -> None:
+    from kvstore.security.certificates import DAYS_DEFAULT, create_certificates  # noqa: PLC0415 - not for --help
 
-    nodes, users, hosts = (
-        split_list(each or "") for each in (typed.nodes, typed.users, typed.hosts)
-    )
+    nodes, users, hosts = (split_list(each or "") for each in (args.nodes, args.users, args.hosts))
     if not nodes and not users:
         raise ConfigurationError("no names were given: pass --nodes n1,n2,n3 or --users NAME")
-    folder = with_home(typed.folder)
-    is_new = create(folder, nodes, users, hosts, typed.days or DAYS_DEFAULT)
+    folder = expand_home(args.folder)
+    is_new = create_certificates(folder, nodes, users, hosts, args.days or DAYS_DEFAULT)
     if is_new:
-        say(f"made a CA; keep {folder / 'ca.key'} away from nodes and clients")
+        print_message(f"made a CA; keep {folder / 'ca.key'} away from nodes and clients")
     names = ", ".join((*nodes, *users))
-    say(f"made certificates and keys of {names} in {folder}")
+    print_message(f"made certificates and keys of {names} in {folder}")

@@ -8,10 +8,10 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-from kvstore.cli.admin.hot import spot_line, spot_record
+from kvstore.cli.admin.hot import describe_hot_spot, hot_spot_record
 from kvstore.cli.admin.nodes import waiting_reasons
-from kvstore.cli.admin.status_summary import print_summary, problems, state_of
-from kvstore.cli.exits import ExitCode, complain
+from kvstore.cli.admin.status_summary import health_state, print_summary, problems
+from kvstore.cli.exits import ExitCode, print_error
 from kvstore.cli.options import (
     DEFAULT_ENDPOINTS,
     Options,
@@ -20,8 +20,14 @@ from kvstore.cli.options import (
     partition_name,
     write_rows,
 )
-from kvstore.cli.parser import Parser, whole
-from kvstore.cli.printing import reporting_change, say, write_json, write_line, write_table
+from kvstore.cli.parser import Parser, integer
+from kvstore.cli.printing import (
+    print_message,
+    reporting_applied_write,
+    write_json,
+    write_line,
+    write_table,
+)
 from kvstore.cli.progress import progress
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE, REJOINING
 from kvstore.dashboard.security import security_of
@@ -67,71 +73,71 @@ def add_status(parser: Parser) -> None:
     parser.set_defaults(run=_status)
 
 
-async def _caught_up(client: AsyncClient) -> ClusterStatus:
+async def _status_when_caught_up(client: AsyncClient) -> ClusterStatus:
     from kvstore.client.admin.catching_up import wait_caught_up  # noqa: PLC0415 - not for --help
 
-    return await wait_caught_up(client.status, lambda reason: say(f"waiting: {reason}"))
+    return await wait_caught_up(client.status, lambda reason: print_message(f"waiting: {reason}"))
 
 
-def _status(options: Options, typed: Namespace) -> int:
-    found = options.run(_caught_up if typed.wait else lambda client: client.status())
+def _status(options: Options, args: Namespace) -> int:
+    status = options.run(_status_when_caught_up if args.wait else lambda client: client.status())
     if options.output is Output.JSON:
-        _print_status_json(found)
+        _print_status_json(status)
     elif options.output is None and sys.stdout.isatty():
-        print_summary(found, _notes(found))
+        print_summary(status, _notes(status))
     else:
-        _print_status(options, found)
-    if typed.check and (wrong := "; ".join(problems(found))):
-        complain(wrong)
+        _print_status(options, status)
+    if args.check and (wrong := "; ".join(problems(status))):
+        print_error(wrong)
         return ExitCode.NO
     return ExitCode.DONE
 
 
-def _print_status_json(found: ClusterStatus) -> None:
+def _print_status_json(status: ClusterStatus) -> None:
     write_json(
         {
-            "cluster_id": found.cluster_id,
-            "epoch": found.epoch,
-            "level": found.level,
-            "healthy": found.is_healthy,
-            "lacks_majority": found.lacks_majority,
-            "security": as_record(security_of(found)),
-            "waiting": waiting_reasons(found.shape),
-            "hot_spots": [spot_record(each) for each in found.hot_spots],
-            "nodes": [_node(node) for node in found.nodes],
-            "meta": _group(found.meta),
+            "cluster_id": status.cluster_id,
+            "epoch": status.epoch,
+            "level": status.level,
+            "healthy": status.is_healthy,
+            "lacks_majority": status.lacks_majority,
+            "security": as_record(security_of(status)),
+            "waiting": waiting_reasons(status.shape),
+            "hot_spots": [hot_spot_record(each) for each in status.hot_spots],
+            "nodes": [_node_record(node) for node in status.nodes],
+            "meta": _group_record(status.meta),
             "partitions": [
-                {"partition": number, **_group(group)}
-                for number, group in enumerate(found.partitions)
+                {"partition": number, **_group_record(group)}
+                for number, group in enumerate(status.partitions)
             ],
         }
     )
 
 
-def _print_status(options: Options, found: ClusterStatus) -> None:
+def _print_status(options: Options, status: ClusterStatus) -> None:
     health = "healthy"
-    if not all(node.is_reachable for node in found.nodes):
+    if not all(node.is_reachable for node in status.nodes):
         health = "not all nodes respond"
-    elif not found.is_healthy:
+    elif not status.is_healthy:
         health = "not all Raft groups have a leader"
     write_line(
-        f"cluster {found.cluster_id}, map epoch {found.epoch}, level {found.level}: {health}"
+        f"cluster {status.cluster_id}, map epoch {status.epoch}, level {status.level}: {health}"
     )
-    nodes = [[cell(node) for cell in _NODE_CELLS.values()] for node in found.nodes]
+    nodes = [[cell(node) for cell in _NODE_CELLS.values()] for node in status.nodes]
     write_rows(options.output, "node", tuple(_NODE_CELLS), nodes, names=3)
-    for line in _notes(found):
+    for line in _notes(status):
         write_line(line)
-    groups = map(_group_cells, (found.meta, *found.partitions))
+    groups = map(_group_cells, (status.meta, *status.partitions))
     write_rows(options.output, "partition", _GROUP_COLUMNS, groups)
 
 
-def _notes(found: ClusterStatus) -> Iterator[str]:
-    security = security_of(found)
+def _notes(status: ClusterStatus) -> Iterator[str]:
+    security = security_of(status)
     if security.tls != "off":
         yield f"security: {security.summary}"
     for sentence in security.warnings:
         yield f"note: {sentence}"
-    for node in found.nodes:
+    for node in status.nodes:
         if node.is_rejoining:
             yield f"note: node {node.node_id}: {REJOINING}"
         elif node.problem:
@@ -144,14 +150,14 @@ def _notes(found: ClusterStatus) -> Iterator[str]:
         if node.open_transactions:
             count = node.open_transactions
             yield f"note: node {node.node_id}: {count} transactions hold keys (kvstore explain KEY)"
-    if found.older_nodes:
-        older = ", ".join(found.older_nodes)
+    if status.older_nodes:
+        older = ", ".join(status.older_nodes)
         yield f"note: the upgrade is not complete; these nodes run an older release: {older}"
-    majority = [f"a majority is missing: {NO_MAJORITY_ADVICE}"] if found.lacks_majority else []
-    for reason in (*majority, *waiting_reasons(found.shape)):
+    majority = [f"a majority is missing: {NO_MAJORITY_ADVICE}"] if status.lacks_majority else []
+    for reason in (*majority, *waiting_reasons(status.shape)):
         yield f"note: waiting: {reason}"
-    for spot in found.hot_spots:
-        yield f"note: {spot_line(spot, len(found.partitions))}"
+    for spot in status.hot_spots:
+        yield f"note: {describe_hot_spot(spot, len(status.partitions))}"
 
 
 def add_health(parser: Parser) -> None:
@@ -174,17 +180,17 @@ def add_health(parser: Parser) -> None:
     parser.set_defaults(run=_health)
 
 
-def _health(options: Options, typed: Namespace) -> int:
+def _health(options: Options, args: Namespace) -> int:
     from kvstore.local.health import HealthProbe  # noqa: PLC0415 - not for --help
 
     first = (split_list(options.endpoints or "") or [DEFAULT_ENDPOINTS])[0]
     try:
-        address = checked_address(typed.address or first)
+        address = checked_address(args.address or first)
     except ValueError as problem:
         raise ConfigurationError(f"endpoint {problem}") from None
     with HealthProbe(options.tls) as probe:
-        serves = probe.serves(address, options.timeout_s or 2.0)
-    say(f"{address} {'serves' if serves else 'does not serve'}")
+        serves = probe.is_serving(address, options.timeout_s or 2.0)
+    print_message(f"{address} {'serves' if serves else 'does not serve'}")
     return ExitCode.DONE if serves else ExitCode.UNAVAILABLE
 
 
@@ -203,8 +209,8 @@ def add_gather(parser: Parser) -> None:
     parser.set_defaults(run=_gather)
 
 
-def _gather(options: Options, typed: Namespace) -> int:
-    return _report_leaders(options, options.run(lambda client: client.gather_leaders(typed.node)))
+def _gather(options: Options, args: Namespace) -> int:
+    return _report_leaders(options, options.run(lambda client: client.gather_leaders(args.node)))
 
 
 def add_spread(parser: Parser) -> None:
@@ -219,24 +225,24 @@ def add_spread(parser: Parser) -> None:
     parser.set_defaults(run=_spread)
 
 
-def _spread(options: Options, _typed: Namespace) -> int:
+def _spread(options: Options, _args: Namespace) -> int:
     return _report_leaders(options, options.run(lambda client: client.spread_leaders()))
 
 
-def _report_leaders(options: Options, found: LeaderPlacement) -> int:
-    led = Counter(leader for leader in found.leaders if leader is not None)
-    preferred = Counter(found.preferred)
+def _report_leaders(options: Options, placement: LeaderPlacement) -> int:
+    led = Counter(leader for leader in placement.leaders if leader is not None)
+    preferred = Counter(placement.preferred)
     rows = [(node, led[node], preferred[node]) for node in sorted(preferred | led)]
-    with reporting_change():
+    with reporting_applied_write():
         if options.output is Output.JSON:
-            nodes = {node: {"leads": now, "preferred": meant} for node, now, meant in rows}
-            unsettled = list(found.unsettled)
+            nodes = {node: {"leads": now, "preferred": wanted} for node, now, wanted in rows}
+            unsettled = list(placement.unsettled)
             write_json({"settled": not unsettled, "nodes": nodes, "unsettled": unsettled})
         else:
             write_rows(options.output, "node", ("node", "leads", "preferred"), rows)
-    if not found.unsettled:
+    if not placement.unsettled:
         return ExitCode.DONE
-    say(f"{len(found.unsettled)} leaders have not moved yet; they will move later")
+    print_message(f"{len(placement.unsettled)} leaders have not moved yet; they will move later")
     return ExitCode.UNAVAILABLE
 
 
@@ -251,7 +257,7 @@ def _mib(size: int | None) -> int | None:
 _NODE_CELLS: Final[dict[str, Callable[[NodeStatus], object]]] = {
     "node": lambda node: node.node_id,
     "address": lambda node: node.address,
-    "state": state_of,
+    "state": health_state,
     "leads": lambda node: node.leads,
     "uptime": lambda node: _rounded(node.uptime_s, "s"),
     "log MiB": lambda node: _mib(node.log_bytes),
@@ -271,11 +277,11 @@ _NODE_CELLS: Final[dict[str, Callable[[NodeStatus], object]]] = {
 _GROUP_COLUMNS: Final = ("partition", "leader", "replicas", "applied", "lag")
 
 
-def _node(node: NodeStatus) -> dict[str, object]:
+def _node_record(node: NodeStatus) -> dict[str, object]:
     return {**as_record(node, node_id="node"), "reachable": node.is_reachable}
 
 
-def _group(group: GroupStatus) -> dict[str, object]:
+def _group_record(group: GroupStatus) -> dict[str, object]:
     record = as_record(group)
     del record["group"]
     return record
@@ -303,61 +309,65 @@ def add_scrub(parser: Parser) -> None:
       kvstore scrub --output json | jq '.partitions[] | select(.verdict != "agreed")'
     """
     text = "Compare only this partition; may be repeated."
-    parser.option("--partition N", text, whole(), action="append")
-    parser.surplus = "--partition {}"
+    parser.option("--partition N", text, integer(), action="append")
+    parser.extra_argument_hint = "--partition {}"
     parser.set_defaults(run=_scrub)
 
 
-def _scrub(options: Options, typed: Namespace) -> int:
+def _scrub(options: Options, args: Namespace) -> int:
     async def compare(client: AsyncClient) -> Sequence[GroupScrub]:
-        groups = len(typed.partition or (await client.cluster_map()).partitions)
-        with progress(groups, lines="comparing", unit="partitions") as advance:
+        groups = len(args.partition or (await client.cluster_map()).partitions)
+        with progress(groups, label="comparing", unit="partitions") as advance:
             return await client.scrub(
-                typed.partition, progress=lambda done, _of: advance(done, done)
+                args.partition, progress=lambda done, _of: advance(done, done)
             )
 
-    found = options.run(compare)
-    _print_scrubs(options, found)
-    verdicts = {str(each.verdict) for each in found}
+    results = options.run(compare)
+    _print_scrubs(options, results)
+    verdicts = {str(each.verdict) for each in results}
     if verdicts & {"diverged", "undecided"}:
         return ExitCode.NO
     return ExitCode.DONE if verdicts <= {"agreed"} else ExitCode.UNAVAILABLE
 
 
-def _print_scrubs(options: Options, found: Sequence[GroupScrub]) -> None:
-    agreed = sum(each.verdict == "agreed" for each in found)
+def _print_scrubs(options: Options, results: Sequence[GroupScrub]) -> None:
+    agreed = sum(each.verdict == "agreed" for each in results)
     if options.output is Output.JSON:
         write_json(
-            {"agreed": agreed == len(found), "partitions": [_scrub_record(each) for each in found]}
+            {
+                "agreed": agreed == len(results),
+                "partitions": [_scrub_record(each) for each in results],
+            }
         )
     elif options.output is Output.TABLE:
-        summary = f"{agreed} of {len(found)} partitions: all replicas agree"
+        summary = f"{agreed} of {len(results)} partitions: all replicas agree"
         write_table(
-            ("partition", "index", "replicas", "verdict"), map(_scrub_cells, found), summary
+            ("partition", "index", "replicas", "verdict"), map(_scrub_cells, results), summary
         )
     else:
-        for each in found:
+        for each in results:
             name, index, replicas, verdict = _scrub_cells(each)
             write_line(f"partition {name} index={index} {replicas} {verdict}")
 
 
-def _scrub_cells(each: GroupScrub) -> tuple[str, str, str, str]:
+def _scrub_cells(scrub: GroupScrub) -> tuple[str, str, str, str]:
     replicas = " ".join(
-        f"{one.node or f'replica {one.replica}'}={one.finding}" for one in each.replicas
+        f"{replica.node or f'replica {replica.replica}'}={replica.finding}"
+        for replica in scrub.replicas
     )
-    verdict = f"{each.verdict}: {each.problem}" if each.problem else str(each.verdict)
-    index = "-" if each.index is None else str(each.index)
-    return (str(partition_name(each.group)), index, replicas or "-", verdict)
+    verdict = f"{scrub.verdict}: {scrub.problem}" if scrub.problem else str(scrub.verdict)
+    index = "-" if scrub.index is None else str(scrub.index)
+    return (str(partition_name(scrub.group)), index, replicas or "-", verdict)
 
 
-def _scrub_record(each: GroupScrub) -> dict[str, object]:
+def _scrub_record(scrub: GroupScrub) -> dict[str, object]:
     return {
-        "partition": partition_name(each.group),
-        "index": each.index,
-        "verdict": str(each.verdict),
-        "problem": each.problem or None,
+        "partition": partition_name(scrub.group),
+        "index": scrub.index,
+        "verdict": str(scrub.verdict),
+        "problem": scrub.problem or None,
         "replicas": [
-            {**as_record(one), "hash": None if one.hash is None else f"{one.hash:016x}"}
-            for one in each.replicas
+            {**as_record(replica), "hash": None if replica.hash is None else f"{replica.hash:016x}"}
+            for replica in scrub.replicas
         ],
     }

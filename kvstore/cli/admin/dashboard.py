@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.options import Options
 from kvstore.cli.parser import Parser
-from kvstore.cli.printing import say
+from kvstore.cli.printing import print_message
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient
 
 
-_HERE: Final = ("//127.", "//localhost:", "//[::1]:")
+_LOOPBACK_URL_PARTS: Final = ("//127.", "//localhost:", "//[::1]:")
 
 
 def add_dashboard(parser: Parser) -> None:
@@ -38,41 +38,41 @@ def add_dashboard(parser: Parser) -> None:
     parser.set_defaults(run=_dashboard)
 
 
-def _dashboard(options: Options, typed: Namespace) -> None:
+def _dashboard(options: Options, args: Namespace) -> None:
     from secrets import token_urlsafe  # noqa: PLC0415 - not for --help
 
-    from kvstore.dashboard.server import DEFAULT_LISTEN, serving  # noqa: PLC0415
+    from kvstore.dashboard.server import DEFAULT_LISTEN, serve_dashboard  # noqa: PLC0415
 
-    secret = token_urlsafe(16) if typed.allow_changes else None
+    secret = token_urlsafe(16) if args.allow_changes else None
 
     async def serve(client: AsyncClient) -> None:
         import asyncio  # noqa: PLC0415 - not for --help
 
-        async with serving(client, typed.listen, secret) as address:
-            whole = f"{address}#changes={secret}" if secret else address
-            options.show({"address": whole}, whole)
+        async with serve_dashboard(client, args.listen, secret) as address:
+            url = f"{address}#changes={secret}" if secret else address
+            options.show({"address": url}, url)
             sys.stdout.flush()
-            if typed.listen is None and DEFAULT_LISTEN not in address:
-                say(f"{DEFAULT_LISTEN} is taken: the page has the next free port")
-            if not any(here in address for here in _HERE):
-                say("anyone who can reach this address can see the page")
-            say("the dashboard runs until Ctrl-C")
-            if not typed.no_browser and _has_screen():
-                await asyncio.to_thread(_open, whole)
+            if args.listen is None and DEFAULT_LISTEN not in address:
+                print_message(f"{DEFAULT_LISTEN} is taken: the page has the next free port")
+            if not any(here in address for here in _LOOPBACK_URL_PARTS):
+                print_message("anyone who can reach this address can see the page")
+            print_message("the dashboard runs until Ctrl-C")
+            if not args.no_browser and _has_display():
+                await asyncio.to_thread(_open_browser, url)
             await asyncio.Event().wait()
 
     try:
         options.run(serve)
     except KeyboardInterrupt:
-        say("the dashboard has stopped")
+        print_message("the dashboard has stopped")
 
 
-def _has_screen() -> bool:
+def _has_display() -> bool:
     """Returns whether there is a display. Without one, a text browser would take the terminal."""
     return sys.platform != "linux" or any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY")))
 
 
-def _open(address: str) -> None:
+def _open_browser(address: str) -> None:
     import webbrowser  # noqa: PLC0415 - not for --help
 
     webbrowser.open(address)

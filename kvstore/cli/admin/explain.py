@@ -7,7 +7,7 @@ from argparse import Namespace
 from typing import Any
 
 from kvstore.cli.options import Options, Output, as_record, write_rows
-from kvstore.cli.parser import Parser, duration, from_argument
+from kvstore.cli.parser import Parser, argument_bytes, duration
 from kvstore.cli.printing import write_json, write_line, write_table
 from kvstore.codec.tags import routing_key
 from kvstore.codec.text import to_cell, to_json
@@ -23,20 +23,20 @@ def add_locate(parser: Parser) -> None:
       kvstore locate greeting
       kvstore locate greeting --output json
     """
-    parser.add_argument("key", metavar="KEY", type=from_argument, help="Which key.")
+    parser.add_argument("key", metavar="KEY", type=argument_bytes, help="Which key.")
     parser.set_defaults(run=_locate)
 
 
-def _locate(options: Options, typed: Namespace) -> None:
-    place = options.run(lambda client: client.locate(typed.key))
-    leader, replicas = place.leader or "-", " ".join(place.replicas)
+def _locate(options: Options, args: Namespace) -> None:
+    location = options.run(lambda client: client.locate(args.key))
+    leader, replicas = location.leader or "-", " ".join(location.replicas)
     if options.output is Output.JSON:
-        write_json({**as_record(place), "key": to_json(place.key)})
+        write_json({**as_record(location), "key": to_json(location.key)})
     elif options.output is Output.TABLE:
-        row = (to_cell(place.key), place.partition, leader, replicas)
+        row = (to_cell(location.key), location.partition, leader, replicas)
         write_table(("key", "partition", "leader", "replicas"), [row])
     else:
-        write_line(f"partition {place.partition}, leader {leader}, replicas {replicas}")
+        write_line(f"partition {location.partition}, leader {leader}, replicas {replicas}")
 
 
 def add_explain(parser: Parser) -> None:
@@ -51,7 +51,7 @@ def add_explain(parser: Parser) -> None:
       kvstore explain 'user/{42}/name' --output table
       kvstore explain greeting --token "$TOKEN" --max-staleness 5s --output json
     """
-    parser.add_argument("key", metavar="KEY", type=from_argument, help="Which key.")
+    parser.add_argument("key", metavar="KEY", type=argument_bytes, help="Which key.")
     text = "For session reads: the session token of a receipt, which records what was seen."
     parser.option("--token TOKEN", text)
     text = "For stale reads: how old an answer may be, such as 5 or 500ms."
@@ -59,41 +59,41 @@ def add_explain(parser: Parser) -> None:
     parser.set_defaults(run=_explain)
 
 
-def _explain(options: Options, typed: Namespace) -> None:
+def _explain(options: Options, args: Namespace) -> None:
     from kvstore.client.explanation import explain  # noqa: PLC0415 - not for --help
 
-    found = options.run(lambda client: explain(client, typed.key, typed.token, typed.max_staleness))
+    found = options.run(lambda client: explain(client, args.key, args.token, args.max_staleness))
     if options.output is Output.JSON:
         write_json(found)
     else:
-        _print(typed.key, found, options.output)
+        _print_explanation(args.key, found, options.output)
 
 
-def _print(key: bytes, found: dict[str, Any], output: Output | None) -> None:
-    tag = "" if found["tag"] is None else f"tag {to_cell(routing_key(key))}, "
-    write_line(f"key {to_cell(key)}: {tag}hash {found['hash']}")
-    leader = "no leader" if found["leader"] is None else f"leader {found['leader']}"
+def _print_explanation(key: bytes, explanation: dict[str, Any], output: Output | None) -> None:
+    tag = "" if explanation["tag"] is None else f"tag {to_cell(routing_key(key))}, "
+    write_line(f"key {to_cell(key)}: {tag}hash {explanation['hash']}")
+    leader = "no leader" if explanation["leader"] is None else f"leader {explanation['leader']}"
     write_line(
-        f"partition {found['partition']} of {found['partitions']}: hashes"
-        f" {found['range']['first']} to {found['range']['last']}, {leader},"
-        f" term {found['term'] or '-'}, committed {found['commit_index'] or '-'}"
+        f"partition {explanation['partition']} of {explanation['partitions']}: hashes"
+        f" {explanation['range']['first']} to {explanation['range']['last']}, {leader},"
+        f" term {explanation['term'] or '-'}, committed {explanation['commit_index'] or '-'}"
     )
-    replicas = [tuple(each.values())[:-1] for each in found["replicas"]]
+    replicas = [tuple(each.values())[:-1] for each in explanation["replicas"]]
     columns = ("replica", "address", "role", "applied", "lag")
     write_rows(output, "replica", columns, replicas, names=3)
-    if found["held_by"]:
-        held = found["held_by"]
+    if explanation["held_by"]:
+        held = explanation["held_by"]
         write_line(
             f"held for {held['since_s']:.1f} s by transaction {held['transaction']}, which"
             f" partition {held['home']} decides"
         )
-    for each in found["replicas"]:
+    for each in explanation["replicas"]:
         if each["problem"]:
             write_line(f"note: {each['node']} did not answer: {each['problem']}")
     answered = {True: "now", False: "not now", None: "perhaps"}
     reads = [
         (level, " or ".join(each["asks"]) or "nobody", answered[each["ready"]], each["why"])
-        for level, each in found["reads"].items()
+        for level, each in explanation["reads"].items()
     ]
     if output is Output.TABLE:
         write_table(("read", "asks", "answered", "why"), reads)

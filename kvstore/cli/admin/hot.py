@@ -6,8 +6,8 @@ from argparse import Namespace
 from typing import TYPE_CHECKING
 
 from kvstore.cli.options import Options, Output, as_record, write_rows
-from kvstore.cli.parser import Parser, whole
-from kvstore.cli.printing import say, write_json
+from kvstore.cli.parser import Parser, integer
+from kvstore.cli.printing import print_message, write_json
 from kvstore.codec.text import to_cell, to_json
 
 if TYPE_CHECKING:
@@ -27,25 +27,25 @@ def add_hot(parser: Parser) -> None:
       kvstore hot --by writes --limit 20 --output table
       kvstore hot --by bytes --output json
     """
-    add_measure(parser, "What to rank keys by.")
-    parser.option("--limit N", "How many keys: up to 64.", whole(), default=10)
+    add_ranking_option(parser, "What to rank keys by.")
+    parser.option("--limit N", "How many keys: up to 64.", integer(), default=10)
     parser.set_defaults(run=_hot)
 
 
-def add_measure(parser: Parser, text: str) -> None:
+def add_ranking_option(parser: Parser, text: str) -> None:
     """Adds --by, which ranks hot keys by reads, writes or bytes. `text` is its help."""
     measures = ("reads", "writes", "bytes")
     name = f"--by {'|'.join(measures)}"
     parser.option(name, text, choices=measures, default="reads")
 
 
-def _hot(options: Options, typed: Namespace) -> None:
-    found = options.run(lambda client: client.hot_keys(typed.by, limit=typed.limit))
+def _hot(options: Options, args: Namespace) -> None:
+    found = options.run(lambda client: client.hot_keys(args.by, limit=args.limit))
     if options.output is Output.JSON:
-        write_json({"by": typed.by, "keys": [key_record(each) for each in found]})
+        write_json({"by": args.by, "keys": [hot_key_record(each) for each in found]})
         return
     if not found:
-        say("no key was read or written in the last minutes")
+        print_message("no key was read or written in the last minutes")
         return
     rows = [
         (to_cell(each.key), f"{each.per_s:.1f}", f"{each.share:.1%}", each.partition)
@@ -54,17 +54,17 @@ def _hot(options: Options, typed: Namespace) -> None:
     write_rows(options.output, "key", ("key", "per s", "share", "partition"), rows)
 
 
-def key_record(key: HotKey) -> dict[str, object]:
+def hot_key_record(key: HotKey) -> dict[str, object]:
     """Converts a hot key to a JSON object."""
     return {**as_record(key), "key": to_json(key.key)}
 
 
-def spot_record(spot: HotSpot) -> dict[str, object]:
+def hot_spot_record(spot: HotSpot) -> dict[str, object]:
     """Converts a hot partition to a JSON object for `kvstore status --output json`."""
-    return {**as_record(spot), "keys": [key_record(each) for each in spot.keys]}
+    return {**as_record(spot), "keys": [hot_key_record(each) for each in spot.keys]}
 
 
-def spot_line(spot: HotSpot, partitions: int) -> str:
+def describe_hot_spot(spot: HotSpot, partitions: int) -> str:
     """Describes a hot partition in one line."""
     keys = ", ".join(f"{to_cell(each.key)} ({each.per_s:.0f}/s)" for each in spot.keys)
     hottest = f"; hottest keys: {keys}" if keys else ""

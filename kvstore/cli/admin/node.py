@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser
-from kvstore.cli.printing import reporting_change, say, write_json, write_line
-from kvstore.cli.progress import telling
+from kvstore.cli.printing import print_message, reporting_applied_write, write_json, write_line
+from kvstore.cli.progress import status_updates
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient, ClusterStatus
@@ -38,27 +38,34 @@ def add_drain(parser: Parser) -> None:
     parser.set_defaults(run=_drain)
 
 
-def _drain(options: Options, typed: Namespace) -> None:
-    from kvstore.client.admin.draining import DrainWatch, node_shape  # noqa: PLC0415 - not for --help
+def _drain(options: Options, args: Namespace) -> None:
+    from kvstore.client.admin.draining import DrainProgress, node_shape  # noqa: PLC0415 - not for --help
 
-    name, is_tried = typed.node, typed.dry_run
+    name, is_dry_run = args.node, args.dry_run
 
     async def drain(client: AsyncClient) -> ClusterStatus:
-        await client.reshape("drain", name, dry_run=is_tried)
-        if typed.wait and not is_tried:
-            await _until_empty(client, name)
+        await client.reshape("drain", name, dry_run=is_dry_run)
+        if args.wait and not is_dry_run:
+            await _wait_until_drained(client, name)
         return await client.status()
 
-    found = _run(options, drain, f"the drain continues; kvstore node undrain {name} cancels it")
-    own = node_shape(found, name)
-    left, is_empty = (0 if own is None else own.partitions), not DrainWatch(name).left(found)
-    if is_tried:
-        said = f"{name} can be drained: {left} partitions would move to other nodes"
+    status = _run_interruptible(
+        options, drain, f"the drain continues; kvstore node undrain {name} cancels it"
+    )
+    placement = node_shape(status, name)
+    left, is_empty = (
+        (0 if placement is None else placement.partitions),
+        not DrainProgress(name).describe_remaining(status),
+    )
+    if is_dry_run:
+        message = f"{name} can be drained: {left} partitions would move to other nodes"
     elif is_empty:
-        said = f"{name} holds nothing; it can be stopped"
+        message = f"{name} holds nothing; it can be stopped"
     else:
-        said = f"{left} partitions of {name} move to other nodes; kvstore nodes shows the progress"
-    _report(options, said, node=name, partitions=left, empty=is_empty, dry_run=is_tried)
+        message = (
+            f"{left} partitions of {name} move to other nodes; kvstore nodes shows the progress"
+        )
+    _report(options, message, node=name, partitions=left, empty=is_empty, dry_run=is_dry_run)
 
 
 def add_undrain(parser: Parser) -> None:
@@ -71,9 +78,9 @@ def add_undrain(parser: Parser) -> None:
     parser.set_defaults(run=_undrain)
 
 
-def _undrain(options: Options, typed: Namespace) -> None:
-    options.run(lambda client: client.reshape("undrain", typed.node))
-    _report(options, f"{typed.node} gets its share of the data again", node=typed.node)
+def _undrain(options: Options, args: Namespace) -> None:
+    options.run(lambda client: client.reshape("undrain", args.node))
+    _report(options, f"{args.node} gets its share of the data again", node=args.node)
 
 
 def add_remove(parser: Parser) -> None:
@@ -92,14 +99,14 @@ def add_remove(parser: Parser) -> None:
     parser.set_defaults(run=_remove)
 
 
-def _remove(options: Options, typed: Namespace) -> None:
-    name = typed.node
+def _remove(options: Options, args: Namespace) -> None:
+    name = args.node
 
     async def remove(client: AsyncClient) -> None:
-        while not await client.reshape("remove-dead" if typed.dead else "remove", name):
-            await _until_empty(client, name)
+        while not await client.reshape("remove-dead" if args.dead else "remove", name):
+            await _wait_until_drained(client, name)
 
-    _run(
+    _run_interruptible(
         options,
         remove,
         f"other nodes are still taking over the partitions of {name}; repeat the command"
@@ -110,32 +117,34 @@ def _remove(options: Options, typed: Namespace) -> None:
 
 def _add_node(parser: Parser) -> None:
     parser.add_argument("node", metavar="NODE", help="The node's name, such as n4.")
-    parser.surplus = "one command for each node"
+    parser.extra_argument_hint = "one command for each node"
 
 
-def _run(options: Options, work: Callable[[AsyncClient], Awaitable[T]], meanwhile: str) -> T:
+def _run_interruptible(
+    options: Options, work: Callable[[AsyncClient], Awaitable[T]], interrupt_message: str
+) -> T:
     """Runs `work`. On Ctrl-C, prints `interrupt_message`: what the cluster continues to do."""
     try:
         return options.run(work)
     except KeyboardInterrupt:
-        say(meanwhile)
+        print_message(interrupt_message)
         raise
 
 
-async def _until_empty(client: AsyncClient, name: str) -> None:
+async def _wait_until_drained(client: AsyncClient, name: str) -> None:
     """Waits until the node holds no replicas."""
-    from kvstore.client.admin.draining import DrainWatch  # noqa: PLC0415 - not for --help
+    from kvstore.client.admin.draining import DrainProgress  # noqa: PLC0415 - not for --help
 
-    watch = DrainWatch(name)
-    with telling() as tell:
-        while left := watch.left(await client.status()):
-            tell(left)
+    watch = DrainProgress(name)
+    with status_updates() as report:
+        while left := watch.describe_remaining(await client.status()):
+            report(left)
             await asyncio.sleep(_POLL_S)
 
 
-def _report(options: Options, said: str, **record: object) -> None:
-    with reporting_change():
+def _report(options: Options, message: str, **record: object) -> None:
+    with reporting_applied_write():
         if options.output is Output.JSON:
             write_json(record)
         else:
-            write_line(said)
+            write_line(message)

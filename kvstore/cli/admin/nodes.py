@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import DEFAULT_TIMEOUT_S, Options, Output, as_record, write_rows
 from kvstore.cli.parser import Parser
-from kvstore.cli.printing import reporting_change, say, write_json, write_line
+from kvstore.cli.printing import print_message, reporting_applied_write, write_json, write_line
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE
 from kvstore.errors import Unavailable
 
@@ -43,14 +43,21 @@ def add_nodes(parser: Parser) -> None:
     parser.set_defaults(run=_nodes)
 
 
-def _nodes(options: Options, _typed: Namespace) -> None:
-    found = _status_with_shape(options)
-    shape = shape_of(found)
+def _nodes(options: Options, _args: Namespace) -> None:
+    status = _status_with_placement(options)
+    placement = require_placement(status)
     rows = []
-    for node in found.nodes:
-        own = shape.nodes.get(node.node_id)
-        if own is not None:
-            rows.append((node, own, state_of(shape, node, own), _leaders(found, node)))
+    for node in status.nodes:
+        node_placement = placement.nodes.get(node.node_id)
+        if node_placement is not None:
+            rows.append(
+                (
+                    node,
+                    node_placement,
+                    membership_state(placement, node, node_placement),
+                    _partitions_led(status, node),
+                )
+            )
     if options.output is Output.JSON:
         nodes = [
             {
@@ -59,80 +66,84 @@ def _nodes(options: Options, _typed: Namespace) -> None:
                 "state": state,
                 "leaders": leaders,
                 "data_bytes": node.data_bytes,
-                **as_record(own),
-                "waiting": own.waiting or None,
+                **as_record(node_placement),
+                "waiting": node_placement.waiting or None,
             }
-            for node, own, state, leaders in rows
+            for node, node_placement, state, leaders in rows
         ]
-        write_json({"nodes": nodes, **_balance(shape)})
+        write_json({"nodes": nodes, **_rebalance_record(placement)})
         return
     cells = [
         (
             node.node_id,
             state,
-            own.zone or None,
-            own.partitions,
-            own.coming,
+            node_placement.zone or None,
+            node_placement.partitions,
+            node_placement.coming,
             leaders,
             None if node.data_bytes is None else node.data_bytes >> 20,
-            own.waiting or None,
+            node_placement.waiting or None,
         )
-        for node, own, state, leaders in rows
+        for node, node_placement, state, leaders in rows
     ]
     write_rows(options.output, "", _COLUMNS, cells, names=2)
-    if shape.waiting:
-        write_line(f"note: {shape.waiting}")
+    if placement.waiting:
+        write_line(f"note: {placement.waiting}")
 
 
-def _status_with_shape(options: Options) -> ClusterStatus:
+def _status_with_placement(options: Options) -> ClusterStatus:
     """Fetches the cluster's status, including the placement of partitions if possible.
 
     Only the meta group's leader reports the placement, so this retries until the timeout while
     that leader is slow or is being elected.
     """
 
-    async def ask(client: AsyncClient) -> ClusterStatus:
+    async def fetch(client: AsyncClient) -> ClusterStatus:
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + (options.timeout_s or DEFAULT_TIMEOUT_S)
         while True:
-            found = await client.status()
-            if found.meta.leader is not None or found.lacks_majority or loop.time() >= deadline_s:
-                return found
+            status = await client.status()
+            if status.meta.leader is not None or status.lacks_majority or loop.time() >= deadline_s:
+                return status
             await asyncio.sleep(_POLL_S)
 
-    return options.run(ask)
+    return options.run(fetch)
 
 
-def shape_of(found: ClusterStatus) -> Shape:
+def require_placement(status: ClusterStatus) -> Shape:
     """Returns the placement of partitions that `status` reports.
 
     Raises Unavailable if the meta group's leader has not reported it.
     """
-    if found.shape is None and found.meta.leader is not None:
+    if status.shape is None and status.meta.leader is not None:
         raise Unavailable(
-            f"node {found.meta.leader} leads the meta group and runs an older release, which does"
+            f"node {status.meta.leader} leads the meta group and runs an older release, which does"
             f" not report moves: upgrade all nodes first"
         )
-    if found.shape is None:
-        advice = NO_MAJORITY_ADVICE if found.lacks_majority else _OVERLOAD_ADVICE
+    if status.shape is None:
+        advice = NO_MAJORITY_ADVICE if status.lacks_majority else _OVERLOAD_ADVICE
         raise Unavailable(
             "no node that answers leads the meta group, which knows how partitions are spread:"
             f" {advice}"
         )
-    return found.shape
+    return status.shape
 
 
-def state_of(shape: Shape, node: NodeStatus, own: NodeShape) -> str:
+def membership_state(placement: Shape, node: NodeStatus, node_placement: NodeShape) -> str:
     """Returns the state of a node: "silent" (unreachable), "draining", "joining" or "active"."""
     if not node.is_reachable:
         return "silent"
-    if own.is_draining:
+    if node_placement.is_draining:
         return "draining"
-    return "joining" if own.partitions == own.coming and not shape.is_settled else "active"
+    return (
+        "joining"
+        if node_placement.partitions == node_placement.coming and not placement.is_settled
+        else "active"
+    )
 
 
-def _leaders(found: ClusterStatus, node: NodeStatus) -> int:
-    return sum(group.leader == node.node_id for group in found.partitions)
+def _partitions_led(status: ClusterStatus, node: NodeStatus) -> int:
+    return sum(group.leader == node.node_id for group in status.partitions)
 
 
 def add_status(parser: Parser) -> None:
@@ -147,32 +158,36 @@ def add_status(parser: Parser) -> None:
     parser.set_defaults(run=_status)
 
 
-def _status(options: Options, _typed: Namespace) -> int:
-    shape = shape_of(_status_with_shape(options))
+def _status(options: Options, _args: Namespace) -> int:
+    placement = require_placement(_status_with_placement(options))
     if options.output is Output.JSON:
-        write_json(_balance(shape))
+        write_json(_rebalance_record(placement))
     else:
-        state = "settled" if shape.is_settled else f"moves under way: {shape.moves}"
-        write_line(f"{state}{'; rebalancing is paused' if shape.is_paused else ''}")
-        for reason in waiting_reasons(shape):
+        state = "settled" if placement.is_settled else f"moves under way: {placement.moves}"
+        write_line(f"{state}{'; rebalancing is paused' if placement.is_paused else ''}")
+        for reason in waiting_reasons(placement):
             write_line(f"waiting: {reason}")
-    return ExitCode.DONE if shape.is_settled else ExitCode.NO
+    return ExitCode.DONE if placement.is_settled else ExitCode.NO
 
 
-def waiting_reasons(shape: Shape | None) -> list[str]:
+def waiting_reasons(placement: Shape | None) -> list[str]:
     """Returns the reasons why moves are blocked; none if the placement is unknown."""
-    if shape is None:
+    if placement is None:
         return []
-    named = (f"{name}: {own.waiting}" for name, own in shape.nodes.items() if own.waiting)
-    return [*([shape.waiting] if shape.waiting else []), *named]
+    named = (
+        f"{name}: {node_placement.waiting}"
+        for name, node_placement in placement.nodes.items()
+        if node_placement.waiting
+    )
+    return [*([placement.waiting] if placement.waiting else []), *named]
 
 
-def _balance(shape: Shape) -> dict[str, object]:
+def _rebalance_record(placement: Shape) -> dict[str, object]:
     return {
-        "settled": shape.is_settled,
-        "paused": shape.is_paused,
-        "moves": shape.moves,
-        "waiting": waiting_reasons(shape),
+        "settled": placement.is_settled,
+        "paused": placement.is_paused,
+        "moves": placement.moves,
+        "waiting": waiting_reasons(placement),
     }
 
 
@@ -184,7 +199,7 @@ def add_pause(parser: Parser) -> None:
     examples:
       kvstore rebalance pause
     """
-    parser.set_defaults(run=lambda options, _typed: _change(options, "pause", "is paused"))
+    parser.set_defaults(run=lambda options, _args: _pause_or_resume(options, "pause", "is paused"))
 
 
 def add_resume(parser: Parser) -> None:
@@ -193,13 +208,15 @@ def add_resume(parser: Parser) -> None:
     examples:
       kvstore rebalance resume
     """
-    parser.set_defaults(run=lambda options, _typed: _change(options, "resume", "has resumed"))
+    parser.set_defaults(
+        run=lambda options, _args: _pause_or_resume(options, "resume", "has resumed")
+    )
 
 
-def _change(options: Options, change: ShapeChange, done: str) -> None:
+def _pause_or_resume(options: Options, change: ShapeChange, confirmation: str) -> None:
     options.run(lambda client: client.reshape(change))
-    with reporting_change():
+    with reporting_applied_write():
         if options.output is Output.JSON:
             write_json({"paused": change == "pause"})
         else:
-            say(f"rebalancing {done}")
+            print_message(f"rebalancing {confirmation}")

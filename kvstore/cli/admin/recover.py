@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Final
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser
-from kvstore.cli.printing import reporting_change, say, write_json, write_line
-from kvstore.cli.progress import telling
+from kvstore.cli.printing import print_message, reporting_applied_write, write_json, write_line
+from kvstore.cli.progress import status_updates
 from kvstore.codec.text import to_cell, to_json
 from kvstore.errors import ConfigurationError, InvalidArgument
 from kvstore.spelling.values import split_list
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient
-    from kvstore.client.admin.recovery import Recovery, Survey
+    from kvstore.client.admin.recovery import ClusterRecovery, Survey
     from kvstore.cluster.recovery import RecoveryPlan
 
 _TRANSACTIONS_SHOWN: Final = 20
@@ -50,23 +50,23 @@ def add_recover(parser: Parser) -> None:
     parser.switch("--yes", "Do not ask.")
     text = "Keep all login tokens, although a lost revocation may have made one valid again."
     parser.switch("--keep-tokens", text)
-    parser.surplus = "--lost n2,n3"
+    parser.extra_argument_hint = "--lost n2,n3"
     parser.set_defaults(run=_recover)
 
 
-def _recover(options: Options, typed: Namespace) -> int:
-    if not typed.lost and not typed.rolled_back:
+def _recover(options: Options, args: Namespace) -> int:
+    if not args.lost and not args.rolled_back:
         raise ConfigurationError("name the lost nodes with --lost n2,n3, or give --rolled-back")
-    report = _Report(options, typed)
+    report = _RecoveryPrinter(options, args)
 
-    async def look(client: AsyncClient) -> tuple[Survey, RecoveryPlan | None]:
-        recovery = _recovery(client, typed)
+    async def survey_and_plan(client: AsyncClient) -> tuple[Survey, RecoveryPlan | None]:
+        recovery = _recovery(client, args)
         survey = await recovery.survey()
         return survey, recovery.plan(survey) if recovery.is_needed(survey) else None
 
-    survey, plan = options.run(look)
+    survey, plan = options.run(survey_and_plan)
     if plan is None:
-        if any(node.node_id in typed.lost for node in survey.map.nodes):
+        if any(node.node_id in args.lost for node in survey.map.nodes):
             raise InvalidArgument(
                 "every group still has a majority, so nothing has to be recovered: use `kvstore"
                 " node remove NODE --dead`, which loses nothing"
@@ -74,65 +74,67 @@ def _recover(options: Options, typed: Namespace) -> int:
         report.show_nothing_to_do()
         return ExitCode.DONE
     if survey.is_interrupted:
-        say("an earlier run was interrupted; what it reported as lost still holds")
+        print_message("an earlier run was interrupted; what it reported as lost still holds")
     report.show_plan(survey, plan)
-    if typed.dry_run:
+    if args.dry_run:
         return ExitCode.DONE
-    if not typed.yes and not _agrees(typed.lost):
-        say("nothing was changed")
+    if not args.yes and not _confirm(args.lost):
+        print_message("nothing was changed")
         return ExitCode.NO
     try:
-        options.run(lambda client: _carry_out(_recovery(client, typed), typed, report))
+        options.run(lambda client: _run_recovery(_recovery(client, args), args, report))
     except KeyboardInterrupt:
-        say("nodes may stay frozen until you run the command again")
+        print_message("nodes may stay frozen until you run the command again")
         raise
     return ExitCode.DONE
 
 
-def _recovery(client: AsyncClient, typed: Namespace) -> Recovery:
-    from kvstore.client.admin.recovery import Recovery  # noqa: PLC0415 - not for --help
+def _recovery(client: AsyncClient, args: Namespace) -> ClusterRecovery:
+    from kvstore.client.admin.recovery import ClusterRecovery  # noqa: PLC0415 - not for --help
 
-    return Recovery(
+    return ClusterRecovery(
         client._core,
-        typed.lost or (),
+        args.lost or (),
         lambda: time.time_ns() // 1000,
-        is_rolled_back=typed.rolled_back,
+        is_rolled_back=args.rolled_back,
     )
 
 
-async def _carry_out(recovery: Recovery, typed: Namespace, report: _Report) -> None:
+async def _run_recovery(
+    recovery: ClusterRecovery, args: Namespace, report: _RecoveryPrinter
+) -> None:
     """Stops the surviving nodes from serving, applies the recovery plan, and prints the result.
 
     It queries the nodes again first, since the operator may have taken long to confirm.
     """
-    with telling() as tell:
-        frozen = await recovery.freeze(await recovery.survey(), tell)
+    with status_updates() as progress:
+        frozen = await recovery.freeze(await recovery.survey(), progress)
     plan = recovery.plan(frozen)
     # The final losses are shown now, because carrying out the plan erases the evidence.
     report.show_plan(frozen, plan)
     report.show_transactions(plan)
-    with telling() as tell:
-        await recovery.thaw(frozen, plan, tell, keep_tokens=typed.keep_tokens)
+    with status_updates() as progress:
+        await recovery.thaw(frozen, plan, progress, keep_tokens=args.keep_tokens)
     report.show_result(frozen, plan)
 
 
-def _agrees(lost: Sequence[str] | None) -> bool:
+def _confirm(lost: Sequence[str] | None) -> bool:
     """Asks the operator to confirm. Raises ConfigurationError if there is no terminal."""
     if not sys.stdin.isatty():
         raise ConfigurationError("nothing was changed: give --yes to carry out this plan")
     sys.stdout.flush()
     gone = f"{', '.join(lost)} will never run with the old data again" if lost else "this is right"
-    say(f"Type yes if {gone}:")
+    print_message(f"Type yes if {gone}:")
     return sys.stdin.readline().strip().lower() == "yes"
 
 
-class _Report:
+class _RecoveryPrinter:
     """Prints the plan and result of `kvstore recover`: as lines, or as one final JSON record."""
 
-    def __init__(self, options: Options, typed: Namespace) -> None:
+    def __init__(self, options: Options, args: Namespace) -> None:
         self._is_json = options.output is Output.JSON
-        self._typed = typed
-        self._shown: set[str] = set()
+        self._args = args
+        self._printed: set[str] = set()
 
     def show_nothing_to_do(self) -> None:
         """Reports that an earlier run has completed the recovery."""
@@ -143,13 +145,13 @@ class _Report:
 
     def show_plan(self, survey: Survey, plan: RecoveryPlan) -> None:
         """Prints what a recovery would keep and lose, omitting what was already printed."""
-        if self._is_json and self._typed.dry_run:
+        if self._is_json and self._args.dry_run:
             write_json(self._record(survey, plan, is_done=False))
             return
         for line in self._plan_lines(survey, plan):
-            if line not in self._shown:
-                self._shown.add(line)
-                self._line(line)
+            if line not in self._printed:
+                self._printed.add(line)
+                self._print_line(line)
 
     def show_transactions(self, plan: RecoveryPlan) -> None:
         """Prints the transactions that have lost, or may have lost, their writes in a partition."""
@@ -157,15 +159,15 @@ class _Report:
             state = "is partial" if each.is_certain else "may be partial"
             key = f", at key {to_cell(each.key)}" if each.key else ""
             lacks = f"it lacks its part in partition {each.partition}{key}"
-            self._line(f"transaction {each.name.hex()} {state}: {lacks}")
+            self._print_line(f"transaction {each.name.hex()} {state}: {lacks}")
         if (more := len(plan.broken) - _TRANSACTIONS_SHOWN) > 0:
-            self._line(f"{more} more parts of transactions are missing")
+            self._print_line(f"{more} more parts of transactions are missing")
         sys.stdout.flush()
 
     def show_result(self, frozen: Survey, plan: RecoveryPlan) -> None:
         """Reports that the cluster is available again, and what the operator still has to do."""
         nodes, wanted = plan.map.nodes, plan.map.settings.replication_factor
-        with reporting_change():
+        with reporting_applied_write():
             if self._is_json:
                 write_json(self._record(frozen, plan, is_done=True))
                 return
@@ -178,46 +180,49 @@ class _Report:
             if plan.empty:
                 write_line(
                     "next: bring back the lost keys with kvstore restore FILE --missing-in"
-                    f" {_ranges(plan.empty).replace(' ', '')}"
+                    f" {_format_ranges(plan.empty).replace(' ', '')}"
                 )
 
-    def _line(self, text: str) -> None:
-        (say if self._is_json else write_line)(text)
+    def _print_line(self, text: str) -> None:
+        (print_message if self._is_json else write_line)(text)
 
     def _plan_lines(self, survey: Survey, plan: RecoveryPlan) -> Iterator[str]:
         count = len(plan.map.partitions)
         yield f"nodes that stay: {', '.join(node.node_id for node in plan.map.nodes)}"
-        if self._typed.lost:
-            yield f"nodes that are removed for good: {', '.join(self._typed.lost)}"
-        for partitions, fate in (
-            (_complete(plan), "keep every acknowledged write"),
+        if self._args.lost:
+            yield f"nodes that are removed for good: {', '.join(self._args.lost)}"
+        for partitions, effect in (
+            (_intact_partitions(plan), "keep every acknowledged write"),
             (plan.at_risk, "may lose their latest writes, even acknowledged ones"),
             (plan.empty, "have no copy left, and LOSE ALL THEIR KEYS"),
         ):
             if partitions:
-                yield f"{len(partitions)} of {count} partitions {fate}: {_ranges(partitions)}"
+                yield (
+                    f"{len(partitions)} of {count} partitions {effect}:"
+                    f" {_format_ranges(partitions)}"
+                )
         yield "writes that failed or timed out may appear"
         if plan.at_risk or plan.empty:
             yield "recent transactions over several partitions may be applied in part"
         if plan.is_meta_at_risk and survey.has_users:
             yield "the latest changes of users and roles may be lost: check them afterwards"
-        if self._revokes(survey, plan):
+        if self._revokes_tokens(survey, plan):
             yield "all login tokens but yours are revoked, unless you give --keep-tokens"
         yield "watches must start anew, and old session tokens are refused"
 
-    def _revokes(self, survey: Survey, plan: RecoveryPlan) -> bool:
-        return plan.is_meta_at_risk and survey.has_users and not self._typed.keep_tokens
+    def _revokes_tokens(self, survey: Survey, plan: RecoveryPlan) -> bool:
+        return plan.is_meta_at_risk and survey.has_users and not self._args.keep_tokens
 
     def _record(self, survey: Survey, plan: RecoveryPlan, *, is_done: bool) -> dict[str, object]:
         return {
             "recovered": is_done,
             "changed": is_done,
             "nodes": [node.node_id for node in plan.map.nodes],
-            "lost": self._typed.lost or [],
-            "complete": _complete(plan),
+            "lost": self._args.lost or [],
+            "complete": _intact_partitions(plan),
             "at_risk": plan.at_risk,
             "empty": plan.empty,
-            "tokens_revoked": self._revokes(survey, plan),
+            "tokens_revoked": self._revokes_tokens(survey, plan),
             "partial_transactions": [
                 {
                     "name": each.name.hex(),
@@ -230,11 +235,11 @@ class _Report:
         }
 
 
-def _complete(plan: RecoveryPlan) -> list[int]:
+def _intact_partitions(plan: RecoveryPlan) -> list[int]:
     return sorted(set(range(len(plan.map.partitions))).difference(plan.at_risk, plan.empty))
 
 
-def _ranges(numbers: Sequence[int]) -> str:
+def _format_ranges(numbers: Sequence[int]) -> str:
     """Formats ascending `numbers` as ranges, such as "0-3, 7"."""
     present = set(numbers)
     firsts = [each for each in numbers if each - 1 not in present]

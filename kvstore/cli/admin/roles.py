@@ -5,16 +5,16 @@ from __future__ import annotations
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
-from kvstore.cli.admin.users import add_name, change, users_of
+from kvstore.cli.admin.users import add_name, apply_access_change, users_of
 from kvstore.cli.options import Options, Output, write_rows
-from kvstore.cli.parser import Parser, from_argument
+from kvstore.cli.parser import Parser, argument_bytes
 from kvstore.cli.printing import write_json
 from kvstore.codec.text import to_cell, to_json
 
 if TYPE_CHECKING:
     from kvstore.security.access import Role
 
-_ROLES = ("role", "read", "write", "admin")
+_COLUMNS = ("role", "read", "write", "admin")
 
 
 def add_set(parser: Parser) -> None:
@@ -29,18 +29,20 @@ def add_set(parser: Parser) -> None:
     """
     add_name(parser, "role", "A name of letters, digits, '.', '_', '@' and '-'.")
     text = "Allow reading keys with this prefix."
-    parser.option("--read PREFIX", text, from_argument, action="append", default=[])
+    parser.option("--read PREFIX", text, argument_bytes, action="append", default=[])
     text = "Allow writing keys with this prefix."
-    parser.option("--write PREFIX", text, from_argument, action="append", default=[])
+    parser.option("--write PREFIX", text, argument_bytes, action="append", default=[])
     parser.switch("--admin", "Allow managing the cluster, including its users.")
     parser.set_defaults(run=_set)
 
 
-def _set(options: Options, typed: Namespace) -> None:
+def _set(options: Options, args: Namespace) -> None:
     from kvstore.security.access import Role  # noqa: PLC0415 - not for --help
 
-    role = Role(typed.role, tuple(typed.read), tuple(typed.write), typed.admin)
-    change(options, lambda users: users.set_role(role), _described(role), role=role.name)
+    role = Role(args.role, tuple(args.read), tuple(args.write), args.admin)
+    apply_access_change(
+        options, lambda users: users.set_role(role), _describe_role(role), role=role.name
+    )
 
 
 def add_remove(parser: Parser) -> None:
@@ -53,9 +55,11 @@ def add_remove(parser: Parser) -> None:
     parser.set_defaults(run=_remove)
 
 
-def _remove(options: Options, typed: Namespace) -> None:
-    role = typed.role
-    change(options, lambda users: users.remove_role(role), f"role {role} is removed", role=role)
+def _remove(options: Options, args: Namespace) -> None:
+    role = args.role
+    apply_access_change(
+        options, lambda users: users.remove_role(role), f"role {role} is removed", role=role
+    )
 
 
 def add_list(parser: Parser) -> None:
@@ -68,7 +72,7 @@ def add_list(parser: Parser) -> None:
     parser.set_defaults(run=_list)
 
 
-def _list(options: Options, _typed: Namespace) -> None:
+def _list(options: Options, _args: Namespace) -> None:
     _users, found = options.run(lambda client: users_of(client).list())
     if options.output is Output.JSON:
         roles = [
@@ -83,17 +87,25 @@ def _list(options: Options, _typed: Namespace) -> None:
         write_json({"roles": roles})
         return
     rows = [
-        (role.name, _prefixes(role.read), _prefixes(role.write), "yes" if role.is_admin else "no")
+        (
+            role.name,
+            _format_prefixes(role.read),
+            _format_prefixes(role.write),
+            "yes" if role.is_admin else "no",
+        )
         for role in found
     ]
-    write_rows(options.output, "", _ROLES, rows)
+    write_rows(options.output, "", _COLUMNS, rows)
 
 
-def _described(role: Role) -> str:
-    read, write = _prefixes(role.read) or "nothing", _prefixes(role.write) or "nothing"
+def _describe_role(role: Role) -> str:
+    read, write = (
+        _format_prefixes(role.read) or "nothing",
+        _format_prefixes(role.write) or "nothing",
+    )
     admin = ", and may manage the cluster" if role.is_admin else ""
     return f"role {role.name} may read {read} and write {write}{admin}"
 
 
-def _prefixes(prefixes: tuple[bytes, ...]) -> str | None:
+def _format_prefixes(prefixes: tuple[bytes, ...]) -> str | None:
     return " ".join("(all)" if not each else f"{to_cell(each)}…" for each in prefixes) or None

@@ -6,19 +6,19 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.printing import write_line, write_table
-from kvstore.dashboard.verdict import Mood, verdict_on
+from kvstore.dashboard.verdict import Severity, summarize_health
 
 if TYPE_CHECKING:
     from kvstore.client.admin.status import ClusterStatus, NodeStatus
 
 _COLUMNS: Final = ("node", "address", "state", "leads", "data", "disk free", "uptime")
-_SIZES: Final = ((1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB"))
-_TIMES: Final = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
+_SIZE_UNITS: Final = ((1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB"))
+_TIME_UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 
 
 def print_summary(status: ClusterStatus, notes: Iterable[str]) -> None:
     """Prints a summary of the cluster's health, an 80-column table of its nodes, and `notes`."""
-    verdict = verdict_on(status)
+    verdict = summarize_health(status)
     for line in (verdict.sentence, *verdict.more):
         write_line(line)
     write_table(_COLUMNS, map(_cells, status.nodes))
@@ -29,8 +29,8 @@ def print_summary(status: ClusterStatus, notes: Iterable[str]) -> None:
 
 def problems(status: ClusterStatus) -> Iterator[str]:
     """Yields what is wrong with the cluster. Uneven load and work in progress do not count."""
-    verdict = verdict_on(status)
-    if verdict.mood.is_worse_than(Mood.NOTICE):
+    verdict = summarize_health(status)
+    if verdict.mood.is_worse_than(Severity.NOTICE):
         yield verdict.sentence
     if status.meta.leader is None:
         yield "the meta group has no leader"
@@ -41,7 +41,7 @@ def problems(status: ClusterStatus) -> Iterator[str]:
             yield f"{node.node_id} has replaced damaged data"
 
 
-def state_of(node: NodeStatus) -> str:
+def health_state(node: NodeStatus) -> str:
     """Returns the node's state for display: "rejoining", "down", "full" (its disk) or "up"."""
     if node.is_rejoining:
         return "rejoining"
@@ -52,11 +52,11 @@ def _cells(node: NodeStatus) -> tuple[object, ...]:
     return (
         node.node_id,
         node.address,
-        state_of(node),
+        health_state(node),
         "-" if node.leads is None else node.leads,
-        _in_units(node.data_bytes, _SIZES),
-        _in_units(node.free_bytes or None, _SIZES),
-        _in_units(node.uptime_s, _TIMES),
+        _in_units(node.data_bytes, _SIZE_UNITS),
+        _in_units(node.free_bytes or None, _SIZE_UNITS),
+        _in_units(node.uptime_s, _TIME_UNITS),
     )
 
 

@@ -7,16 +7,22 @@ from typing import TYPE_CHECKING
 
 from kvstore.cli.options import Options, Output, write_rows
 from kvstore.cli.parser import Parser
-from kvstore.cli.printing import OutputLost, reporting_change, say, write_json, write_line
+from kvstore.cli.printing import (
+    OutputLost,
+    print_message,
+    reporting_applied_write,
+    write_json,
+    write_line,
+)
 from kvstore.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from kvstore.client import AsyncClient
-    from kvstore.client.admin.access import Users
+    from kvstore.client.admin.access import UserManager
 
-_USERS = ("user", "roles", "tokens")
+_COLUMNS = ("user", "roles", "tokens")
 
 
 def add_add(parser: Parser) -> None:
@@ -29,9 +35,9 @@ def add_add(parser: Parser) -> None:
     parser.set_defaults(run=_add)
 
 
-def _add(options: Options, typed: Namespace) -> None:
-    user = typed.user
-    change(options, lambda users: users.add(user), f"user {user} exists", user=user)
+def _add(options: Options, args: Namespace) -> None:
+    user = args.user
+    apply_access_change(options, lambda users: users.add(user), f"user {user} exists", user=user)
 
 
 def add_remove(parser: Parser) -> None:
@@ -44,9 +50,11 @@ def add_remove(parser: Parser) -> None:
     parser.set_defaults(run=_remove)
 
 
-def _remove(options: Options, typed: Namespace) -> None:
-    user = typed.user
-    change(options, lambda users: users.remove(user), f"user {user} is removed", user=user)
+def _remove(options: Options, args: Namespace) -> None:
+    user = args.user
+    apply_access_change(
+        options, lambda users: users.remove(user), f"user {user} is removed", user=user
+    )
 
 
 def add_list(parser: Parser) -> None:
@@ -61,7 +69,7 @@ def add_list(parser: Parser) -> None:
     parser.set_defaults(run=_list)
 
 
-def _list(options: Options, _typed: Namespace) -> None:
+def _list(options: Options, _args: Namespace) -> None:
     found, _roles = options.run(lambda client: users_of(client).list(omit_prefixes=True))
     if options.output is Output.JSON:
         users = [
@@ -74,7 +82,7 @@ def _list(options: Options, _typed: Namespace) -> None:
         (each.name, " ".join(each.roles) or None, " ".join(each.token_ids) or None)
         for each in found
     ]
-    write_rows(options.output, "", _USERS, rows)
+    write_rows(options.output, "", _COLUMNS, rows)
 
 
 def add_token(parser: Parser) -> None:
@@ -99,20 +107,22 @@ def add_token(parser: Parser) -> None:
     parser.set_defaults(run=_token)
 
 
-def _token(options: Options, typed: Namespace) -> None:
-    user, others = typed.user, typed.revoke_others
-    if typed.revoke is not None:
+def _token(options: Options, args: Namespace) -> None:
+    user, others = args.user, args.revoke_others
+    if args.revoke is not None:
         if others:
             raise InvalidArgument("give either --revoke or --revoke-others")
-        _revoke_token(options, user, typed.revoke)
+        _revoke_token(options, user, args.revoke)
         return
     try:
         token = options.run(lambda client: users_of(client).new_token(user, revoke_others=others))
     except KeyboardInterrupt:
-        say(f"if {user} has a new token now, it was not delivered: kvstore user list shows its id")
+        print_message(
+            f"if {user} has a new token now, it was not delivered: kvstore user list shows its id"
+        )
         raise
     try:
-        with reporting_change():
+        with reporting_applied_write():
             if options.output is Output.JSON:
                 write_json({"user": user, "token": token})
             else:
@@ -120,16 +130,18 @@ def _token(options: Options, typed: Namespace) -> None:
     except OutputLost as lost:
         token_id = token.split("_")[1]
         options.run(lambda client: users_of(client).revoke_token(user, token_id))
-        say("the token could not be written, and was revoked")
+        print_message("the token could not be written, and was revoked")
         raise OutputLost(lost.cause) from lost
 
 
 def _revoke_token(options: Options, user: str, given: str) -> None:
-    from kvstore.security.access import token_id_in  # noqa: PLC0415 - not for --help
+    from kvstore.security.access import parse_token_id  # noqa: PLC0415 - not for --help
 
-    token_id = "" if given == "all" else token_id_in(given)
-    said = f"{f'token {token_id}' if token_id else 'all tokens'} of {user} revoked"
-    change(options, lambda users: users.revoke_token(user, token_id), said, user=user)
+    token_id = "" if given == "all" else parse_token_id(given)
+    message = f"{f'token {token_id}' if token_id else 'all tokens'} of {user} revoked"
+    apply_access_change(
+        options, lambda users: users.revoke_token(user, token_id), message, user=user
+    )
 
 
 def add_grant(parser: Parser) -> None:
@@ -142,10 +154,12 @@ def add_grant(parser: Parser) -> None:
     parser.set_defaults(run=_grant)
 
 
-def _grant(options: Options, typed: Namespace) -> None:
-    user, role = typed.user, typed.role
-    said = f"{user} has role {role}"
-    change(options, lambda users: users.grant(user, role), said, user=user, role=role)
+def _grant(options: Options, args: Namespace) -> None:
+    user, role = args.user, args.role
+    message = f"{user} has role {role}"
+    apply_access_change(
+        options, lambda users: users.grant(user, role), message, user=user, role=role
+    )
 
 
 def add_revoke(parser: Parser) -> None:
@@ -158,10 +172,12 @@ def add_revoke(parser: Parser) -> None:
     parser.set_defaults(run=_revoke)
 
 
-def _revoke(options: Options, typed: Namespace) -> None:
-    user, role = typed.user, typed.role
-    said = f"{user} does not have role {role}"
-    change(options, lambda users: users.revoke(user, role), said, user=user, role=role)
+def _revoke(options: Options, args: Namespace) -> None:
+    user, role = args.user, args.role
+    message = f"{user} does not have role {role}"
+    apply_access_change(
+        options, lambda users: users.revoke(user, role), message, user=user, role=role
+    )
 
 
 def add_name(parser: Parser, name: str, text: str) -> None:
@@ -174,20 +190,20 @@ def _add_user_and_role(parser: Parser) -> None:
     add_name(parser, "role", "Which role.")
 
 
-def change(
-    options: Options, work: Callable[[Users], Awaitable[None]], said: str, **record: object
+def apply_access_change(
+    options: Options, work: Callable[[UserManager], Awaitable[None]], message: str, **record: object
 ) -> None:
     """Runs `work`, which changes users or roles. Then prints `message`, or `record` as JSON."""
     options.run(lambda client: work(users_of(client)))
-    with reporting_change():
+    with reporting_applied_write():
         if options.output is Output.JSON:
             write_json(record)
         else:
-            say(said)
+            print_message(message)
 
 
-def users_of(client: AsyncClient) -> Users:
+def users_of(client: AsyncClient) -> UserManager:
     """Returns the API for the users and roles of the client's cluster."""
-    from kvstore.client.admin.access import Users  # noqa: PLC0415 - not for --help
+    from kvstore.client.admin.access import UserManager  # noqa: PLC0415 - not for --help
 
-    return Users(client, is_strict=True)
+    return UserManager(client, is_strict=True)

@@ -15,12 +15,19 @@ import re
 import sys
 from collections.abc import Sequence
 
-from kvstore.cli.exits import ExitCode, no_such_key
+from kvstore.cli.exits import ExitCode, report_missing_key
 from kvstore.cli.fast import short_call
-from kvstore.cli.fast.short_call import Door, NotDone
-from kvstore.cli.fast.short_settings import SHARED, door_of, read_shared
-from kvstore.cli.fast.short_wire import DELETE, PUT, Change, Found
-from kvstore.cli.printing import reporting_change, say, write, write_json, write_line, write_value
+from kvstore.cli.fast.short_call import NeedsFullClient, SeedNodes
+from kvstore.cli.fast.short_settings import SHARED_OPTIONS, read_shared_options, seed_nodes_of
+from kvstore.cli.fast.short_wire import DELETE, PUT, RecordTuple, SingleWrite
+from kvstore.cli.printing import (
+    print_message,
+    reporting_applied_write,
+    write,
+    write_json,
+    write_line,
+    write_value,
+)
 from kvstore.codec.text import to_json
 
 TYPE_CHECKING = False
@@ -43,34 +50,36 @@ _VALUE_BYTES_MAX: Final = 1 << 20
 """Larger keys and values are left to the full client, which checks the cluster's limits."""
 INPUT_BYTES_MAX: Final = 16 << 20
 """No cluster takes larger values, so reading more from standard input is pointless."""
-_HISTORY: Final = ("version", "create_revision", "mod_revision", "expiry_ms")
+_METADATA_FIELDS: Final = ("version", "create_revision", "mod_revision", "expiry_ms")
 
 
-def run_at_once(argv: Sequence[str]) -> int:
+def run_fast_path(argv: Sequence[str]) -> int:
     """Runs a simple command without importing the client, and returns its exit code.
 
     Raises NeedsFullClient if the caller must run the command through the full CLI instead.
     """
-    (command, *arguments), options = _read(argv)
-    shared = read_shared({name: options[name] for name in SHARED if name in options})
+    (command, *arguments), options = _parse_argv(argv)
+    shared = read_shared_options(
+        {name: options[name] for name in SHARED_OPTIONS if name in options}
+    )
     if command == "health":
         address = arguments[0] if arguments else shared["endpoints"].split(",")[0].strip()
-        return _health(door_of(shared | {"endpoints": address}), address)
+        return _health(seed_nodes_of(shared | {"endpoints": address}), address)
     keys = [os.fsencode(each) for each in (arguments[:1] if command == "put" else arguments)]
     if not all(1 <= len(key) <= _KEY_BYTES_MAX for key in keys):
-        raise NotDone("it may be refused")
-    door, in_json = door_of(shared), shared["output"] == "json"
+        raise NeedsFullClient("it may be refused")
+    seeds, in_json = seed_nodes_of(shared), shared["output"] == "json"
     if command == "get":
-        return _get(door, keys, in_json=in_json)
+        return _get(seeds, keys, in_json=in_json)
     if command == "exists":
-        return _exists(door, keys, in_json=in_json, is_quiet="quiet" in options)
-    change = _change(PUT if command == "put" else DELETE, options)
+        return _exists(seeds, keys, in_json=in_json, is_quiet="quiet" in options)
+    change = _build_write(PUT if command == "put" else DELETE, options)
     if command == "put":
         change.value = _standard_input() if arguments[1] == "-" else os.fsencode(arguments[1])
-    return _write(door, keys[0], change, in_json=in_json)
+    return _write(seeds, keys[0], change, in_json=in_json)
 
 
-def _read(argv: Sequence[str]) -> tuple[list[str], dict[str, str]]:
+def _parse_argv(argv: Sequence[str]) -> tuple[list[str], dict[str, str]]:
     """Splits `argv` into the command with its arguments, and the options by name.
 
     Raises NeedsFullClient for a command or option that the fast path does not support.
@@ -87,7 +96,7 @@ def _read(argv: Sequence[str]) -> tuple[list[str], dict[str, str]]:
             own = _COMMANDS[words[0]][1]
             continue
         name, equals, text = word.removeprefix("--").partition("=")
-        if name in options or name not in (*SHARED, *own):
+        if name in options or name not in (*SHARED_OPTIONS, *own):
             break
         if name in _SWITCHES:
             options[name] = ""
@@ -100,19 +109,19 @@ def _read(argv: Sequence[str]) -> tuple[list[str], dict[str, str]]:
     else:
         if words and len(words) - 1 in _COMMANDS[words[0]][0]:
             return words, options
-    raise NotDone("it is another command")
+    raise NeedsFullClient("it is another command")
 
 
-def _health(door: Door, address: str) -> int:
-    if len(door.nodes) > 1 or not short_call.serves(door):
-        raise NotDone("the full client reports the error")
-    say(f"{address} serves")
+def _health(seeds: SeedNodes, address: str) -> int:
+    if len(seeds.nodes) > 1 or not short_call.is_serving(seeds):
+        raise NeedsFullClient("the full client reports the error")
+    print_message(f"{address} serves")
     return ExitCode.DONE
 
 
-def _get(door: Door, keys: Sequence[bytes], *, in_json: bool) -> int:
+def _get(seeds: SeedNodes, keys: Sequence[bytes], *, in_json: bool) -> int:
     wanted = list(dict.fromkeys(keys))
-    records = short_call.get(door, wanted)
+    records = short_call.get(seeds, wanted)
     for key, found in records.items():
         if in_json:
             write_json(_as_json(key, found))
@@ -120,12 +129,12 @@ def _get(door: Door, keys: Sequence[bytes], *, in_json: bool) -> int:
             write_value(found[0])
         else:
             write(b"%b\t%b\n" % (key, found[0]))
-    missing = [no_such_key(key) for key in wanted if key not in records]
+    missing = [report_missing_key(key) for key in wanted if key not in records]
     return ExitCode.NO if missing else ExitCode.DONE
 
 
-def _exists(door: Door, keys: Sequence[bytes], *, in_json: bool, is_quiet: bool) -> int:
-    records = short_call.get(door, list(dict.fromkeys(keys)))
+def _exists(seeds: SeedNodes, keys: Sequence[bytes], *, in_json: bool, is_quiet: bool) -> int:
+    records = short_call.get(seeds, list(dict.fromkeys(keys)))
     for key in () if is_quiet else keys:
         if in_json:
             write_json({"key": to_json(key), "exists": key in records})
@@ -134,42 +143,42 @@ def _exists(door: Door, keys: Sequence[bytes], *, in_json: bool, is_quiet: bool)
     return ExitCode.DONE if records.keys() >= set(keys) else ExitCode.NO
 
 
-def _write(door: Door, key: bytes, change: Change, *, in_json: bool) -> int:
+def _write(seeds: SeedNodes, key: bytes, change: SingleWrite, *, in_json: bool) -> int:
     if len(change.value) > _VALUE_BYTES_MAX:
-        raise NotDone("it may be refused")
-    revision, previous = short_call.write(door, key, change)
-    shown: dict[str, object] = {"key": to_json(key)}
-    shown |= {"revision": revision} if change.action == PUT else {"deleted": revision > 0}
+        raise NeedsFullClient("it may be refused")
+    revision, previous = short_call.write(seeds, key, change)
+    result: dict[str, object] = {"key": to_json(key)}
+    result |= {"revision": revision} if change.action == PUT else {"deleted": revision > 0}
     if change.returns_previous:
-        shown["previous"] = previous and _as_json(key, previous)
-    with reporting_change():
+        result["previous"] = previous and _as_json(key, previous)
+    with reporting_applied_write():
         if in_json:
-            write_json(shown)
+            write_json(result)
         elif previous is not None:
             write_value(previous[0])
         elif change.action == PUT and not change.returns_previous:
             write_line(str(revision))
-    return ExitCode.DONE if revision else no_such_key(key)
+    return ExitCode.DONE if revision else report_missing_key(key)
 
 
-def _as_json(key: bytes, found: Found) -> dict[str, object]:
-    value, *history = found
-    numbers = dict(zip(_HISTORY, history, strict=True))
+def _as_json(key: bytes, found: RecordTuple) -> dict[str, object]:
+    value, *metadata = found
+    numbers = dict(zip(_METADATA_FIELDS, metadata, strict=True))
     return {"key": to_json(key), "value": to_json(value), **numbers}
 
 
-def _change(action: int, options: dict[str, str]) -> Change:
+def _build_write(action: int, options: dict[str, str]) -> SingleWrite:
     """Builds a put or delete (`action`) with the conditions and TTL in `options`.
 
     Raises NeedsFullClient for values that only the full CLI parses.
     """
-    change = Change(action)
+    change = SingleWrite(action)
     change.if_absent, change.returns_previous = "if-absent" in options, "previous" in options
     if change.if_absent and options.keys() & {"if-revision", "if-value"}:
-        raise NotDone("the conditions exclude each other")
+        raise NeedsFullClient("the conditions exclude each other")
     if "if-revision" in options:
         if not re.fullmatch("[0-9]{1,18}", options["if-revision"]):
-            raise NotDone("the full client parses this revision")
+            raise NeedsFullClient("the full client parses this revision")
         change.if_revision = int(options["if-revision"])
     if "if-value" in options:
         change.if_value = os.fsencode(options["if-value"])
@@ -177,7 +186,7 @@ def _change(action: int, options: dict[str, str]) -> Change:
         found = re.fullmatch("([0-9]{1,9})([smhd]?)", options["ttl"])
         change.ttl_ms = int(found[1]) * _UNITS_MS[found[2]] if found else 0
         if not 0 < change.ttl_ms <= 365 * _UNITS_MS["d"]:
-            raise NotDone("the full client parses this TTL")
+            raise NeedsFullClient("the full client parses this TTL")
     return change
 
 

@@ -19,10 +19,10 @@ from struct import error
 from xxhash import xxh3_64_intdigest
 
 from kvstore.cli.fast import short_wire as wire
-from kvstore.cli.fast.short_wire import Change, Found, field, fields, list_of, varint
+from kvstore.cli.fast.short_wire import RecordTuple, SingleWrite, encode_list, field, fields, varint
 from kvstore.codec.tags import routing_key
 from kvstore.errors import condition_failed
-from kvstore.net.http2.blocking import BlockingConnection, Encrypt, NoAnswer
+from kvstore.net.http2.blocking import BlockingConnection, Encrypt, NoResponse
 
 TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:
@@ -43,106 +43,116 @@ _WRITE: Final = 1
 _READ: Final = 2
 _OK: Final = b"\x01"
 
-Node = tuple[str, int]
+HostPort = tuple[str, int]
 """A node's host and port."""
 
 
-class Door:
+class SeedNodes:
     """How to connect to a cluster: the seed nodes, the TLS wrapper and the login token."""
 
     def __init__(
-        self, nodes: Sequence[Node], secure: Encrypt | None = None, token: str = ""
+        self, nodes: Sequence[HostPort], encrypt: Encrypt | None = None, token: str = ""
     ) -> None:
         self.nodes = nodes
-        self.secure = secure
+        self.encrypt = encrypt
         self.token = token
 
 
-class NotDone(Exception):
+class NeedsFullClient(Exception):
     """Raised when the CLI's fast path cannot complete a command, so the full client must run it."""
 
-    def __init__(self, reason: str, identity: bytes | None = None) -> None:
+    def __init__(self, reason: str, client_id: bytes | None = None) -> None:
         super().__init__(reason)
-        self.identity = identity
+        self.client_id = client_id
         """The client id under which a write may have been applied; None if nothing was sent."""
 
 
-_FAILURES: Final = (NotDone, NoAnswer, OSError, ValueError, LookupError, StopIteration, error)
+_FAILURES: Final = (
+    NeedsFullClient,
+    NoResponse,
+    OSError,
+    ValueError,
+    LookupError,
+    StopIteration,
+    error,
+)
 """The errors that a node can cause by being down, or by sending an unexpected response."""
 
 
-def get(door: Door, keys: Sequence[bytes]) -> dict[bytes, Found]:
+def get(seeds: SeedNodes, keys: Sequence[bytes]) -> dict[bytes, RecordTuple]:
     """Reads `keys` from their leaders, and returns the records of those that exist.
 
     Raises NeedsFullClient on any failure.
     """
     try:
-        with closing(_Calls(door)) as calls:
-            return calls.get(keys)
+        with closing(_BlockingClient(seeds)) as client:
+            return client.get(keys)
     except _FAILURES as problem:
-        raise NotDone(str(problem)) from problem
+        raise NeedsFullClient(str(problem)) from problem
 
 
-def write(door: Door, key: bytes, change: Change) -> tuple[int, Found | None]:
+def write(seeds: SeedNodes, key: bytes, change: SingleWrite) -> tuple[int, RecordTuple | None]:
     """Puts or deletes `key`. Raises ConditionFailed, or NeedsFullClient on any other failure.
 
     Returns the revision, which is 0 if there was no key to delete, and the previous record if
     `change` asks for it.
     """
-    identity: bytes | None = None
+    client_id: bytes | None = None
     try:
-        with closing(_Calls(door)) as calls:
-            partition = calls.partition_of(key)
-            calls.leader_of(partition)  # if this fails, nothing was sent
-            identity = os.urandom(16)
-            return _outcome(key, calls.write(partition, identity, key, change))
+        with closing(_BlockingClient(seeds)) as client:
+            partition = client.partition_of(key)
+            client.connect_to_leader(partition)  # if this fails, nothing was sent
+            client_id = os.urandom(16)
+            return _decode_write_result(key, client.write(partition, client_id, key, change))
     except _FAILURES as problem:
-        raise NotDone(str(problem), identity) from problem
+        raise NeedsFullClient(str(problem), client_id) from problem
 
 
-def serves(door: Door) -> bool:
+def is_serving(seeds: SeedNodes) -> bool:
     """Returns whether the first seed node passes a gRPC health check.
 
     Raises NeedsFullClient if it does not respond.
     """
     try:
-        with closing(BlockingConnection(door.nodes[0], _MAP_TIMEOUT_S, door.secure)) as connection:
+        with closing(
+            BlockingConnection(seeds.nodes[0], _MAP_TIMEOUT_S, seeds.encrypt)
+        ) as connection:
             return _call(connection, _CHECK, "", b"", TIMEOUT_S) == _SERVING
     except _FAILURES as problem:
-        raise NotDone(str(problem)) from problem
+        raise NeedsFullClient(str(problem)) from problem
 
 
 def _call(
     connection: BlockingConnection, method: str, token: str, request: bytes, timeout_s: float
 ) -> bytes:
-    opening = wire.opening(method, connection.scheme, connection.authority, token)
-    return connection.call(opening, request, timeout_s)
+    headers = wire.encode_headers(method, connection.scheme, connection.authority, token)
+    return connection.call(headers, request, timeout_s)
 
 
-def _outcome(key: bytes, result: bytes) -> tuple[int, Found | None]:
+def _decode_write_result(key: bytes, result: bytes) -> tuple[int, RecordTuple | None]:
     # A refusal is shorter than a result, so unpacking it raises.
     _format, _done, has_extras, _count, revision = wire.RESULT.unpack_from(result)
     if not has_extras:
         return revision, None
-    answer = next(wire.strings_in(result[wire.RESULT.size :])) or b""
-    status, number, has_record = wire.ANSWER.unpack_from(answer)
+    extra = next(wire.decode_list(result[wire.RESULT.size :])) or b""
+    status, number, has_record = wire.OPERATION_RESULT.unpack_from(extra)
     if status == wire.CONDITION_FAILED:
         raise condition_failed(f"key {key!r}", number)
     if status not in (wire.DONE, wire.ABSENT):
-        raise NotDone("a transaction may hold the key")
-    return revision, wire.found_in(answer[wire.ANSWER.size :]) if has_record else None
+        raise NeedsFullClient("a transaction may hold the key")
+    return revision, wire.decode_record(extra[wire.OPERATION_RESULT.size :]) if has_record else None
 
 
-class _Calls:
+class _BlockingClient:
     """A minimal blocking client for one command. It fetches the cluster map from the first
     reachable seed node, and sends each request to the leader of its partition."""
 
-    def __init__(self, door: Door) -> None:
-        self._door = door
-        self._connections: dict[Node, BlockingConnection] = {}
+    def __init__(self, seeds: SeedNodes) -> None:
+        self._seeds = seeds
+        self._connections: dict[HostPort, BlockingConnection] = {}
         try:
-            answer = _call(self._first(), _GET_MAP, door.token, b"", _MAP_TIMEOUT_S)
-            self._map = next(fields(answer, 1))
+            response = _call(self._connect_to_seed(), _GET_MAP, seeds.token, b"", _MAP_TIMEOUT_S)
+            self._map = next(fields(response, 1))
             self._partitions = list(fields(self._map, 4))
         except BaseException:
             self.close()
@@ -157,48 +167,48 @@ class _Calls:
         """Returns the partition of `key`, as kvstore/codec/routing.py does."""
         return xxh3_64_intdigest(routing_key(key)) * len(self._partitions) >> 64
 
-    def leader_of(self, partition: int) -> BlockingConnection:
+    def connect_to_leader(self, partition: int) -> BlockingConnection:
         """Returns a connection to the partition's leader. Raises NeedsFullClient if it is unknown,
         or if its host name may be slow to resolve."""
         leader = next(fields(self._partitions[partition], 3), 0)
         for node in fields(self._map, 3):
             if leader and next(fields(node, 1), 0) == leader:
                 host, _colon, port = next(fields(node, 3)).decode().rpartition(":")
-                is_known = any(host == each for each, _port in self._door.nodes)
+                is_known = any(host == each for each, _port in self._seeds.nodes)
                 if not (host[0].isdecimal() or host[0] == "[" or is_known):
-                    raise NotDone("it may take long to look the leader's name up")
+                    raise NeedsFullClient("it may take long to look the leader's name up")
                 return self._connection_to((host.strip("[]"), int(port)))
-        raise NotDone("no leader is known")
+        raise NeedsFullClient("no leader is known")
 
-    def get(self, keys: Sequence[bytes]) -> dict[bytes, Found]:
+    def get(self, keys: Sequence[bytes]) -> dict[bytes, RecordTuple]:
         """Returns the records of the `keys` that exist, with one call per partition."""
-        together: dict[int, list[bytes]] = {}
+        by_partition: dict[int, list[bytes]] = {}
         for key in keys:
-            together.setdefault(self.partition_of(key), []).append(key)
+            by_partition.setdefault(self.partition_of(key), []).append(key)
         records: dict[bytes, bytes | None] = {}
-        for partition, some in together.items():
-            answer = self._ask(partition, _READ, list_of(some))
+        for partition, partition_keys in by_partition.items():
+            response = self._call_leader(partition, _READ, encode_list(partition_keys))
             # This raises if not all values fitted into the response.
-            records.update(zip(some, wire.strings_in(answer), strict=True))
-        return {key: wire.found_in(record) for key in keys if (record := records[key])}
+            records.update(zip(partition_keys, wire.decode_list(response), strict=True))
+        return {key: wire.decode_record(record) for key in keys if (record := records[key])}
 
-    def write(self, partition: int, identity: bytes, key: bytes, change: Change) -> bytes:
+    def write(self, partition: int, client_id: bytes, key: bytes, change: SingleWrite) -> bytes:
         """Sends one put or delete to the partition's leader, and returns the encoded result."""
         opened_after = 0
         flags = wire.KNOWS_INTENTS if next(fields(self._map, 8), 0) else 0
         flags |= wire.TIMED if change.ttl_ms else 0
         kind, argument = change.encoded()
-        operation = bytes((kind,)) + list_of([key]) + list_of([argument])
+        operation = bytes((kind,)) + encode_list([key]) + encode_list([argument])
         for _ in range(2):
-            head = wire.COMMAND.pack(3, flags, 0, 1, identity, 1, 1, opened_after, 0)
-            result = self._ask(partition, _WRITE, head + operation)
+            head = wire.COMMAND.pack(3, flags, 0, 1, client_id, 1, 1, opened_after, 0)
+            result = self._call_leader(partition, _WRITE, head + operation)
             if result[:2] != b"\x02\x01":
                 return result
             # The partition has evicted sessions, so retry as a session opened after the eviction.
             opened_after = wire.REFUSAL.unpack(result)[2]
-        raise NotDone("the partition does not take it")
+        raise NeedsFullClient("the partition does not take it")
 
-    def _ask(self, partition: int, kind: int, body: bytes) -> bytes:
+    def _call_leader(self, partition: int, kind: int, body: bytes) -> bytes:
         """Sends one batch of operations to the partition's leader, and returns its result."""
         cluster_id, epoch = next(fields(self._map, 1)), next(fields(self._map, 2))
         request = b"".join(
@@ -210,14 +220,16 @@ class _Calls:
                 field(5, body),
             )
         )
-        answer = _call(self.leader_of(partition), _BATCH, self._door.token, request, TIMEOUT_S)
-        if next(fields(answer, 1)) != _OK:
-            raise NotDone("the node does not do it now")
-        return next(fields(answer, 2), b"")
+        response = _call(
+            self.connect_to_leader(partition), _BATCH, self._seeds.token, request, TIMEOUT_S
+        )
+        if next(fields(response, 1)) != _OK:
+            raise NeedsFullClient("the node does not do it now")
+        return next(fields(response, 2), b"")
 
-    def _first(self) -> BlockingConnection:
+    def _connect_to_seed(self) -> BlockingConnection:
         """Returns a connection to the first seed node that accepts one."""
-        *others, last = self._door.nodes
+        *others, last = self._seeds.nodes
         for node in others:
             try:
                 return self._connection_to(node)
@@ -225,7 +237,7 @@ class _Calls:
                 continue
         return self._connection_to(last)
 
-    def _connection_to(self, node: Node) -> BlockingConnection:
+    def _connection_to(self, node: HostPort) -> BlockingConnection:
         if node not in self._connections:
-            self._connections[node] = BlockingConnection(node, _MAP_TIMEOUT_S, self._door.secure)
+            self._connections[node] = BlockingConnection(node, _MAP_TIMEOUT_S, self._seeds.encrypt)
         return self._connections[node]

@@ -18,7 +18,7 @@ TIMED: Final = 1
 KNOWS_INTENTS: Final = 2
 RESULT: Final = Struct("<BBBIQ")
 REFUSAL: Final = Struct("<BBQ")
-ANSWER: Final = Struct("<BqB")
+OPERATION_RESULT: Final = Struct("<BqB")
 RECORD: Final = Struct("<BQQQQ")
 PUT: Final = 1
 DELETE: Final = 2
@@ -28,11 +28,11 @@ CONDITION_FAILED: Final = 1
 ABSENT: Final = 6
 _NO_STRING: Final = 0xFFFFFFFF
 
-Found = tuple[bytes, int, int, int, int]
+RecordTuple = tuple[bytes, int, int, int, int]
 """A record: value, version, create revision, mod revision and expiry."""
 
 
-class Change:
+class SingleWrite:
     """A put or delete with its options."""
 
     def __init__(self, action: int, value: bytes = b"") -> None:
@@ -61,18 +61,18 @@ class Change:
         return CHANGE, bytes((self.action, options)) + parts + self.value
 
 
-def found_in(record: bytes) -> Found:
+def decode_record(record: bytes) -> RecordTuple:
     """Decodes a stored record."""
     _format, version, created, modified, expiry_ms = RECORD.unpack_from(record)
     return record[RECORD.size :], version, created, modified, expiry_ms
 
 
-def list_of(strings: Sequence[bytes]) -> bytes:
+def encode_list(strings: Sequence[bytes]) -> bytes:
     """Encodes a list of byte strings."""
     return pack(f"<{1 + len(strings)}I", len(strings), *map(len, strings)) + b"".join(strings)
 
 
-def strings_in(data: bytes) -> Iterator[bytes | None]:
+def decode_list(data: bytes) -> Iterator[bytes | None]:
     """Decodes a list of byte strings, yielding None for an absent one."""
     (count,) = unpack_from("<I", data)
     at = 4 + 4 * count
@@ -84,7 +84,7 @@ def strings_in(data: bytes) -> Iterator[bytes | None]:
             at += length
 
 
-def opening(method: str, scheme: str, authority: str, token: str = "") -> bytes:
+def encode_headers(method: str, scheme: str, authority: str, token: str = "") -> bytes:
     """Encodes a call's headers as HPACK literals, without a dynamic table
     (net/http2/headers.py)."""
     headers = {
@@ -130,15 +130,15 @@ def fields(message: bytes, wanted: int) -> Iterator[Any]:
     """Yields the values of field number `wanted` in a protobuf message, as integers or bytes."""
     at = 0
     while at < len(message):
-        tag, at = _number(message, at)
-        number, at = _number(message, at)
+        tag, at = _decode_varint(message, at)
+        number, at = _decode_varint(message, at)
         is_text = tag & 7 == 2
         if tag >> 3 == wanted:
             yield message[at : at + number] if is_text else number
         at += number * is_text
 
 
-def _number(message: bytes, at: int) -> tuple[int, int]:
+def _decode_varint(message: bytes, at: int) -> tuple[int, int]:
     number = shift = 0
     while True:
         byte = message[at]

@@ -6,8 +6,8 @@ import re
 from argparse import Namespace
 from pathlib import Path
 
-from kvstore.backup.places import STANDARD
-from kvstore.cli.options import Options, need_standard_input
+from kvstore.backup.places import STDIO
+from kvstore.cli.options import Options, require_standard_input
 from kvstore.cli.parser import Parser
 from kvstore.errors import ConfigurationError
 
@@ -38,10 +38,10 @@ def add_backup(parser: Parser) -> None:
     parser.set_defaults(run=_backup)
 
 
-def _backup(options: Options, typed: Namespace) -> None:
+def _backup(options: Options, args: Namespace) -> None:
     from kvstore.cli.files.backup_jobs import back_up  # noqa: PLC0415 - not for --help
 
-    back_up(options, typed)
+    back_up(options, args)
 
 
 def add_restore(parser: Parser) -> None:
@@ -80,11 +80,11 @@ def add_restore(parser: Parser) -> None:
     parser.switch("--users-only", "Only add users and roles. The cluster need not be empty.")
     parser.switch("--accept-old-fences", "For programs that count their own fencing tokens.")
     text = "Only add absent keys, in these partitions of the cluster. It need not be empty."
-    parser.option("--missing-in PARTITION,…", text, _partitions)
+    parser.option("--missing-in PARTITION,…", text, _parse_partitions)
     parser.set_defaults(run=_restore)
 
 
-def _partitions(text: str) -> frozenset[int]:
+def _parse_partitions(text: str) -> frozenset[int]:
     """Parses numbers and ranges of them, such as 0-3,7."""
     numbers: set[int] = set()
     for part in text.split(","):
@@ -96,16 +96,16 @@ def _partitions(text: str) -> frozenset[int]:
     return frozenset(numbers)
 
 
-def _restore(options: Options, typed: Namespace) -> int:
+def _restore(options: Options, args: Namespace) -> int:
     from kvstore.cli.files.restore_jobs import restore  # noqa: PLC0415 - not for --help
 
-    is_for_keys = typed.resume or typed.verify or typed.accept_old_fences
-    if typed.check and (is_for_keys or typed.users_only):
+    is_for_keys = args.resume or args.verify or args.accept_old_fences
+    if args.check and (is_for_keys or args.users_only):
         raise ConfigurationError("--check writes nothing, and excludes the other options")
-    if typed.users_only and is_for_keys:
+    if args.users_only and is_for_keys:
         raise ConfigurationError("--users-only writes no keys, and excludes the other options")
-    if typed.missing_in and (is_for_keys or typed.users_only or typed.check):
+    if args.missing_in and (is_for_keys or args.users_only or args.check):
         raise ConfigurationError("--missing-in only adds keys, and excludes the other options")
-    if typed.file == STANDARD:
-        need_standard_input(options)
-    return restore(options, typed)
+    if args.file == STDIO:
+        require_standard_input(options)
+    return restore(options, args)

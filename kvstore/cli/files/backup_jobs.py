@@ -10,22 +10,27 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Final
 
-from kvstore.backup.file_format import Footer, Header
-from kvstore.backup.places import is_standard_output, is_stream, naming
+from kvstore.backup.file_format import BackupFooter, BackupHeader
+from kvstore.backup.places import errors_with_path, is_standard_output, is_stream
 from kvstore.backup.writer import BackupWriter
-from kvstore.cli.files.backup_summary import describe, mib, scope
+from kvstore.cli.files.backup_summary import backup_record, describe_scope, format_mib
 from kvstore.cli.options import Options
-from kvstore.cli.printing import reporting_change, say
+from kvstore.cli.printing import print_message, reporting_applied_write
 from kvstore.cli.progress import progress
 from kvstore.client import AsyncClient
-from kvstore.client.admin.access import Users
-from kvstore.client.admin.backup import BackupEvent, BrokenOff, StartOver, snapshot_events
+from kvstore.client.admin.access import UserManager
+from kvstore.client.admin.backup import (
+    BackupEvent,
+    BackupRestart,
+    PartitionRestart,
+    snapshot_events,
+)
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.backup import SectionEnd, SectionStart
 from kvstore.errors import KVStoreError, PermissionDenied, Unavailable
 from kvstore.security.access import Access
 
-_Events = AsyncGenerator[BackupEvent | StartOver, None]
+_Events = AsyncGenerator[BackupEvent | BackupRestart, None]
 
 _NOT_UPGRADED: Final = (
     "this backup has no users and roles, and shows each partition at its own moment, so it may hold"
@@ -33,39 +38,39 @@ _NOT_UPGRADED: Final = (
 )
 
 
-def back_up(options: Options, typed: Namespace) -> None:
+def back_up(options: Options, args: Namespace) -> None:
     """Runs `kvstore backup`: writes the cluster's data to the named file, and prints a summary."""
-    file: Path = typed.file
+    file: Path = args.file
     started_s = time.monotonic()
     try:
         with (
-            naming(file),
-            BackupWriter(file, replace=typed.force, compress=typed.compress) as writer,
+            errors_with_path(file),
+            BackupWriter(file, replace=args.force, compress=args.compress) as writer,
         ):
             header, footer = options.run(
-                lambda client: take(client, writer, per_partition=typed.per_partition)
+                lambda client: write_backup(client, writer, per_partition=args.per_partition)
             )
             size = writer.bytes
     except (KVStoreError, KeyboardInterrupt):
-        say(f"{'only a part' if is_stream(file) else 'nothing'} was written to {file}")
+        print_message(f"{'only a part' if is_stream(file) else 'nothing'} was written to {file}")
         raise
     elapsed_s = time.monotonic() - started_s
     rate = size / (1 << 20) / elapsed_s if elapsed_s > 0 else 0.0
     line = (
-        f"backed up {footer.records} records, {mib(size)}, in {elapsed_s:.1f} s ({rate:.1f} MiB/s):"
-        f" {scope(header)}"
+        f"backed up {footer.records} records, {format_mib(size)}, in {elapsed_s:.1f} s ({rate:.1f}"
+        f" MiB/s): {describe_scope(header)}"
     )
     if is_standard_output(file):
-        say(line)
+        print_message(line)
         return
     result = {"records": footer.records, "bytes": size, "seconds": round(elapsed_s, 3)}
-    with reporting_change():
-        options.show(result, line, describe(file, header, footer))
+    with reporting_applied_write():
+        options.show(result, line, backup_record(file, header, footer))
 
 
-async def take(
+async def write_backup(
     client: AsyncClient, writer: BackupWriter, *, per_partition: bool = False
-) -> tuple[Header, Footer]:
+) -> tuple[BackupHeader, BackupFooter]:
     """Streams the cluster's keys and users into `writer`, and returns the header and footer.
 
     With `per_partition`, each partition is read at its own point in time, instead of from one
@@ -75,9 +80,9 @@ async def take(
     settings = cluster.settings
     is_upgraded = cluster.level >= VERSIONED_RULES
     if not is_upgraded:
-        say(_NOT_UPGRADED)
-    users = await _users(client) if is_upgraded else None
-    header = Header(
+        print_message(_NOT_UPGRADED)
+    users = await _export_users(client) if is_upgraded else None
+    header = BackupHeader(
         cluster.cluster_id,
         version("kvstore"),
         time.time_ns() // 1_000_000,
@@ -88,14 +93,18 @@ async def take(
         is_snapshot=is_upgraded and not per_partition,
         has_users=users is not None,
     )
-    writer.header(header, users)
-    source = _snapshot(client) if header.is_snapshot else _each_partition(client, header.partitions)
+    writer.write_header(header, users)
+    source = (
+        _cluster_snapshot_events(client)
+        if header.is_snapshot
+        else _per_partition_events(client, header.partitions)
+    )
     async with aclosing(source) as events:
-        await _write(events, writer, header.partitions)
+        await _write_events(events, writer, header.partitions)
     return header, writer.finish()
 
 
-async def _snapshot(client: AsyncClient) -> _Events:
+async def _cluster_snapshot_events(client: AsyncClient) -> _Events:
     try:
         async with aclosing(snapshot_events(client._core)) as events:
             async for event in events:
@@ -107,40 +116,44 @@ async def _snapshot(client: AsyncClient) -> _Events:
         ) from problem
 
 
-async def _each_partition(client: AsyncClient, partitions: int) -> _Events:
+async def _per_partition_events(client: AsyncClient, partitions: int) -> _Events:
     for partition in range(partitions):
         async with aclosing(client.backup(partition)) as events:
             async for event in events:
                 yield event
 
 
-async def _write(events: _Events, writer: BackupWriter, partitions: int) -> None:
+async def _write_events(events: _Events, writer: BackupWriter, partitions: int) -> None:
     partition = done = records = 0
-    with progress(partitions, lines="backing up") as advance:
+    with progress(partitions, label="backing up") as advance:
         async for event in events:
             match event:
                 case SectionStart():
                     partition, records = event.partition, 0
-                    writer.start(event)
+                    writer.begin_section(event)
                 case bytes():
                     records += int.from_bytes(event[:4], "little")
-                    writer.rows(event)
+                    writer.write_rows(event)
                     advance(partition, done + records)
                 case SectionEnd():
-                    writer.end(event)
+                    writer.end_section(event)
                     done += event.records
-                case BrokenOff():
-                    say(f"partition {partition} was interrupted and starts over: {event.reason}")
-                case StartOver():
-                    say(f"the snapshot is lost, and the backup starts over: {event.reason}")
+                case PartitionRestart():
+                    print_message(
+                        f"partition {partition} was interrupted and starts over: {event.reason}"
+                    )
+                case BackupRestart():
+                    print_message(
+                        f"the snapshot is lost, and the backup starts over: {event.reason}"
+                    )
                     writer.start_over()
                     done = 0
 
 
-async def _users(client: AsyncClient) -> Access | None:
+async def _export_users(client: AsyncClient) -> Access | None:
     """Returns the users and roles, or None if the caller is not an admin."""
     try:
-        return await Users(client).export()
+        return await UserManager(client).export()
     except PermissionDenied:
-        say("this backup has no users and roles: only an admin can back them up")
+        print_message("this backup has no users and roles: only an admin can back them up")
         return None

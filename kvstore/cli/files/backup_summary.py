@@ -5,16 +5,16 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from pathlib import Path
 
-from kvstore.backup.file_format import Footer, Header
+from kvstore.backup.file_format import BackupFooter, BackupHeader
 
 
-def scope(header: Header) -> str:
+def describe_scope(header: BackupHeader) -> str:
     """Returns a phrase that says whether a backup is one cluster-wide snapshot, and has users."""
     moment = "one moment" if header.is_snapshot else "each partition at its own moment"
     return f"{moment}, {'with' if header.has_users else 'no'} users and roles"
 
 
-def describe(file: Path, header: Header, footer: Footer) -> dict[str, object]:
+def backup_record(file: Path, header: BackupHeader, footer: BackupFooter) -> dict[str, object]:
     """Returns the JSON description of a backup file."""
     try:
         taken = datetime.fromtimestamp(header.taken_ms / 1000, UTC).isoformat(timespec="seconds")
@@ -46,6 +46,6 @@ def hex_hash(number: int) -> str:
     return f"{number:016x}"
 
 
-def mib(size: int) -> str:
+def format_mib(size: int) -> str:
     """Formats a number of bytes in MiB, such as "1.5 MiB"."""
     return f"{size / (1 << 20):.1f} MiB"

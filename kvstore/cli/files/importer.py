@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.cli.printing import shortened
 from kvstore.errors import BatchFailed, InvalidArgument, KVStoreError, OutcomeUnknown
-from kvstore.redis.tree.layout import guides_sweeper
+from kvstore.redis.tree.layout import is_sweeper_key
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient
 
 _ATTEMPTS_MAX: Final = 5
-_AT_ONCE_BYTES: Final = 1 << 20
-_ROW_COST_BYTES: Final = 256
+_READ_AHEAD_BYTES: Final = 1 << 20
+_ROW_OVERHEAD_BYTES: Final = 256
 
 
 class Row(NamedTuple):
@@ -55,17 +55,17 @@ class Importer:
         while rows := await source.take():
             latest = {row.key: row for row in rows}
             repeated = len(rows) - len(latest)
-            last = [latest.pop(key) for key in list(filter(guides_sweeper, latest))]
+            last = [latest.pop(key) for key in list(filter(is_sweeper_key, latest))]
             await self._put_all(client, latest.values())
             await self._put_all(client, last)
             self.done += repeated
 
     async def _put_all(self, client: AsyncClient, rows: Iterable[Row]) -> None:
         """Puts rows with distinct keys, in any order."""
-        alike: dict[int, list[Row]] = {}
+        by_ttl: dict[int, list[Row]] = {}
         for row in rows:
-            alike.setdefault(row.ttl_ms, []).append(row)
-        puts = (self._put(client, each) for each in alike.values())
+            by_ttl.setdefault(row.ttl_ms, []).append(row)
+        puts = (self._put(client, each) for each in by_ttl.values())
         for problem in await asyncio.gather(*puts, return_exceptions=True):
             if problem is not None:
                 raise problem
@@ -92,8 +92,8 @@ class Importer:
             for row in rows:
                 reason = failed[row.key]
                 if attempt == _ATTEMPTS_MAX or not isinstance(reason, OutcomeUnknown):
-                    place = f"{self._file}, line {row.line}, " if row.line else ""
-                    raise type(reason)(f"{place}key {shortened(row.key)}: {reason}")
+                    location = f"{self._file}, line {row.line}, " if row.line else ""
+                    raise type(reason)(f"{location}key {shortened(row.key)}: {reason}")
             if not rows:
                 return
 
@@ -107,9 +107,9 @@ class _ReadAhead:
         """Guards the fields below, and is notified when there is space for more rows."""
         self._rows: list[Row] = []
         self._bytes = 0
-        self._is_over = False
+        self._is_finished = False
         self._problem: Exception | None = None
-        self._news = asyncio.Event()
+        self._has_update = asyncio.Event()
         # A daemon: the process can end while the thread waits for its pipe.
         threading.Thread(target=self._read, args=(rows,), daemon=True).start()
 
@@ -117,40 +117,40 @@ class _ReadAhead:
         """Waits for rows, and returns all that were read since the last call. Returns an empty list
         at the end, or raises the reader's error."""
         while True:
-            self._news.clear()  # before the check, so that no later row is missed
+            self._has_update.clear()  # before the check, so that no later row is missed
             with self._lock:
                 rows, self._rows, self._bytes = self._rows, [], 0
-                is_over = self._is_over
+                is_finished = self._is_finished
                 self._lock.notify()
             if rows:
                 return rows
-            if is_over:
+            if is_finished:
                 if self._problem is not None:
                     raise self._problem
                 return rows
-            await self._news.wait()
+            await self._has_update.wait()
 
     def _read(self, rows: Iterator[Row]) -> None:
         try:
             for row in rows:
                 with self._lock:
-                    self._lock.wait_for(lambda: self._bytes < _AT_ONCE_BYTES)
+                    self._lock.wait_for(lambda: self._bytes < _READ_AHEAD_BYTES)
                     self._rows.append(row)
-                    self._bytes += len(row.key) + len(row.value) + _ROW_COST_BYTES
-                if not self._news.is_set():
-                    self._tell()
+                    self._bytes += len(row.key) + len(row.value) + _ROW_OVERHEAD_BYTES
+                if not self._has_update.is_set():
+                    self._wake_consumer()
         except Exception as problem:
             self._problem = problem
         with self._lock:
-            self._is_over = True
-        self._tell()
+            self._is_finished = True
+        self._wake_consumer()
 
-    def _tell(self) -> None:
+    def _wake_consumer(self) -> None:
         with suppress(RuntimeError):  # the loop is closed, and takes no more rows
-            self._loop.call_soon_threadsafe(self._news.set)
+            self._loop.call_soon_threadsafe(self._has_update.set)
 
 
-def speed(records: int, elapsed_s: float) -> tuple[str, dict[str, object]]:
+def describe_speed(records: int, elapsed_s: float) -> tuple[str, dict[str, object]]:
     """Returns the duration and rate of a transfer, as text and as fields of a JSON result."""
     rate = records / elapsed_s if elapsed_s > 0 else 0.0
     return (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 
 from kvstore.cli.options import Options
-from kvstore.cli.parser import Parser, duration, from_argument
+from kvstore.cli.parser import Parser, argument_bytes, duration
 from kvstore.errors import ConfigurationError
 
 
@@ -37,7 +37,7 @@ def add_mirror(parser: Parser) -> None:
     """
     add = parser.option
     add("--to HOST:PORT,…", "Nodes of the target cluster. Required.")
-    add("--prefix P", "Only keys with the prefix P.", from_argument)
+    add("--prefix P", "Only keys with the prefix P.", argument_bytes)
     parser.switch("--verify", "Compare both clusters, and change nothing.")
     add("--wait TIME", "How long --verify waits for a key.", duration(or_zero=True))
     parser.switch("--overwrite", "Copy everything anew, and delete what only the target has.")
@@ -46,26 +46,26 @@ def add_mirror(parser: Parser) -> None:
     add("--to-tls-cert FILE", "As --tls-cert, for the target.")
     add("--to-tls-key FILE", "As --tls-key, for the target.")
     add("--to-token-file FILE", "As --token-file, for the target.")
-    parser.surplus = "--to {}"
+    parser.extra_argument_hint = "--to {}"
     parser.set_defaults(run=_mirror, prefix=b"", interval=10.0, wait=5.0)
 
 
-def _mirror(options: Options, typed: Namespace) -> int:
-    from kvstore.cli.files.mirror_jobs import follow, verify  # noqa: PLC0415 - not for --help
+def _mirror(options: Options, args: Namespace) -> int:
+    from kvstore.cli.files.mirror_jobs import run_mirror, verify_mirror  # noqa: PLC0415 - not for --help
 
-    if not typed.to:
+    if not args.to:
         raise ConfigurationError("--to is missing: name nodes of the target cluster")
-    if typed.verify and typed.overwrite:
+    if args.verify and args.overwrite:
         raise ConfigurationError("--verify changes nothing, so it excludes --overwrite")
-    if (typed.to_tls_cert or typed.to_tls_key) and not typed.to_tls_ca:
+    if (args.to_tls_cert or args.to_tls_key) and not args.to_tls_ca:
         raise ConfigurationError("--to-tls-ca is missing: a certificate for the target needs it")
     target = Options(
-        typed.to,
+        args.to,
         options.timeout_s,
-        tls_ca=typed.to_tls_ca,
-        tls_cert=typed.to_tls_cert,
-        tls_key=typed.to_tls_key,
-        token_file=typed.to_token_file,
+        tls_ca=args.to_tls_ca,
+        tls_cert=args.to_tls_cert,
+        tls_key=args.to_tls_key,
+        token_file=args.to_token_file,
     )
-    job = verify if typed.verify else follow
-    return options.run(lambda source: job(source, target, options, typed))
+    job = verify_mirror if args.verify else run_mirror
+    return options.run(lambda source: job(source, target, options, args))

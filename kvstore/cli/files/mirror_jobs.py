@@ -11,7 +11,7 @@ from typing import Final
 
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options
-from kvstore.cli.printing import say, shortened
+from kvstore.cli.printing import print_message, shortened
 from kvstore.cli.progress import progress
 from kvstore.client import AsyncClient
 from kvstore.client.admin.revisions import raise_revisions
@@ -20,26 +20,28 @@ from kvstore.cluster.revisions import revision_floor
 from kvstore.codec.text import to_json
 from kvstore.errors import InvalidArgument, PermissionDenied
 from kvstore.mirror.compare import compare
-from kvstore.mirror.mirror import Mirror, Status
-from kvstore.mirror.sides import current_revisions, naming
+from kvstore.mirror.mirror import Mirror, MirrorStatus
+from kvstore.mirror.sides import current_revisions, label_errors
 
-_LOOK_S: Final = 0.1
+_POLL_S: Final = 0.1
 _DIFFERENCES_SHOWN: Final = 10
 
 
-async def follow(source: AsyncClient, to: Options, options: Options, typed: Namespace) -> int:
+async def run_mirror(
+    source: AsyncClient, target_options: Options, options: Options, args: Namespace
+) -> int:
     """Runs the mirror and prints its status, until it fails or is interrupted."""
-    async with to.client() as target:
-        with naming("target"):
+    async with target_options.client() as target:
+        with label_errors("target"):
             # Below that level, deleting an absent key does not fence out an earlier mirror.
             if (await target.cluster_map()).level < VERSIONED_RULES:
                 raise InvalidArgument("finish the upgrade of all its nodes to 0.3.0")
-        mirror = Mirror(source, target, typed.prefix, say)
-        await mirror.start(overwrite=typed.overwrite)
-        await _continue_revisions(source, target, typed.prefix)
+        mirror = Mirror(source, target, args.prefix, print_message)
+        await mirror.start(overwrite=args.overwrite)
+        await _continue_revisions(source, target, args.prefix)
         running = asyncio.create_task(mirror.run())
         try:
-            await _report(mirror, running, options, typed.interval)
+            await _print_status_loop(mirror, running, options, args.interval)
             await running
         finally:
             running.cancel()
@@ -51,16 +53,16 @@ async def _continue_revisions(source: AsyncClient, target: AsyncClient, prefix: 
 
     Fencing tokens then keep growing for programs that fail over to the target.
     """
-    with naming("source"):
+    with label_errors("source"):
         highest = max((await current_revisions(source, prefix)).values())
     try:
-        with naming("target"):
+        with label_errors("target"):
             await raise_revisions(target, revision_floor(highest, time.time_ns() // 1000))
     except PermissionDenied as problem:
-        say(f"the target's fencing tokens may be lower than the source's: {problem}")
+        print_message(f"the target's fencing tokens may be lower than the source's: {problem}")
 
 
-async def _report(
+async def _print_status_loop(
     mirror: Mirror, running: asyncio.Task[object], options: Options, interval_s: float
 ) -> None:
     """Prints the status every `interval_s`, and when the mirror first knows its lag."""
@@ -68,12 +70,12 @@ async def _report(
     while not running.done():
         status = mirror.status
         if time.monotonic() >= next_s or (status.lag_s is not None and not had_lag):
-            _show(status, options)
+            _print_status(status, options)
             next_s, had_lag = time.monotonic() + interval_s, status.lag_s is not None
-        await asyncio.wait((running,), timeout=min(_LOOK_S, interval_s))
+        await asyncio.wait((running,), timeout=min(_POLL_S, interval_s))
 
 
-def _show(status: Status, options: Options) -> None:
+def _print_status(status: MirrorStatus, options: Options) -> None:
     lag_s = None if status.lag_s is None else round(status.lag_s, 3)
     lag = "unknown" if lag_s is None else f"{lag_s:.1f} s"
     result = {"phase": status.phase.value, "changes": status.changes, "lag_s": lag_s}
@@ -81,18 +83,20 @@ def _show(status: Status, options: Options) -> None:
     sys.stdout.flush()
 
 
-async def verify(source: AsyncClient, to: Options, options: Options, typed: Namespace) -> int:
+async def verify_mirror(
+    source: AsyncClient, target_options: Options, options: Options, args: Namespace
+) -> int:
     """Compares the source's keys with the target's, prints differences, and returns the exit code.
 
     `target_options` say how to connect to the target cluster.
     """
-    async with to.client() as target:
-        with progress(None, lines="comparing", unit="keys") as advance:
+    async with target_options.client() as target:
+        with progress(None, label="comparing", unit="keys") as advance:
             found = await compare(
                 source,
                 target,
-                typed.prefix,
-                settle_s=typed.wait,
+                args.prefix,
+                settle_s=args.wait,
                 progress=lambda keys: advance(0, keys),
             )
     different = len(found.differences) + found.unlisted

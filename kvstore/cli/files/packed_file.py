@@ -15,14 +15,14 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, BinaryIO, Final, Self, cast
 
-from kvstore.backup.places import STANDARD, naming
+from kvstore.backup.places import STDIO, errors_with_path
 from kvstore.errors import CorruptionError
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-Contents = io.BufferedReader | gzip.GzipFile
-DAMAGED: Final = (EOFError, gzip.BadGzipFile, lzma.LZMAError, zlib.error)
+DecompressedStream = io.BufferedReader | gzip.GzipFile
+DECOMPRESSION_ERRORS: Final = (EOFError, gzip.BadGzipFile, lzma.LZMAError, zlib.error)
 """The errors raised for damaged or truncated compressed data."""
 
 _GZIP: Final = b"\x1f\x8b"
@@ -31,20 +31,20 @@ _XZ_MEMORY_BYTES_MAX: Final = 256 << 20
 """The memory limit for xz: four times what `xz -9` needs. A file could demand gigabytes."""
 
 
-class PackedFile:
+class InputFile:
     """Reads and decompresses a file, device or pipe, or standard input for -. Raises OSError."""
 
     def __init__(self, path: Path) -> None:
-        self.name = "standard input" if path == STANDARD else str(path)
+        self.name = "standard input" if path == STDIO else str(path)
         self._closing = ExitStack()
         # Avoid sys.stdin's buffer: a thread blocked on it keeps the interpreter from exiting.
-        source = sys.stdin.fileno() if path == STANDARD else path
-        file = open(source, "rb", closefd=path != STANDARD)  # noqa: SIM115 - see `close`
+        source = sys.stdin.fileno() if path == STDIO else path
+        file = open(source, "rb", closefd=path != STDIO)  # noqa: SIM115 - see `close`
         self._raw = self._closing.enter_context(file).raw
         status = os.fstat(file.fileno())
         self.size_bytes = status.st_size if stat.S_ISREG(status.st_mode) else None
         """The size on disk; None for a stream."""
-        self.contents = _unpacked(file)
+        self.contents = _decompressing_reader(file)
         """The uncompressed data."""
         self.is_compressed = self.contents is not file
         self._closing.enter_context(self.contents)
@@ -73,41 +73,41 @@ class PackedFile:
 
 
 @contextmanager
-def rereadable(path: Path, read_all: Callable[[BinaryIO, str], None]) -> Iterator[Path]:
+def rereadable_file(path: Path, read_all: Callable[[BinaryIO, str], None]) -> Iterator[Path]:
     """Yields the path of a plain file with the data of `path`, which can be read repeatedly.
 
     If `path` is compressed or a stream, the file is a temporary copy. `read_all` is called with the
     data and its name, and only the bytes that it reads are copied, so it can refuse invalid data
     before the disk fills up. Raises CorruptionError if the compressed data is damaged.
     """
-    with closing(PackedFile(path)) as file:
+    with closing(InputFile(path)) as file:
         if path.is_file() and not file.is_compressed:
             yield path
             return
         with TemporaryDirectory(prefix="kvstore-") as folder:
-            copy = Path(folder, "standard-input" if path == STANDARD else path.name)
+            copy = Path(folder, "standard-input" if path == STDIO else path.name)
             try:
-                with naming(Path(folder)), copy.open("xb") as target:
-                    read_all(io.BufferedReader(_Copying(file.contents, target)), file.name)
-            except DAMAGED as problem:
+                with errors_with_path(Path(folder)), copy.open("xb") as target:
+                    read_all(io.BufferedReader(_TeeReader(file.contents, target)), file.name)
+            except DECOMPRESSION_ERRORS as problem:
                 raise CorruptionError(
                     f"{file.name}: the compressed data is damaged: {problem}"
                 ) from problem
             yield copy
 
 
-def _unpacked(file: io.BufferedReader) -> Contents:
+def _decompressing_reader(file: io.BufferedReader) -> DecompressedStream:
     """Returns a reader of the uncompressed data, which is `file` itself if it is plain."""
     start = file.peek(len(_XZ))
     if start.startswith(_GZIP):
         return gzip.GzipFile(fileobj=file)
-    return io.BufferedReader(_Xz(file)) if start.startswith(_XZ) else file
+    return io.BufferedReader(_XzReader(file)) if start.startswith(_XZ) else file
 
 
-class _Copying(io.RawIOBase):
+class _TeeReader(io.RawIOBase):
     """Reads from `source`, and writes what it has read to `target`."""
 
-    def __init__(self, source: Contents, target: BinaryIO) -> None:
+    def __init__(self, source: DecompressedStream, target: BinaryIO) -> None:
         self._source = source
         self._target = target
 
@@ -119,7 +119,7 @@ class _Copying(io.RawIOBase):
         return self._target.write(memoryview(buffer)[:size])
 
 
-class _Xz(io.RawIOBase):
+class _XzReader(io.RawIOBase):
     """Decompresses xz within a memory limit, which lzma.LZMAFile does not offer."""
 
     def __init__(self, file: io.BufferedReader) -> None:
@@ -145,12 +145,12 @@ class _Xz(io.RawIOBase):
         return len(data)
 
     def _decompressed(self, bytes_max: int) -> bytes:
-        packed, self._unread = self._unread, b""
+        compressed, self._unread = self._unread, b""
         if self._stream is None:
-            if not (packed := packed.lstrip(b"\0")):
+            if not (compressed := compressed.lstrip(b"\0")):
                 return b""
             self._stream = lzma.LZMADecompressor(lzma.FORMAT_XZ, _XZ_MEMORY_BYTES_MAX)
-        data = self._stream.decompress(packed, bytes_max)
+        data = self._stream.decompress(compressed, bytes_max)
         if self._stream.eof:
             self._unread = self._stream.unused_data
             self._stream = None

@@ -10,10 +10,10 @@ import time
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from kvstore.backup.file_format import Footer
-from kvstore.cli.printing import say
+from kvstore.backup.file_format import BackupFooter
+from kvstore.cli.printing import print_message
 from kvstore.client import AsyncClient
-from kvstore.client.admin.access import Users
+from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.revisions import raise_revisions
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.cluster.revisions import revision_floor
@@ -21,7 +21,7 @@ from kvstore.errors import InvalidArgument, KVStoreError, PermissionDenied
 from kvstore.security.access import Access
 
 
-class Added(NamedTuple):
+class RestoredAccess(NamedTuple):
     """The numbers of users and roles that a restore has added."""
 
     users: int = 0
@@ -33,7 +33,7 @@ class Added(NamedTuple):
 
 
 async def continue_revisions(
-    client: AsyncClient, footer: Footer, *, refuse_older_tokens: bool
+    client: AsyncClient, footer: BackupFooter, *, refuse_older_tokens: bool
 ) -> None:
     """Increases the revisions of all partitions above every revision of the backed-up cluster.
 
@@ -46,50 +46,58 @@ async def continue_revisions(
         await _require_upgrade(client)
         await raise_revisions(client, floor)
     except (InvalidArgument, PermissionDenied) as problem:
-        say(f"revisions and fencing tokens start again, so stop all old lock holders: {problem}")
+        print_message(
+            f"revisions and fencing tokens start again, so stop all old lock holders: {problem}"
+        )
         return
     # Only now that all new tokens are above the floor may a partition refuse lower ones.
     if refuse_older_tokens:
         try:
             await raise_revisions(client, floor, refuse_older_tokens=True)
         except PermissionDenied as problem:
-            say(f"a partition accepts old fences until a new holder writes to it: {problem}")
+            print_message(
+                f"a partition accepts old fences until a new holder writes to it: {problem}"
+            )
 
 
-async def try_restore_users(client: AsyncClient, saved: Access | None) -> Added:
+async def try_restore_users(client: AsyncClient, saved: Access | None) -> RestoredAccess:
     """Adds the users and roles of a backup if that is possible, and warns otherwise."""
     if saved is None:
-        say("the backup has no users and roles: create them again if the cluster needs them")
+        print_message(
+            "the backup has no users and roles: create them again if the cluster needs them"
+        )
     if saved is None or not (saved.users or saved.roles):
-        return Added()
-    again = "add them with kvstore restore --users-only"
+        return RestoredAccess()
+    retry_hint = "add them with kvstore restore --users-only"
     try:
         await _require_upgrade(client)
     except InvalidArgument as problem:
-        say(f"users and roles were not restored: {problem}, and {again}")
-        return Added()
+        print_message(f"users and roles were not restored: {problem}, and {retry_hint}")
+        return RestoredAccess()
     try:
         return await restore_users(client, saved)
     except PermissionDenied:
-        say(f"users and roles were not restored: an admin can {again}")
-        return Added()
+        print_message(f"users and roles were not restored: an admin can {retry_hint}")
+        return RestoredAccess()
     except (KVStoreError, KeyboardInterrupt):
-        say(f"all keys were restored, but perhaps not all users and roles: {again}")
+        print_message(f"all keys were restored, but perhaps not all users and roles: {retry_hint}")
         raise
 
 
-async def restore_users(client: AsyncClient, saved: Access) -> Added:
+async def restore_users(client: AsyncClient, saved: Access) -> RestoredAccess:
     """Adds the backup's users and roles, except where the cluster has one of the same name.
 
     Returns how many were added. Warns of name clashes, and that revoked access is valid again.
     """
     await _require_upgrade(client)
-    before = await Users(client).restore(saved)
+    before = await UserManager(client).restore(saved)
     _warn_of_clashes("users", saved.users, before.users)
     _warn_of_clashes("roles", saved.roles, before.roles)
-    added = Added(len(saved.users.keys() - before.users), len(saved.roles.keys() - before.roles))
+    added = RestoredAccess(
+        len(saved.users.keys() - before.users), len(saved.roles.keys() - before.roles)
+    )
     if any(added):
-        say(
+        print_message(
             "tokens, users and rights that were revoked after the backup are valid again: check"
             " kvstore user list and kvstore role list"
         )
@@ -98,7 +106,9 @@ async def restore_users(client: AsyncClient, saved: Access) -> Added:
 
 def _warn_of_clashes(kind: str, saved: Mapping[str, object], own: Mapping[str, object]) -> None:
     if names := [name for name, each in saved.items() if own.get(name, each) != each]:
-        say(f"kept the cluster's own {kind}, which differ from the backup's: {', '.join(names)}")
+        print_message(
+            f"kept the cluster's own {kind}, which differ from the backup's: {', '.join(names)}"
+        )
 
 
 async def _require_upgrade(client: AsyncClient) -> None:

@@ -8,37 +8,37 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from kvstore.backup.contents import Contents
-from kvstore.backup.file_format import Header
+from kvstore.backup.contents import ContentsChecksum
+from kvstore.backup.file_format import BackupHeader
 from kvstore.backup.reader import BackupReader, Chunk
 from kvstore.cli.exits import ExitCode
-from kvstore.cli.files.backup_summary import describe, hex_hash, mib, scope
-from kvstore.cli.files.importer import Importer, Row, speed
-from kvstore.cli.files.packed_file import rereadable
+from kvstore.cli.files.backup_summary import backup_record, describe_scope, format_mib, hex_hash
+from kvstore.cli.files.importer import Importer, Row, describe_speed
+from kvstore.cli.files.packed_file import rereadable_file
 from kvstore.cli.files.restore_cluster import continue_revisions, restore_users, try_restore_users
 from kvstore.cli.files.restore_missing import put_missing
 from kvstore.cli.options import Options
-from kvstore.cli.printing import reporting_change, say, shortened
+from kvstore.cli.printing import print_message, reporting_applied_write, shortened
 from kvstore.cli.progress import progress
 from kvstore.client import AsyncClient
 from kvstore.cluster.partition.map import ClusterSettings
 from kvstore.codec.record import decode_record
 from kvstore.errors import ConfigurationError, CorruptionError, InvalidArgument, PermissionDenied
-from kvstore.redis.tree.layout import guides_sweeper
+from kvstore.redis.tree.layout import is_sweeper_key
 
 
-def restore(options: Options, typed: Namespace) -> int:
+def restore(options: Options, args: Namespace) -> int:
     """Runs `kvstore restore` in the mode that the arguments select, and returns the exit code."""
     try:
-        with rereadable(typed.file, _read_backup) as file:
-            if typed.missing_in:
-                return _restore_missing(options, file, typed)
-            job = _check if typed.check else _restore_users if typed.users_only else _restore
-            return job(options, file, typed)
+        with rereadable_file(args.file, _read_backup) as file:
+            if args.missing_in:
+                return _restore_missing(options, file, args)
+            job = _run_check if args.check else _restore_users if args.users_only else _restore
+            return job(options, file, args)
     except CorruptionError as problem:
-        if not typed.check:
+        if not args.check:
             raise
-        say(str(problem))
+        print_message(str(problem))
         return ExitCode.NO
 
 
@@ -49,135 +49,138 @@ def _read_backup(file: BinaryIO, name: str) -> None:
             pass
 
 
-def _check(options: Options, file: Path, typed: Namespace) -> int:
-    reader, contents = check(file)
-    described = describe(typed.file, reader.header, reader.footer)
+def _run_check(options: Options, file: Path, args: Namespace) -> int:
+    reader, contents = check_backup(file)
+    described = backup_record(args.file, reader.header, reader.footer)
     result = {
         **{name: described[name] for name in ("cluster_id", "taken", "records")},
         "bytes": reader.size_bytes,
         "contents_hash": hex_hash(contents.hash),
     }
     line = (
-        f"{typed.file} is intact: {contents.records} records of {reader.header.partitions}"
+        f"{args.file} is intact: {contents.records} records of {reader.header.partitions}"
         f" partitions of cluster {reader.header.cluster_id}, taken {described['taken']},"
-        f" {mib(reader.size_bytes)}, contents {hex_hash(contents.hash)}; {scope(reader.header)}"
+        f" {format_mib(reader.size_bytes)}, contents {hex_hash(contents.hash)};"
+        f" {describe_scope(reader.header)}"
     )
     options.show(result, line, described)
     return ExitCode.DONE
 
 
-def _restore_users(options: Options, file: Path, typed: Namespace) -> int:
-    reader, _contents = check(file)
+def _restore_users(options: Options, file: Path, args: Namespace) -> int:
+    reader, _contents = check_backup(file)
     if reader.users is None:
-        raise ConfigurationError(f"{typed.file} has no users and roles")
+        raise ConfigurationError(f"{args.file} has no users and roles")
     saved = reader.users
     added = options.run(lambda client: restore_users(client, saved))
-    with reporting_change():
+    with reporting_applied_write():
         options.show(added._asdict(), f"restored {added}")
     return ExitCode.DONE
 
 
-def _restore_missing(options: Options, file: Path, typed: Namespace) -> int:
+def _restore_missing(options: Options, file: Path, args: Namespace) -> int:
     settings = options.run(lambda client: client.cluster_map()).settings
-    if max(typed.missing_in) >= settings.partitions:
+    if max(args.missing_in) >= settings.partitions:
         raise ConfigurationError(
-            f"the cluster has no partition {max(typed.missing_in)}: its last one is"
+            f"the cluster has no partition {max(args.missing_in)}: its last one is"
             f" {settings.partitions - 1}"
         )
-    check(file, settings)
+    check_backup(file, settings)
     with (
         BackupReader.open(file) as reader,
-        progress(reader.size_bytes, lines="restoring") as advance,
+        progress(reader.size_bytes, label="restoring") as advance,
     ):
         put, kept = options.run(
             lambda client: put_missing(
                 client,
                 backup_rows(reader),
-                typed.missing_in,
+                args.missing_in,
                 lambda done: advance(reader.position_bytes, done),
             )
         )
     line = f"restored {put} missing records, and kept {kept} that the cluster has"
-    with reporting_change():
+    with reporting_applied_write():
         options.show({"put": put, "kept": kept}, line)
     return ExitCode.DONE
 
 
-def _restore(options: Options, file: Path, typed: Namespace) -> int:
+def _restore(options: Options, file: Path, args: Namespace) -> int:
     """Restores `file`, which may be a temporary copy of the file that the user named."""
     started_s = time.monotonic()
     with BackupReader.open(file) as reader:  # refuse a foreign file before asking the cluster
-        settings = options.run(lambda client: _prepare(client, reader.header, typed))
-    reader, contents = check(file, settings)
-    put, found = options.run(lambda client: _load(client, file, reader, typed))
+        settings = options.run(lambda client: _check_cluster(client, reader.header, args))
+    reader, contents = check_backup(file, settings)
+    put, found = options.run(lambda client: _load_rows(client, file, reader, args))
     # Restore users last, so that their applications never see a partial restore.
     added = options.run(lambda client: try_restore_users(client, reader.users))
     records, contents_hash = contents.records, hex_hash(contents.hash)
-    if found is not None and not found.is_left_of(contents):
-        say(
-            f"read back {found.records} records, contents {hex_hash(found.hash)}, and {typed.file}"
+    if found is not None and not found.matches_after_expiry(contents):
+        print_message(
+            f"read back {found.records} records, contents {hex_hash(found.hash)}, and {args.file}"
             f" has {records}, contents {contents_hash}: somebody else writes to the cluster, or"
             " this is a bug"
         )
         return ExitCode.NO
-    took, seconds = speed(put, time.monotonic() - started_s)
+    took, seconds = describe_speed(put, time.monotonic() - started_s)
     there = f", {records - put} were there already" if records > put else ""
-    same = f"; read back, contents {contents_hash} as in {typed.file}" if typed.verify else ""
+    same = f"; read back, contents {contents_hash} as in {args.file}" if args.verify else ""
     result = {"records": records, "put": put, **seconds}
-    more = {"contents_hash": contents_hash, "verified": typed.verify, **added._asdict()}
+    more = {"contents_hash": contents_hash, "verified": args.verify, **added._asdict()}
     users = f"; added {added}" if any(added) else ""
-    with reporting_change():
+    with reporting_applied_write():
         options.show(result, f"restored {put} records {took}{there}{same}{users}", more)
     return ExitCode.DONE
 
 
-async def _prepare(client: AsyncClient, header: Header, typed: Namespace) -> ClusterSettings:
+async def _check_cluster(
+    client: AsyncClient, header: BackupHeader, args: Namespace
+) -> ClusterSettings:
     """Checks that the cluster is empty, except with --resume, and returns its settings."""
     try:
-        if not typed.resume:
-            await refuse_non_empty(client)
+        if not args.resume:
+            await require_empty_cluster(client)
     except PermissionDenied as problem:
         if not header.has_users:
             raise
         raise PermissionDenied(
             f"{problem}. If the cluster has no user for that yet, run kvstore restore --users-only"
-            f" {typed.file} with a node's certificate, and then restore as one of those users"
+            f" {args.file} with a node's certificate, and then restore as one of those users"
         ) from problem
     return (await client.cluster_map()).settings
 
 
-async def _load(
-    client: AsyncClient, file: Path, checked: BackupReader, typed: Namespace
-) -> tuple[int, Contents | None]:
+async def _load_rows(
+    client: AsyncClient, file: Path, checked: BackupReader, args: Namespace
+) -> tuple[int, ContentsChecksum | None]:
     """Puts the rows that the cluster lacks. Returns their number and, with --verify, a summary of
     the cluster's contents afterwards."""
     present: frozenset[int] = frozenset()
-    if typed.resume:
+    if args.resume:
         present = await chunks_present(client, file)
     else:
         # Checking the file may have taken long, so ask once more.
-        await refuse_non_empty(client)
+        await require_empty_cluster(client)
     if not await _is_origin_in_use(client, checked.header):
-        refuse = not typed.accept_old_fences
+        refuse = not args.accept_old_fences
         await continue_revisions(client, checked.footer, refuse_older_tokens=refuse)
     with (
         BackupReader.open(file) as reader,
-        progress(reader.size_bytes, lines="restoring") as advance,
+        progress(reader.size_bytes, label="restoring") as advance,
     ):
         rows = backup_rows(reader, present)
         importer = Importer(rows, lambda done: advance(reader.position_bytes, done))
         try:
             await importer.run(client)
         except BaseException:
-            say(
+            print_message(
                 f"{importer.done} records had been put when the restore ended: to resume, kvstore"
-                f" restore --resume {typed.file}{' --accept-old-fences' * typed.accept_old_fences}"
+                f" restore --resume {args.file}{' --accept-old-fences' * args.accept_old_fences}"
             )
             raise
-    return importer.done, await read_back(client) if typed.verify else None
+    return importer.done, await summarize_cluster(client) if args.verify else None
 
 
-async def _is_origin_in_use(client: AsyncClient, header: Header) -> bool:
+async def _is_origin_in_use(client: AsyncClient, header: BackupHeader) -> bool:
     """Returns whether the backup was taken from this cluster, and the cluster has keys.
 
     Programs may then hold locks in the cluster, whose fencing tokens must stay valid. If the keys
@@ -187,17 +190,19 @@ async def _is_origin_in_use(client: AsyncClient, header: Header) -> bool:
     return is_origin and bool([key async for key in client.scan_keys(limit=1)])
 
 
-def check(path: Path, settings: ClusterSettings | None = None) -> tuple[BackupReader, Contents]:
+def check_backup(
+    path: Path, settings: ClusterSettings | None = None
+) -> tuple[BackupReader, ContentsChecksum]:
     """Validates a backup file by reading all of it.
 
     Returns the closed reader, which has the header and footer, and the count and hash of the
     records. Raises what BackupReader raises, and InvalidArgument if a key or value is too large
     for a cluster with `settings`.
     """
-    contents = Contents()
+    contents = ContentsChecksum()
     with (
         BackupReader.open(path) as reader,
-        progress(reader.size_bytes, lines="checking") as advance,
+        progress(reader.size_bytes, label="checking") as advance,
     ):
         for chunk in reader.chunks():
             for row in _rows(chunk):
@@ -233,14 +238,14 @@ def backup_rows(reader: BackupReader, present: frozenset[int] = frozenset()) -> 
     for number, chunk in enumerate(reader.chunks()):
         if number not in present:
             for row in _rows(chunk):
-                if guides_sweeper(row.key):
+                if is_sweeper_key(row.key):
                     last.append(row)
                 else:
                     yield row
     yield from last
 
 
-async def refuse_non_empty(client: AsyncClient) -> None:
+async def require_empty_cluster(client: AsyncClient) -> None:
     """Raises InvalidArgument if the cluster has a key. This asks every partition."""
     async for key in client.scan_keys(limit=1):
         raise InvalidArgument(
@@ -252,11 +257,11 @@ async def refuse_non_empty(client: AsyncClient) -> None:
 async def chunks_present(client: AsyncClient, path: Path) -> frozenset[int]:
     """Returns the numbers of the file's chunks that the cluster already has. Raises InvalidArgument
     if the cluster has a key or a value that is not in the file."""
-    whole: list[int] = []
+    complete: list[int] = []
     found = seen = 0
     with (
         BackupReader.open(path) as reader,
-        progress(reader.size_bytes, lines="comparing") as advance,
+        progress(reader.size_bytes, label="comparing") as advance,
     ):
         for number, chunk in enumerate(reader.chunks()):
             rows = _rows(chunk)
@@ -267,23 +272,23 @@ async def chunks_present(client: AsyncClient, path: Path) -> frozenset[int]:
                         f"key {shortened(row.key)} has another value in the cluster than in {path}"
                     )
             if len(present) == len(rows):
-                whole.append(number)
+                complete.append(number)
             found += len(present)
             seen += len(rows)
             advance(reader.position_bytes, seen)
-    there = await client.count()
-    if there > found:  # fewer keys are fine: some may have expired meanwhile
+    cluster_keys = await client.count()
+    if cluster_keys > found:  # fewer keys are fine: some may have expired meanwhile
         raise InvalidArgument(
-            f"the cluster has {there} keys, and {found} of them are in {path}: it holds more than"
-            " an earlier restore of this file has left"
+            f"the cluster has {cluster_keys} keys, and {found} of them are in {path}: it holds"
+            " more than an earlier restore of this file has left"
         )
-    return frozenset(whole)
+    return frozenset(complete)
 
 
-async def read_back(client: AsyncClient) -> Contents:
+async def summarize_cluster(client: AsyncClient) -> ContentsChecksum:
     """Scans the whole cluster, and returns the count and hash of its records, for --verify."""
-    contents = Contents()
-    with progress(None, lines="reading back") as advance:
+    contents = ContentsChecksum()
+    with progress(None, label="reading back") as advance:
         async for key, record in client.scan_records():
             contents.add(key, record.value, expires=record.expiry_ms > 0)
             advance(0, contents.records)

@@ -12,10 +12,10 @@ from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.routing import key_hash
 from kvstore.errors import ConditionFailed
 from kvstore.mirror.sides import gather_all, is_state_key
-from kvstore.redis.tree.layout import guides_sweeper
+from kvstore.redis.tree.layout import is_sweeper_key
 
-_AT_ONCE_ROWS: Final = 1024
-_AT_ONCE_BYTES: Final = 1 << 20
+_BATCH_ROWS_MAX: Final = 1024
+_BATCH_BYTES_MAX: Final = 1 << 20
 
 
 async def put_missing(
@@ -39,7 +39,7 @@ async def put_missing(
             and not is_state_key(row.key)
         ]
         for is_last in (False, True):
-            part = (row for row in wanted if guides_sweeper(row.key) == is_last)
+            part = (row for row in wanted if is_sweeper_key(row.key) == is_last)
             put += sum(await gather_all(_put_if_absent(client, row) for row in part))
         done += len(wanted)
         advance(done)
@@ -48,10 +48,10 @@ async def put_missing(
 
 def _next_batch(rows: Iterator[Row]) -> list[Row]:
     batch, size = [], 0
-    for row in islice(rows, _AT_ONCE_ROWS):
+    for row in islice(rows, _BATCH_ROWS_MAX):
         batch.append(row)
         size += len(row.key) + len(row.value)
-        if size >= _AT_ONCE_BYTES:
+        if size >= _BATCH_BYTES_MAX:
             break
     return batch
 

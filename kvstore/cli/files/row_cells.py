@@ -10,61 +10,75 @@ from contextlib import suppress
 from itertools import chain
 from typing import Final
 
-from kvstore.cli.files.row_formulas import unescaped
-from kvstore.cli.files.row_json import LineError, Record, from_text
-from kvstore.cli.files.row_layout import COLUMNS_MAX, PACKED, TTL, Format, Layout, RowShape, shown
+from kvstore.cli.files.row_formulas import unescape_formula
+from kvstore.cli.files.row_json import LineError, NumberedRow, parse_json
+from kvstore.cli.files.row_layout import (
+    BASE64_PREFIX,
+    COLUMNS_MAX,
+    TTL_FIELD,
+    FileFormat,
+    FileLayout,
+    RowMapper,
+    abbreviated,
+)
 
 ROW_CHARACTERS_MAX: Final = 34 << 20
 """The size limit of a row. It fits a 16 MiB value of double quotes, with key and framing."""
 _SNIFFED_CHARACTERS: Final = 1 << 20
-_TOLD: Final = re.compile(r'"?sep=([^"])"?\s*', re.IGNORECASE)
+_SEP_DIRECTIVE: Final = re.compile(r'"?sep=([^"])"?\s*', re.IGNORECASE)
 """A first line that tells Excel the delimiter."""
 _QUOTED: Final = re.compile(r'"[^"]*"?')
-_PACKED: Final = re.compile(re.escape(PACKED) + r'\s*+"[^"]*+"\s*+\}\s*+')
-_NO_QUOTES: Final = "give --no-quotes if double quotes are ordinary characters in this file"
-_APOSTROPHES: Final = (
+_BASE64_CELL: Final = re.compile(re.escape(BASE64_PREFIX) + r'\s*+"[^"]*+"\s*+\}\s*+')
+_NO_QUOTES_HINT: Final = "give --no-quotes if double quotes are ordinary characters in this file"
+_APOSTROPHE_WARNING: Final = (
     "some cells have an apostrophe before a formula, which is stored; if `export --spreadsheet`"
     " wrote this file, import it with --spreadsheet"
 )
 
 
-def cell_rows(
-    lines: Iterator[str], kind: Format, layout: Layout, shape: RowShape, warn: Callable[[str], None]
-) -> Iterator[Record]:
+def csv_rows(
+    lines: Iterator[str],
+    kind: FileFormat,
+    layout: FileLayout,
+    mapper: RowMapper,
+    warn: Callable[[str], None],
+) -> Iterator[NumberedRow]:
     """Yields each row of CSV or TSV as its line number and a dict of its cells by column name."""
     rows = _without_apostrophes(_cells(lines, kind, layout), layout, warn)
     line, first = next(rows, (1, []))
     if not first:
         return
     if layout.header:
-        names = _names(first, line, shape)
+        names = _column_names(first, line, mapper)
     else:
         # Do not assume that a third column holds TTLs: a wrong guess would make keys expire.
-        names = ["key", "value"] if shape.is_own else [str(n) for n, _ in enumerate(first, 1)]
+        names = ["key", "value"] if mapper.is_native else [str(n) for n, _ in enumerate(first, 1)]
         rows = chain([(line, first)], rows)
     for line, row in rows:
         if len(row) < len(names) or any(row[len(names) :]):
             hint = "put a cell that holds the delimiter or a line break in double quotes"
-            if shape.is_own and not layout.header:
+            if mapper.is_native and not layout.header:
                 hint = "choose columns by --key 1 and --value 2"
             elif layout.quotes is False:
                 hint = "with --no-quotes, no cell can hold the delimiter or a line break"
             raise LineError(line, f"{len(row)} cells for {len(names)} columns: {hint}")
-        yield line, dict(zip(names, map(_unpacked, row), strict=False))
+        yield line, dict(zip(names, map(_decode_cell, row), strict=False))
 
 
 def _without_apostrophes(
-    rows: Iterator[tuple[int, list[str]]], layout: Layout, warn: Callable[[str], None]
+    rows: Iterator[tuple[int, list[str]]], layout: FileLayout, warn: Callable[[str], None]
 ) -> Iterator[tuple[int, list[str]]]:
     """Undoes the escaping of `export --spreadsheet` if asked to, or else warns of escaped cells."""
     for line, row in rows:
-        original = [unescaped(cell) if "'" in cell else cell for cell in row]
+        original = [unescape_formula(cell) if "'" in cell else cell for cell in row]
         if original != row and not layout.spreadsheet:
-            warn(_APOSTROPHES)
+            warn(_APOSTROPHE_WARNING)
         yield line, original if layout.spreadsheet else row
 
 
-def _cells(lines: Iterator[str], kind: Format, layout: Layout) -> Iterator[tuple[int, list[str]]]:
+def _cells(
+    lines: Iterator[str], kind: FileFormat, layout: FileLayout
+) -> Iterator[tuple[int, list[str]]]:
     """Yields the rows that are not empty, each with its line."""
     before, first = -1, ""
     while not first.strip("\ufeff\r\n\t ,;|"):
@@ -72,19 +86,19 @@ def _cells(lines: Iterator[str], kind: Format, layout: Layout) -> Iterator[tuple
         if not first:
             return
     first = first.removeprefix("\ufeff")
-    delimiter = layout.delimiter or ("\t" if kind is Format.TSV else None)
-    if told := _TOLD.fullmatch(first):
-        before, first, delimiter = before + 1, next(lines, ""), told[1]
-    delimiter = delimiter or _delimiter(first, before + 1)
+    delimiter = layout.delimiter or ("\t" if kind is FileFormat.TSV else None)
+    if directive := _SEP_DIRECTIVE.fullmatch(first):
+        before, first, delimiter = before + 1, next(lines, ""), directive[1]
+    delimiter = delimiter or _detect_delimiter(first, before + 1)
     reader = _RowReader(chain([first], lines), before, delimiter, quotes=layout.quotes is not False)
     # Many programs write TSV without quoting. An export, recognized by its TTL column, does quote.
-    is_export = first.rstrip().endswith(f"\t{TTL}")
+    is_export = first.rstrip().endswith(f"\t{TTL_FIELD}")
     may_be_plain = layout.quotes is None and delimiter == "\t" and not is_export
     while (row := reader.next_row()) is not None:
         if may_be_plain and reader.has_joined_rows(len(row)):
             raise LineError(
                 reader.line,
-                f"double quotes join lines that look like rows of their own; {_NO_QUOTES}, or"
+                f"double quotes join lines that look like rows of their own; {_NO_QUOTES_HINT}, or"
                 " --quotes if they enclose cells",
             )
         if any(row):
@@ -110,7 +124,7 @@ class _RowReader:
         self._cell = re.compile(f"(?:{cell}){end}")
         csv.field_size_limit(ROW_CHARACTERS_MAX)
         self._rows = csv.reader(
-            map(self._measured, lines),
+            map(self._check_line_limits, lines),
             delimiter=delimiter,
             strict=True,
             skipinitialspace=skips,
@@ -129,7 +143,7 @@ class _RowReader:
             what = "a cell begins with a double quote and does not end" if is_open else str(problem)
             raise LineError(
                 self.line,
-                f"{what}; write double quotes within a quoted cell twice, or {_NO_QUOTES}",
+                f"{what}; write double quotes within a quoted cell twice, or {_NO_QUOTES_HINT}",
             ) from None
 
     def has_joined_rows(self, cells: int) -> bool:
@@ -138,7 +152,7 @@ class _RowReader:
         counts = self._delimiter_counts
         return self._lines > 1 and len(counts) == 1 and min(counts) >= cells - 1
 
-    def _measured(self, text: str) -> str:
+    def _check_line_limits(self, text: str) -> str:
         self._characters += len(text)
         if self._characters > ROW_CHARACTERS_MAX:
             raise LineError(
@@ -164,7 +178,7 @@ class _RowReader:
                 raise LineError(self.line, f"the row has more than {COLUMNS_MAX} cells")
 
 
-def _delimiter(first: str, line: int) -> str:
+def _detect_delimiter(first: str, line: int) -> str:
     """Detects the delimiter in the first line. A tab wins, since column names contain no tabs."""
     bare = _QUOTED.sub("", first[:_SNIFFED_CHARACTERS])
     found = "\t" if "\t" in bare else "".join(each for each in ",;|" if each in bare)
@@ -174,29 +188,31 @@ def _delimiter(first: str, line: int) -> str:
     return found or ","
 
 
-def _names(row: list[str], line: int, shape: RowShape) -> list[str]:
+def _column_names(row: list[str], line: int, mapper: RowMapper) -> list[str]:
     """Returns the column names in `row`. Raises LineError if one is missing or repeated."""
     names = [name.strip() for name in row]
     while names and not names[-1]:
         names.pop()
-    if shape.is_own:
-        names = [own if (own := name.lower()) in ("key", "value", TTL) else name for name in names]
+    if mapper.is_native:
+        names = [
+            own if (own := name.lower()) in ("key", "value", TTL_FIELD) else name for name in names
+        ]
     for name, times in Counter(names).items():
         if times > 1:
             raise LineError(
-                line, f"{times} columns have the name {shown(name)!r}: give each its own"
+                line, f"{times} columns have the name {abbreviated(name)!r}: give each its own"
             )
     try:
-        shape.row(dict.fromkeys(names, "1"))
+        mapper.to_entry(dict.fromkeys(names, "1"))
     except ValueError as problem:
         hint = "if this line does not name the columns, delete it or give --no-header"
         raise LineError(line, f"{problem}; {hint}") from problem
     return names
 
 
-def _unpacked(cell: str) -> object:
+def _decode_cell(cell: str) -> object:
     """Decodes the notation that `row_writer` uses for bytes that are not UTF-8."""
-    if cell.startswith(PACKED) and _PACKED.fullmatch(cell):
+    if cell.startswith(BASE64_PREFIX) and _BASE64_CELL.fullmatch(cell):
         with suppress(ValueError):
-            return from_text(cell)
+            return parse_json(cell)
     return cell

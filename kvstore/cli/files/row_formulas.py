@@ -16,7 +16,7 @@ def is_formula(cell: str) -> bool:
     return _BARE.match(cell) is not None
 
 
-def escaped(cell: str) -> str:
+def escape_formula(cell: str) -> str:
     """Puts an apostrophe before a cell that a spreadsheet would evaluate as a formula.
 
     A cell that already looks escaped is escaped again, so that unescaping restores it.
@@ -24,6 +24,6 @@ def escaped(cell: str) -> str:
     return f"'{cell}" if _AFTER_APOSTROPHES.match(cell) else cell
 
 
-def unescaped(cell: str) -> str:
+def unescape_formula(cell: str) -> str:
     """Removes the apostrophe that `escape_formula` puts before a spreadsheet formula."""
     return cell[1:] if cell.startswith("'") and _AFTER_APOSTROPHES.match(cell) else cell

@@ -23,7 +23,7 @@ _TOKEN: Final = re.compile(r'"(?:[^"\\]++|\\.)*+(?:"|(?P<cut>\\?)\Z)|[][{},]', r
 _DEPTH: Final = {"[": 1, "{": 1, "]": -1, "}": -1}
 _ENDS_EARLY: Final = "not JSON: the file ends in the middle"
 
-Record = tuple[int, object]
+NumberedRow = tuple[int, object]
 """The line in which a row begins, and its fields."""
 
 
@@ -39,73 +39,75 @@ class LineError(ValueError):
 
 
 @dataclass(frozen=True, slots=True)
-class Digits:
+class ExactNumber:
     """The text of a number that a float would round, or that is too long for an int."""
 
     text: str
 
 
-def _number(text: str) -> float | Digits:
+def _parse_float(text: str) -> float | ExactNumber:
     number = float(text)
     if len(text) <= _EXACT_CHARACTERS and "e" not in text and "E" not in text:
         return number
     with suppress(ArithmeticError):  # an exponent beyond the range of Decimal
         if Decimal(repr(number)) == Decimal(text):
             return number
-    return Digits(text)
+    return ExactNumber(text)
 
 
-def _integer(text: str) -> int | Digits:
+def _parse_int(text: str) -> int | ExactNumber:
     try:
         return int(text)
     except ValueError:  # more digits than the interpreter converts
-        return Digits(text)
+        return ExactNumber(text)
 
 
 _encode: Final = json.JSONEncoder(ensure_ascii=False).encode
 _DECODER: Final = json.JSONDecoder(
-    parse_float=_number, parse_int=_integer, parse_constant=lambda _name: None
+    parse_float=_parse_float, parse_int=_parse_int, parse_constant=lambda _name: None
 )
 """Reads NaN and Infinity, which JSON does not have, as null. JavaScript writes null for them."""
 
 
-def from_text(text: str | bytes) -> object:
+def parse_json(text: str | bytes) -> object:
     """Parses one JSON value, keeping as ExactNumber any number that would lose digits.
 
     Raises ValueError.
     """
     try:
-        return json.loads(text, parse_float=_number, parse_int=_integer)
+        return json.loads(text, parse_float=_parse_float, parse_int=_parse_int)
     except RecursionError:
         raise ValueError("the JSON is nested too deeply") from None
 
 
-def as_json(value: object) -> str:
+def dump_json(value: object) -> str:
     """Encodes `value` as JSON, writing each ExactNumber verbatim. Raises ValueError."""
     try:
         try:
             return _encode(value)
         except TypeError:  # the json module cannot write a number verbatim
-            return _with_digits(value)
+            return _dump_with_exact_numbers(value)
     except RecursionError:
         raise ValueError("the JSON is nested too deeply") from None
 
 
-def _with_digits(value: object) -> str:
+def _dump_with_exact_numbers(value: object) -> str:
     if isinstance(value, dict):
-        members = (f"{_encode(name)}: {_with_digits(each)}" for name, each in value.items())
+        members = (
+            f"{_encode(name)}: {_dump_with_exact_numbers(each)}" for name, each in value.items()
+        )
         return f"{{{', '.join(members)}}}"
     if isinstance(value, list):
-        return f"[{', '.join(map(_with_digits, value))}]"
-    return value.text if isinstance(value, Digits) else _encode(value)
+        return f"[{', '.join(map(_dump_with_exact_numbers, value))}]"
+    return value.text if isinstance(value, ExactNumber) else _encode(value)
 
 
 # --- streams
 
 
-def json_rows(pieces: Iterator[str]) -> Iterator[Record]:
-    """Yields the JSON values in `pieces`. If the first value is an array, yields its items."""
-    stream = JsonStream(pieces)
+def json_rows(chunks: Iterator[str]) -> Iterator[NumberedRow]:
+    """Yields the JSON values in `chunks`. If the first value is an array, yields its items."""
+    stream = JsonStream(chunks)
     if stream.peek() == "[":
         yield from stream.items()
     while stream.peek():
@@ -116,10 +118,10 @@ def json_rows(pieces: Iterator[str]) -> Iterator[Record]:
 class JsonStream:
     """Reads JSON text in chunks, buffering one chunk or one value. Methods raise LineError."""
 
-    def __init__(self, pieces: Iterator[str]) -> None:
+    def __init__(self, chunks: Iterator[str]) -> None:
         self.line = 1
         """The line of the next character."""
-        self._pieces = pieces
+        self._chunks = chunks
         self._text = ""
         self._at = 0
 
@@ -127,7 +129,7 @@ class JsonStream:
         """Skips white space, and returns the next character; empty at the end of the text."""
         while (found := _VALUE.search(self._text, self._at)) is None:
             self._advance(len(self._text))
-            self._text, self._at = next(self._pieces, ""), 0
+            self._text, self._at = next(self._chunks, ""), 0
             if not self._text:
                 return ""
         self._advance(found.start())
@@ -139,7 +141,7 @@ class JsonStream:
         self._at += is_next
         return is_next
 
-    def items(self) -> Iterator[Record]:
+    def items(self) -> Iterator[NumberedRow]:
         """Yields the items of the JSON array that comes next, each with its line number."""
         for _ in self._entries("[", "]"):
             yield self.line, self.value()
@@ -171,7 +173,7 @@ class JsonStream:
         try:
             value, end = _DECODER.raw_decode(self._text, self._at)
         except (RecursionError, ValueError):
-            value, end = self._value_of_several_pieces()
+            value, end = self._read_multi_chunk_value()
         self._advance(end)
         return value
 
@@ -182,17 +184,17 @@ class JsonStream:
     def _complete_scalar(self) -> None:
         """Reads more text if the current chunk may end in the middle of a number or keyword."""
         while len(self._text) - self._at < _SCALAR_CHARACTERS and not self._text.endswith("\n"):
-            if not (piece := next(self._pieces, "")):
+            if not (chunk := next(self._chunks, "")):
                 return
-            self._text, self._at = self._text[self._at :] + piece, 0
+            self._text, self._at = self._text[self._at :] + chunk, 0
 
-    def _value_of_several_pieces(self) -> tuple[object, int]:
+    def _read_multi_chunk_value(self) -> tuple[object, int]:
         """Finds the end of the value before parsing it, so that no text is parsed repeatedly."""
-        extent, pieces = _Extent(), [self._text[self._at :]]
-        while pieces[-1] and not extent.ends_in(pieces[-1]) and not extent.excess:
-            pieces.append(next(self._pieces, ""))
-        self._text, self._at, is_last = "".join(pieces), 0, not pieces[-1]
-        pieces.clear()
+        scanner, chunks = _ValueScanner(), [self._text[self._at :]]
+        while chunks[-1] and not scanner.ends_in(chunks[-1]) and not scanner.exceeded_limit:
+            chunks.append(next(self._chunks, ""))
+        self._text, self._at, is_last = "".join(chunks), 0, not chunks[-1]
+        chunks.clear()
         try:
             return _DECODER.raw_decode(self._text)
         except json.JSONDecodeError as problem:
@@ -200,17 +202,17 @@ class JsonStream:
             end = len(self._text.rstrip()) if is_last else len(self._text) - _SCALAR_CHARACTERS
             is_cut = problem.pos >= end or problem.msg.startswith("Unterminated")
             message = f"not JSON: {problem.msg}, column {problem.colno}"
-            if is_cut and extent.excess:
+            if is_cut and scanner.exceeded_limit:
                 message = (
-                    f"a row has more than {extent.excess}. If it holds the rows, take them out with"
-                    " jq; --format etcd reads the output of etcdctl"
+                    f"a row has more than {scanner.exceeded_limit}. If it holds the rows, take"
+                    " them out with jq; --format etcd reads the output of etcdctl"
                 )
             raise LineError(self.line, _ENDS_EARLY if is_cut and is_last else message) from None
         except RecursionError as problem:
             raise LineError(self.line, f"not JSON: {problem}") from problem
 
 
-class _Extent:
+class _ValueScanner:
     """Tracks brackets and strings across chunks of text, to find the end of one JSON value."""
 
     def __init__(self) -> None:
@@ -218,10 +220,10 @@ class _Extent:
         self._open_string = ""
         """The text that reopens the string in which the last chunk ended."""
 
-    def ends_in(self, piece: str) -> bool:
+    def ends_in(self, chunk: str) -> bool:
         """Scans the next chunk, and returns whether the value ends in it."""
-        self._characters += len(piece)
-        for token in _TOKEN.finditer(self._open_string + piece):
+        self._characters += len(chunk)
+        for token in _TOKEN.finditer(self._open_string + chunk):
             if token["cut"] is not None:
                 self._open_string = '"' + token["cut"]
                 return False
@@ -233,7 +235,7 @@ class _Extent:
         return self._depth <= 0
 
     @property
-    def excess(self) -> str:
+    def exceeded_limit(self) -> str:
         """The size limit that the value exceeds, as text for an error message; empty if none."""
         if self._characters > ROW_CHARACTERS_MAX:
             return f"{ROW_CHARACTERS_MAX} characters"

@@ -11,23 +11,23 @@ from pathlib import Path
 from string import Formatter
 from typing import Final
 
-from kvstore.cli.files.row_json import Digits, as_json, from_text
+from kvstore.cli.files.row_json import ExactNumber, dump_json, parse_json
 from kvstore.cli.parser import DURATION_S_MAX
 from kvstore.codec.text import from_json, to_json
 from kvstore.errors import ConfigurationError
 
-TTL: Final = "ttl_ms"
-PACKED: Final = '{"base64":'
+TTL_FIELD: Final = "ttl_ms"
+BASE64_PREFIX: Final = '{"base64":'
 """The prefix of a cell that encodes bytes which are not UTF-8."""
 COLUMNS_MAX: Final = 65_536
 _SHOWN_CHARACTERS_MAX: Final = 100
 _LISTED_MAX: Final = 50
-_OWN: Final = ("key", "value", TTL)
+_NATIVE_FIELDS: Final = ("key", "value", TTL_FIELD)
 _TTL_MS_MAX: Final = int(DURATION_S_MAX * 1000)
 
 
 @unique
-class Format(StrEnum):
+class FileFormat(StrEnum):
     """A file format that `import` reads and `export` writes."""
 
     JSONL = "jsonl"
@@ -38,34 +38,34 @@ class Format(StrEnum):
     @property
     def is_json(self) -> bool:
         """Whether rows are JSON objects. Otherwise they are lines of cells."""
-        return self in (Format.JSON, Format.JSONL)
+        return self in (FileFormat.JSON, FileFormat.JSONL)
 
 
 @unique
-class Dump(StrEnum):
+class DumpFormat(StrEnum):
     """The dump format of another key-value store, which `kvstore import` can read."""
 
     ETCD = "etcd"
     CONSUL = "consul"
 
 
-_SUFFIXES: Final = {f".{each}": each for each in Format} | {".ndjson": Format.JSONL}
+_SUFFIXES: Final = {f".{each}": each for each in FileFormat} | {".ndjson": FileFormat.JSONL}
 
 
-def format_of(path: Path) -> Format | None:
+def format_of(path: Path) -> FileFormat | None:
     """Returns the format that the suffix of `path` implies, or None."""
     name = path.name.lower().removesuffix(".gz").removesuffix(".xz")
     return _SUFFIXES.get(Path(name).suffix)
 
 
 @dataclass(frozen=True, slots=True)
-class Layout:
+class FileLayout:
     """The user's options for an imported or exported file: its format, encoding and fields.
 
     What is not given is detected from the file's name and content.
     """
 
-    format: Format | None = None
+    format: FileFormat | None = None
     key: str | None = None
     """The field that holds the key, or a template with field names in braces."""
     value: str | None = None
@@ -77,7 +77,7 @@ class Layout:
     """Whether double quotes enclose cells. None means yes, but an ambiguous file is refused."""
     spreadsheet: bool = False
     """Cells that look like formulas have an apostrophe in front."""
-    dump: Dump | None = None
+    dump: DumpFormat | None = None
 
     def __post_init__(self) -> None:
         if self.delimiter is not None and len(self.delimiter) != 1:
@@ -94,7 +94,7 @@ class Layout:
                 f"there is no encoding {self.encoding!r}; try utf-8, utf-16 or windows-1252"
             ) from None
 
-    def check(self, kind: Format) -> None:
+    def check(self, kind: FileFormat) -> None:
         """Raises ConfigurationError for an option that does not fit a file of `kind`."""
         if kind.is_json and (self.delimiter is not None or not self.header):
             raise ConfigurationError(
@@ -107,18 +107,18 @@ class Layout:
             raise ConfigurationError(f"{option} is for CSV and TSV, not for JSON")
 
 
-class RowShape:
+class RowMapper:
     """Converts the fields of a row to a key, a value and a TTL, and back."""
 
-    def __init__(self, layout: Layout) -> None:
-        self.is_own = layout.key is None and layout.value is None and layout.dump is None
+    def __init__(self, layout: FileLayout) -> None:
+        self.is_native = layout.key is None and layout.value is None and layout.dump is None
         """Whether rows have only the fields key, value and ttl_ms."""
         self._has_header: Final = layout.header
         self._key: Final = layout.key or "key"
         is_whole_row = layout.key is not None and layout.dump is None
         self._value: Final = layout.value or (None if is_whole_row else "value")
-        self._parts: Final = _parts(self._key)
-        self._pattern: Final = _pattern(self._parts)
+        self._parts: Final = _parse_key_template(self._key)
+        self._pattern: Final = _key_pattern(self._parts)
 
     @property
     def columns(self) -> Sequence[str] | None:
@@ -131,8 +131,8 @@ class RowShape:
             return None
         names = dict.fromkeys((*(name for _text, name in self._parts if name), self._value))
         if self._has_header:
-            return (*names, TTL)
-        if self.is_own:
+            return (*names, TTL_FIELD)
+        if self.is_native:
             return tuple(names)
         if not all(re.fullmatch("[0-9]{1,5}", name) for name in names):
             raise ConfigurationError(
@@ -140,20 +140,22 @@ class RowShape:
             )
         return [str(number) for number in range(1, max(map(int, names)) + 1)]
 
-    def row(self, fields: Mapping[str, object]) -> tuple[bytes, bytes, int]:
+    def to_entry(self, fields: Mapping[str, object]) -> tuple[bytes, bytes, int]:
         """Converts the fields of an imported row to a key, a value and a TTL in ms (0 for none).
 
         Raises ValueError if a field is missing or invalid.
         """
-        if self.is_own:
-            _check_own(fields)
+        if self.is_native:
+            _check_native_fields(fields)
         if self._value is None:
-            value = as_json({name: each for name, each in fields.items() if name != TTL}).encode()
+            value = dump_json(
+                {name: each for name, each in fields.items() if name != TTL_FIELD}
+            ).encode()
         else:
             value = _as_bytes(_field(fields, self._value), self._value)
         return self._key_of(fields), value, _ttl_ms(fields)
 
-    def fields(self, key: bytes, value: bytes, ttl_ms: int) -> dict[str, object]:
+    def to_fields(self, key: bytes, value: bytes, ttl_ms: int) -> dict[str, object]:
         """Converts a key, value and TTL to the fields of a row: the inverse of `to_entry`.
 
         Raises ValueError if no row would convert back to them.
@@ -165,9 +167,11 @@ class RowShape:
         if self._value is not None:
             fields[self._value] = to_json(value)
         else:
-            row = _object(value)
+            row = _parse_object(value)
             # If the key did not come from an import, its value may lack the key's fields.
-            fields = {name: part for name, part in fields.items() if not _has(row, name)} | row
+            fields = {
+                name: part for name, part in fields.items() if not _has_field(row, name)
+            } | row
         try:
             is_same = self._key_of(fields) == key
         except ValueError:
@@ -178,7 +182,7 @@ class RowShape:
                 " other keys by --prefix"
             )
         if ttl_ms:
-            fields[TTL] = ttl_ms
+            fields[TTL_FIELD] = ttl_ms
         return fields
 
     def _key_of(self, fields: Mapping[str, object]) -> bytes:
@@ -188,7 +192,7 @@ class RowShape:
             if name:
                 part = _field(fields, name)
                 if isinstance(part, dict) and part and part.keys() != {"base64"}:
-                    inner = f"{name}.{shown(min(part))}"
+                    inner = f"{name}.{abbreviated(min(part))}"
                     raise ValueError(f"{name} is an object; the key may be a field of it: {inner}")
                 if part in ("", None) or (isinstance(part, list | dict) and not part):
                     raise ValueError(f"{name} is empty, and the key needs it: fill it in")
@@ -196,7 +200,7 @@ class RowShape:
         return key
 
 
-def _parts(key: str) -> list[tuple[bytes, str | None]]:
+def _parse_key_template(key: str) -> list[tuple[bytes, str | None]]:
     """Parses a --key template such as "user/{id}" into pairs of literal text and field name."""
     if "{" not in key:
         return [(b"", key)]
@@ -214,7 +218,7 @@ def _parts(key: str) -> list[tuple[bytes, str | None]]:
     return parts
 
 
-def _pattern(parts: Sequence[tuple[bytes, str | None]]) -> re.Pattern[bytes]:
+def _key_pattern(parts: Sequence[tuple[bytes, str | None]]) -> re.Pattern[bytes]:
     """Returns a pattern for the keys that `parts` build, with a group for each field."""
     texts = [b""]
     for text, name in parts:
@@ -236,12 +240,12 @@ def _field(fields: Mapping[str, object], name: str) -> object:
     found: object = fields
     for step in name.split("."):
         if not isinstance(found, dict) or step not in found:
-            raise ValueError(f"there is no field {name} among {_listed(fields)}")
+            raise ValueError(f"there is no field {name} among {_list_field_names(fields)}")
         found = found[step]
     return found
 
 
-def _has(fields: Mapping[str, object], name: str) -> bool:
+def _has_field(fields: Mapping[str, object], name: str) -> bool:
     try:
         _field(fields, name)
     except ValueError:
@@ -249,10 +253,10 @@ def _has(fields: Mapping[str, object], name: str) -> bool:
     return True
 
 
-def _object(value: bytes) -> dict[str, object]:
+def _parse_object(value: bytes) -> dict[str, object]:
     """Returns the JSON object in `value`. Raises ValueError."""
     try:
-        found = from_text(value)
+        found = parse_json(value)
     except ValueError:
         found = None
     if not isinstance(found, dict):
@@ -262,34 +266,34 @@ def _object(value: bytes) -> dict[str, object]:
     return found
 
 
-def _check_own(fields: Mapping[str, object]) -> None:
+def _check_native_fields(fields: Mapping[str, object]) -> None:
     """Raises ValueError unless the fields are key, value and perhaps ttl_ms."""
     if not {"key", "value"} <= fields.keys():
         raise ValueError(
-            f"the row has {_listed(fields)}, not key and value: say by --key which of them is the"
-            " key, and by --value which is the value"
+            f"the row has {_list_field_names(fields)}, not key and value: say by --key which of"
+            " them is the key, and by --value which is the value"
         )
-    if more := [name for name in fields if name not in _OWN]:
+    if more := [name for name in fields if name not in _NATIVE_FIELDS]:
         raise ValueError(
-            f"the row has {shown(more[0])} beside key, value and {TTL}; --value value leaves that"
-            " out"
+            f"the row has {abbreviated(more[0])} beside key, value and {TTL_FIELD}; --value value"
+            " leaves that out"
         )
 
 
-def _listed(fields: Mapping[str, object]) -> str:
+def _list_field_names(fields: Mapping[str, object]) -> str:
     """Lists the names of `fields` for an error message.
 
     For a field that holds a list of rows, as in a web API's response, says how to extract them.
     """
     names = []
     for whole_name, value in islice(fields.items(), _LISTED_MAX):
-        name = shown(whole_name)
+        name = abbreviated(whole_name)
         has_rows = isinstance(value, list) and value and isinstance(value[0], dict)
         names.append(f"{name} (jq .{name} prints its rows)" if has_rows else name or "''")
     return ", ".join(names + ["…"] * (len(fields) > _LISTED_MAX)) or "none"
 
 
-def shown(text: str) -> str:
+def abbreviated(text: str) -> str:
     """Shortens text from a file for a message."""
     return text if len(text) <= _SHOWN_CHARACTERS_MAX else f"{text[:_SHOWN_CHARACTERS_MAX]}…"
 
@@ -298,14 +302,14 @@ def _as_bytes(value: object, name: str) -> bytes:
     """Converts a field to bytes: text unchanged, {"base64": …} decoded, anything else as JSON."""
     if isinstance(value, str) or (isinstance(value, dict) and value.keys() == {"base64"}):
         return from_json(value, name)
-    return as_json(value).encode()
+    return dump_json(value).encode()
 
 
 def _ttl_ms(fields: Mapping[str, object]) -> int:
-    given = fields.get(TTL)
+    given = fields.get(TTL_FIELD)
     if given in (None, ""):
         return 0
-    if isinstance(given, Digits):
+    if isinstance(given, ExactNumber):
         given = float(given.text)
     # Unlike int, float takes any number of digits. It is exact for every valid TTL.
     number = float(given) if isinstance(given, str) and given.isdecimal() else given
@@ -315,6 +319,7 @@ def _ttl_ms(fields: Mapping[str, object]) -> int:
         or not 1 <= number <= _TTL_MS_MAX
     ):
         raise ValueError(
-            f"{TTL} is {shown(repr(given))}; it must be a number from 1 to {_TTL_MS_MAX}"
+            f"{TTL_FIELD} is {abbreviated(repr(given))}; it must be a number from 1 to"
+            f" {_TTL_MS_MAX}"
         )
     return int(number)

@@ -12,15 +12,15 @@ from typing import Final
 from kvstore.backup.file_format import MAGIC
 from kvstore.cli.files import row_cells
 from kvstore.cli.files.importer import Row
-from kvstore.cli.files.packed_file import DAMAGED, PackedFile
+from kvstore.cli.files.packed_file import DECOMPRESSION_ERRORS, InputFile
 from kvstore.cli.files.row_dumps import dump_hint, dump_rows
-from kvstore.cli.files.row_json import LineError, Record, json_rows
-from kvstore.cli.files.row_layout import Format, Layout, RowShape, format_of
-from kvstore.cli.printing import say
+from kvstore.cli.files.row_json import LineError, NumberedRow, json_rows
+from kvstore.cli.files.row_layout import FileFormat, FileLayout, RowMapper, format_of
+from kvstore.cli.printing import print_message
 from kvstore.errors import ConfigurationError
 
-_PIECE_CHARACTERS: Final = 256 << 10
-_NO_TEXT: Final = {
+_CHUNK_CHARACTERS: Final = 256 << 10
+_BINARY_SIGNATURES: Final = {
     b"PK\3\4": "a workbook or a zip archive: save the sheet as CSV",
     b"\xd0\xcf\x11\xe0": "a workbook: save the sheet as CSV",
     b"BZh": "compressed by bzip2: unpack it first, or use gzip or xz",
@@ -30,17 +30,17 @@ _DAMAGED: Final = "the compressed data is damaged"
 _UNDECODED: Final = re.compile("[\udc80-\udcff]")
 
 
-def read_rows(file: PackedFile, layout: Layout = Layout()) -> Iterator[Row]:  # noqa: B008 - frozen
+def read_rows(file: InputFile, layout: FileLayout = FileLayout()) -> Iterator[Row]:  # noqa: B008 - frozen
     """Yields the rows of `file`, and prints each warning once. Raises ConfigurationError, which
     names the file and the line, and says what to do."""
-    warn = cache(lambda warning: say(f"{file.name}: {warning}"))
-    shape, line, hint = RowShape(layout), 1, ""
+    warn = cache(lambda warning: print_message(f"{file.name}: {warning}"))
+    mapper, line, hint = RowMapper(layout), 1, ""
     try:
-        for count, (line, fields) in enumerate(_records(file, layout, shape, warn)):
+        for count, (line, fields) in enumerate(_records(file, layout, mapper, warn)):
             if not isinstance(fields, dict):
                 raise ValueError('a row must be a JSON object, such as {"key": …, "value": …}')
             hint = "" if count or layout.dump else dump_hint(fields)
-            row = Row(*shape.row(fields), line)
+            row = Row(*mapper.to_entry(fields), line)
             if hint:
                 warn(hint)
                 hint = ""
@@ -56,54 +56,54 @@ def read_rows(file: PackedFile, layout: Layout = Layout()) -> Iterator[Row]:  # 
 
 
 def _records(
-    file: PackedFile, layout: Layout, shape: RowShape, warn: Callable[[str], None]
-) -> Iterator[Record]:
+    file: InputFile, layout: FileLayout, mapper: RowMapper, warn: Callable[[str], None]
+) -> Iterator[NumberedRow]:
     try:
         start = file.contents.peek(64)[:64]
-    except DAMAGED as problem:
+    except DECOMPRESSION_ERRORS as problem:
         raise LineError(1, f"{_DAMAGED}: {problem}") from problem
-    for magic, what in _NO_TEXT.items():
+    for magic, what in _BINARY_SIGNATURES.items():
         if start.startswith(magic):
             raise LineError(1, f"the file is {what}")
     encoding = layout.encoding or json.detect_encoding(start[:4])
-    kind = Format.JSON if layout.dump else layout.format or format_of(Path(file.name))
+    kind = FileFormat.JSON if layout.dump else layout.format or format_of(Path(file.name))
     if kind is None:
         is_json = start.decode(encoding, "ignore").lstrip("\ufeff \t\r\n")[:1] in ("{", "[")
-        kind = Format.JSONL if is_json else Format.CSV
+        kind = FileFormat.JSONL if is_json else FileFormat.CSV
     layout.check(kind)
     text = file.text(encoding, "surrogateescape")
     # A JSON object may share its line with others, or span many lines.
-    piece_max = _PIECE_CHARACTERS if kind.is_json else row_cells.ROW_CHARACTERS_MAX + 1
-    pieces = _sound(iter(lambda: text.readline(piece_max), ""), encoding)
+    chunk_max = _CHUNK_CHARACTERS if kind.is_json else row_cells.ROW_CHARACTERS_MAX + 1
+    chunks = _validated_chunks(iter(lambda: text.readline(chunk_max), ""), encoding)
     if layout.dump:
-        return dump_rows(pieces, layout.dump, warn)
+        return dump_rows(chunks, layout.dump, warn)
     if kind.is_json:
-        return json_rows(pieces)
-    return row_cells.cell_rows(pieces, kind, layout, shape, warn)
+        return json_rows(chunks)
+    return row_cells.csv_rows(chunks, kind, layout, mapper, warn)
 
 
-def _sound(pieces: Iterator[str], encoding: str) -> Iterator[str]:
+def _validated_chunks(chunks: Iterator[str], encoding: str) -> Iterator[str]:
     """Yields `chunks`, and raises LineError at the first damaged or wrongly encoded line."""
     line = 1
     try:
-        for piece in pieces:
-            wrong = None if piece.isascii() else _UNDECODED.search(piece)
+        for chunk in chunks:
+            wrong = None if chunk.isascii() else _UNDECODED.search(chunk)
             if wrong is not None:
-                if line == 1 and piece.startswith(MAGIC.decode()):
+                if line == 1 and chunk.startswith(MAGIC.decode()):
                     raise LineError(line, "this is a backup; load it with kvstore restore")
-                whole = piece[: piece.rfind("\n", 0, wrong.start()) + 1]
+                whole = chunk[: chunk.rfind("\n", 0, wrong.start()) + 1]
                 if whole:  # an empty string would signal the end of the file
                     yield whole
                 line += whole.count("\n")
-                raise LineError(line, _undecoded(encoding))
-            yield piece
-            line += piece.count("\n")
+                raise LineError(line, _encoding_error_message(encoding))
+            yield chunk
+            line += chunk.count("\n")
     except UnicodeDecodeError as problem:
-        raise LineError(line, _undecoded(encoding)) from problem
-    except DAMAGED as problem:
+        raise LineError(line, _encoding_error_message(encoding)) from problem
+    except DECOMPRESSION_ERRORS as problem:
         raise LineError(line, f"{_DAMAGED}: {problem}") from problem
 
 
-def _undecoded(encoding: str) -> str:
+def _encoding_error_message(encoding: str) -> str:
     name = encoding.removesuffix("-sig").upper()
     return f"not {name}; save the file as UTF-8, or name its encoding: --encoding windows-1252"

@@ -13,44 +13,54 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any, BinaryIO, Final, TextIO, cast
 
-from kvstore.backup.places import is_stream, replacing, stream_at
-from kvstore.cli.files.row_formulas import escaped, is_formula
-from kvstore.cli.files.row_json import as_json, from_text
-from kvstore.cli.files.row_layout import COLUMNS_MAX, PACKED, Format, Layout, RowShape, format_of
-from kvstore.cli.printing import say, shortened
+from kvstore.backup.places import atomic_write, is_stream, open_stream
+from kvstore.cli.files.row_formulas import escape_formula, is_formula
+from kvstore.cli.files.row_json import dump_json, parse_json
+from kvstore.cli.files.row_layout import (
+    BASE64_PREFIX,
+    COLUMNS_MAX,
+    FileFormat,
+    FileLayout,
+    RowMapper,
+    format_of,
+)
+from kvstore.cli.printing import print_message, shortened
 from kvstore.errors import ConfigurationError
 
 _GZIP_LEVEL: Final = 6
 _XZ_PRESET: Final = 3
-_QUOTED: Final = re.compile(r'^([\s\ufeff{\[]|sep=)|[\t\r\n",;|]|\s$', re.IGNORECASE)
+_NEEDS_QUOTES: Final = re.compile(r'^([\s\ufeff{\[]|sep=)|[\t\r\n",;|]|\s$', re.IGNORECASE)
 """Text that a reader could mistake for a delimiter, for blanks around a cell, or for JSON."""
 
 
 @contextmanager
-def row_writer(path: Path, layout: Layout = Layout()) -> Iterator[RowWriter]:  # noqa: B008 - frozen
+def row_writer(path: Path, layout: FileLayout = FileLayout()) -> Iterator[RowWriter]:  # noqa: B008 - frozen
     """Yields a RowWriter that exports rows to `path`, as JSON, CSV or TSV.
 
     A file appears only when complete, and a stream gets each row immediately. The exception is CSV
     or TSV without a value field: its columns are the fields of all rows, so it is written at the
     end.
     """
-    of_streams = Format.CSV if layout.spreadsheet else Format.JSONL
-    kind = layout.format or format_of(path) or (of_streams if is_stream(path) else None)
+    stream_default = FileFormat.CSV if layout.spreadsheet else FileFormat.JSONL
+    kind = layout.format or format_of(path) or (stream_default if is_stream(path) else None)
     if kind is None:
         raise ConfigurationError(
             f"the name {path} does not tell the format: end it in .jsonl, .json, .csv or .tsv, with"
             " .gz or .xz to compress it, or give --format"
         )
     layout.check(kind)
-    shape = RowShape(layout)
-    with stream_at(path) or replacing(path) as file:
-        with _packed(file, path) as packed, TemporaryFile("w+", encoding="utf-8") as late:
-            writer = RowWriter(packed, late, kind, layout, shape)
+    mapper = RowMapper(layout)
+    with open_stream(path) or atomic_write(path) as file:
+        with (
+            _compressing_writer(file, path) as compressed,
+            TemporaryFile("w+", encoding="utf-8") as spool,
+        ):
+            writer = RowWriter(compressed, spool, kind, layout, mapper)
             yield writer
             writer.finish()
         file.flush()  # before success is reported
     if writer.formulas:
-        say(
+        print_message(
             f"a spreadsheet may evaluate {writer.formulas} of the cells as formulas; --spreadsheet"
             " keeps them text"
         )
@@ -60,71 +70,76 @@ class RowWriter:
     """Writes exported keys and values to a file, as rows of JSON, CSV or TSV."""
 
     def __init__(
-        self, file: BinaryIO, late: TextIO, kind: Format, layout: Layout, shape: RowShape
+        self, file: BinaryIO, spool: TextIO, kind: FileFormat, layout: FileLayout, mapper: RowMapper
     ) -> None:
         self._file: Final = file
-        self._late: Final = late
+        self._spool: Final = spool
         """Holds the rows until the names of all columns are known."""
-        self._is_late: Final = not kind.is_json and shape.columns is None
+        self._is_spooling: Final = not kind.is_json and mapper.columns is None
         self._format: Final = kind
         self._layout: Final = layout
-        self._shape: Final = shape
-        self._columns = dict.fromkeys(shape.columns or ())
+        self._mapper: Final = mapper
+        self._columns = dict.fromkeys(mapper.columns or ())
         self._encoder: Final = codecs.getincrementalencoder(layout.encoding or "utf-8")()
-        self._delimiter: Final = layout.delimiter or ("\t" if kind is Format.TSV else ",")
+        self._delimiter: Final = layout.delimiter or ("\t" if kind is FileFormat.TSV else ",")
         self._has_rows = False
         self.formulas = 0
         """How many cells were written that a spreadsheet may evaluate."""
         if not kind.is_json:
-            self._put_header()
+            self._write_header()
 
     def write(self, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
         """Adds a row. `ttl_ms` is the remaining TTL, or 0 if the key does not expire. Raises
         ConfigurationError if the format cannot represent the row."""
         try:
-            fields = self._shape.fields(key, value, ttl_ms)
-            if self._is_late:
+            fields = self._mapper.to_fields(key, value, ttl_ms)
+            if self._is_spooling:
                 self._columns |= dict.fromkeys(fields)
                 if len(self._columns) > COLUMNS_MAX:
                     raise ValueError(f"the rows have more than {COLUMNS_MAX} different fields")
-                self._late.write(as_json(fields) + "\n")
-            elif self._format is Format.JSON:
-                self._put((",\n" if self._has_rows else "[\n") + as_json(fields))
+                self._spool.write(dump_json(fields) + "\n")
+            elif self._format is FileFormat.JSON:
+                self._write_text((",\n" if self._has_rows else "[\n") + dump_json(fields))
             else:
-                self._put(as_json(fields) + "\n" if self._format.is_json else self._cells(fields))
+                self._write_text(
+                    dump_json(fields) + "\n" if self._format.is_json else self._format_line(fields)
+                )
         except ValueError as problem:
             raise ConfigurationError(f"key {shortened(key)}: {problem}") from problem
         self._has_rows = True
 
     def finish(self) -> None:
         """Writes the end of the JSON array, or any spooled rows. Call this after the last row."""
-        if self._format is Format.JSON:
-            self._put("\n]\n" if self._has_rows else "[]\n")
-        elif self._is_late:
-            self._put_header()
-            self._late.seek(0)
-            for line in self._late:
-                self._put(self._cells(cast("dict[str, object]", from_text(line))))
+        if self._format is FileFormat.JSON:
+            self._write_text("\n]\n" if self._has_rows else "[]\n")
+        elif self._is_spooling:
+            self._write_header()
+            self._spool.seek(0)
+            for line in self._spool:
+                self._write_text(self._format_line(cast("dict[str, object]", parse_json(line))))
 
-    def _put_header(self) -> None:
+    def _write_header(self) -> None:
         if self._columns and self._layout.header:
-            self._put(self._cells({name: name for name in self._columns}))
+            self._write_text(self._format_line({name: name for name in self._columns}))
 
-    def _cells(self, fields: Mapping[str, object]) -> str:
+    def _format_line(self, fields: Mapping[str, object]) -> str:
         if more := fields.keys() - self._columns.keys():
             raise ValueError(f"a file without a header has no place for {min(more)}")
-        return self._delimiter.join(self._cell(fields.get(name)) for name in self._columns) + "\n"
+        return (
+            self._delimiter.join(self._format_cell(fields.get(name)) for name in self._columns)
+            + "\n"
+        )
 
-    def _cell(self, value: object) -> str:
+    def _format_cell(self, value: object) -> str:
         if value is None:
             return ""
-        text = value if isinstance(value, str) else as_json(value)
+        text = value if isinstance(value, str) else dump_json(value)
         if text is value and self._needs_base64(text):
-            text = as_json({"base64": b64encode(text.encode()).decode()})
+            text = dump_json({"base64": b64encode(text.encode()).decode()})
         if self._layout.spreadsheet:
-            text = escaped(text)
+            text = escape_formula(text)
         self.formulas += is_formula(text)
-        is_plain = self._delimiter not in text and not _QUOTED.search(text)
+        is_plain = self._delimiter not in text and not _NEEDS_QUOTES.search(text)
         return text if is_plain else '"' + text.replace('"', '""') + '"'
 
     def _needs_base64(self, text: str) -> bool:
@@ -133,12 +148,12 @@ class RowWriter:
         Few programs accept a NUL in a cell, and `row_reader` would decode text that looks like the
         base64 form. In TSV without a header, it would refuse a cell whose lines look like rows.
         """
-        if "\0" in text or text.startswith(PACKED):
+        if "\0" in text or text.startswith(BASE64_PREFIX):
             return True
-        is_bare_tsv = self._delimiter == "\t" and not self._layout.header and not self._is_late
+        is_bare_tsv = self._delimiter == "\t" and not self._layout.header and not self._is_spooling
         return is_bare_tsv and "\t" in text and ("\n" in text or "\r" in text)
 
-    def _put(self, text: str) -> None:
+    def _write_text(self, text: str) -> None:
         encoding = self._layout.encoding or "utf-8"
         try:
             self._file.write(self._encoder.encode(text))
@@ -150,12 +165,12 @@ class RowWriter:
             raise ConfigurationError(f"{encoding} cannot hold the text: {problem}") from None
 
 
-def _packed(file: BinaryIO, path: Path) -> AbstractContextManager[BinaryIO]:
+def _compressing_writer(file: BinaryIO, path: Path) -> AbstractContextManager[BinaryIO]:
     """Compresses `file` if the suffix of `path` says so. The same rows give the same bytes."""
-    packed: Any = nullcontext(file)
+    compressed: Any = nullcontext(file)
     match path.suffix.lower():
         case ".gz":
-            packed = gzip.GzipFile("", "wb", _GZIP_LEVEL, file, mtime=0)
+            compressed = gzip.GzipFile("", "wb", _GZIP_LEVEL, file, mtime=0)
         case ".xz":
-            packed = lzma.open(file, "wb", preset=_XZ_PRESET)  # noqa: SIM115 - see row_writer
-    return cast("AbstractContextManager[BinaryIO]", packed)
+            compressed = lzma.open(file, "wb", preset=_XZ_PRESET)  # noqa: SIM115 - see row_writer
+    return cast("AbstractContextManager[BinaryIO]", compressed)

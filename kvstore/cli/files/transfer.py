@@ -8,16 +8,16 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kvstore.backup.places import STANDARD, is_standard_output, naming
-from kvstore.cli.options import Options, need_standard_input
-from kvstore.cli.parser import Parser, from_argument
-from kvstore.cli.printing import reporting_change, say
+from kvstore.backup.places import STDIO, errors_with_path, is_standard_output
+from kvstore.cli.options import Options, require_standard_input
+from kvstore.cli.parser import Parser, argument_bytes
+from kvstore.cli.printing import print_message, reporting_applied_write
 from kvstore.cli.progress import progress
 from kvstore.codec.routing import partition_for
 from kvstore.errors import KVStoreError, Unavailable
 
 if TYPE_CHECKING:
-    from kvstore.cli.files.row_layout import Layout
+    from kvstore.cli.files.row_layout import FileLayout
     from kvstore.client import AsyncClient
     from kvstore.client.snapshot.snapshot import AsyncSnapshot
     from kvstore.codec.record import Record
@@ -56,7 +56,7 @@ def add_import(parser: Parser) -> None:
         parser.add_argument(flag, dest="quotes", action="store_const", const=quotes, help=text)
     parser.switch("--spreadsheet", "Remove the apostrophes that export --spreadsheet added.")
     parser.switch("--dry-run", "Print the rows as JSON Lines, and put nothing.")
-    parser.surplus = "--key {}"
+    parser.extra_argument_hint = "--key {}"
     parser.set_defaults(run=_import)
 
 
@@ -82,9 +82,9 @@ def add_export(parser: Parser) -> None:
     """
     _add_layout(parser, _FORMATS)
     parser.switch("--spreadsheet", "Put an apostrophe before cells that look like formulas.")
-    parser.option("--prefix P", "Only keys with the prefix P.", from_argument)
+    parser.option("--prefix P", "Only keys with the prefix P.", argument_bytes)
     parser.switch("--snapshot", "Show all keys at one moment, with whole transactions.")
-    parser.surplus = "--prefix {}"
+    parser.extra_argument_hint = "--prefix {}"
     parser.set_defaults(run=_export, quotes=None)
 
 
@@ -104,83 +104,83 @@ def _add_layout(parser: Parser, formats: tuple[str, ...]) -> None:
     )
 
 
-def _layout(typed: Namespace) -> Layout:
-    from kvstore.cli.files.row_layout import Dump, Format, Layout  # noqa: PLC0415 - not for --help
+def _layout(args: Namespace) -> FileLayout:
+    from kvstore.cli.files.row_layout import DumpFormat, FileFormat, FileLayout  # noqa: PLC0415 - not for --help
 
-    return Layout(
-        format=Format(typed.format) if typed.format in _FORMATS else None,
-        dump=Dump(typed.format) if typed.format in tuple(Dump) else None,
-        key=typed.key,
-        value=typed.value,
-        encoding=typed.encoding,
-        delimiter=typed.delimiter,
-        header=typed.header,
-        quotes=typed.quotes,
-        spreadsheet=typed.spreadsheet,
+    return FileLayout(
+        format=FileFormat(args.format) if args.format in _FORMATS else None,
+        dump=DumpFormat(args.format) if args.format in tuple(DumpFormat) else None,
+        key=args.key,
+        value=args.value,
+        encoding=args.encoding,
+        delimiter=args.delimiter,
+        header=args.header,
+        quotes=args.quotes,
+        spreadsheet=args.spreadsheet,
     )
 
 
-def _import(options: Options, typed: Namespace) -> None:
-    from kvstore.cli.files.importer import Importer, speed  # noqa: PLC0415 - not for --help
-    from kvstore.cli.files.packed_file import PackedFile  # noqa: PLC0415
+def _import(options: Options, args: Namespace) -> None:
+    from kvstore.cli.files.importer import Importer, describe_speed  # noqa: PLC0415 - not for --help
+    from kvstore.cli.files.packed_file import InputFile  # noqa: PLC0415
     from kvstore.cli.files.row_reader import read_rows  # noqa: PLC0415
     from kvstore.cli.files.row_writer import row_writer  # noqa: PLC0415
 
-    if typed.file == STANDARD:
-        need_standard_input(options)
+    if args.file == STDIO:
+        require_standard_input(options)
     started_s = time.monotonic()
-    with naming(typed.file), PackedFile(typed.file) as file:
-        rows = read_rows(file, _layout(typed))
-        if typed.dry_run:
-            with row_writer(STANDARD) as writer:
+    with errors_with_path(args.file), InputFile(args.file) as file:
+        rows = read_rows(file, _layout(args))
+        if args.dry_run:
+            with row_writer(STDIO) as writer:
                 for row in rows:
                     writer.write(row.key, row.value, row.ttl_ms)
             return
-        with progress(file.size_bytes, lines="importing") as advance:
+        with progress(file.size_bytes, label="importing") as advance:
             importer = Importer(rows, lambda done: advance(file.position_bytes, done), file.name)
             try:
                 options.run(importer.run)
             except (KVStoreError, OSError, KeyboardInterrupt):
                 if importer.done:
-                    say(f"{importer.done} records had been put when the import ended")
+                    print_message(f"{importer.done} records had been put when the import ended")
                 raise
-    took, seconds = speed(importer.done, time.monotonic() - started_s)
+    took, seconds = describe_speed(importer.done, time.monotonic() - started_s)
     line = f"imported {importer.done} records {took}"
-    with reporting_change():
+    with reporting_applied_write():
         options.show({"records": importer.done, **seconds}, line)
 
 
-def _export(options: Options, typed: Namespace) -> None:
-    from kvstore.cli.files.importer import speed  # noqa: PLC0415 - not for --help
+def _export(options: Options, args: Namespace) -> None:
+    from kvstore.cli.files.importer import describe_speed  # noqa: PLC0415 - not for --help
     from kvstore.cli.files.row_writer import row_writer  # noqa: PLC0415
 
-    file: Path = typed.file
+    file: Path = args.file
     started_s = time.monotonic()
     count = 0
     with (
-        naming(file),
-        row_writer(file, _layout(typed)) as writer,
-        progress(None, lines="exporting") as advance,
+        errors_with_path(file),
+        row_writer(file, _layout(args)) as writer,
+        progress(None, label="exporting") as advance,
     ):
 
         async def work(client: AsyncClient) -> None:
             nonlocal count
             partitions = (await client.cluster_map()).settings.partitions
-            async with client.snapshot() if typed.snapshot else nullcontext(client) as source:
+            async with client.snapshot() if args.snapshot else nullcontext(client) as source:
                 ttls = TtlReader(source, partitions)
-                async for key, record in source.scan_records(prefix=typed.prefix):
-                    if (found := await ttls.living(key, record)) is not None:
+                async for key, record in source.scan_records(prefix=args.prefix):
+                    if (found := await ttls.value_and_ttl(key, record)) is not None:
                         writer.write(key, *found)
                         count += 1
                         advance(0, count)
 
         options.run(work)
-    took, seconds = speed(count, time.monotonic() - started_s)
+    took, seconds = describe_speed(count, time.monotonic() - started_s)
     line = f"exported {count} records {took}"
     if is_standard_output(file):
-        say(line)
+        print_message(line)
     else:
-        with reporting_change():
+        with reporting_applied_write():
             options.show({"records": count, **seconds}, line)
 
 
@@ -195,10 +195,10 @@ class TtlReader:
     def __init__(self, client: AsyncClient | AsyncSnapshot[bytes], partitions: int) -> None:
         self._client = client
         self._partitions = partitions
-        self._zero_s: dict[int, float | None] = {}
+        self._clock_origin_s: dict[int, float | None] = {}
         """When each partition's clock was 0; None if its nodes do not report TTLs."""
 
-    async def living(self, key: bytes, record: Record) -> tuple[bytes, int] | None:
+    async def value_and_ttl(self, key: bytes, record: Record) -> tuple[bytes, int] | None:
         """Returns the value of `key` and its remaining TTL in ms: at least 1, or 0 for no TTL.
 
         If the key turns out to have changed since `record` was read, returns its new value and TTL,
@@ -207,22 +207,24 @@ class TtlReader:
         if not record.expiry_ms:
             return record.value, 0
         partition = partition_for(key, self._partitions)
-        while record.expiry_ms and partition not in self._zero_s:
+        while record.expiry_ms and partition not in self._clock_origin_s:
             try:
                 left_s = await self._client.ttl(key)
             except Unavailable as problem:
                 # If the whole partition is unavailable, and not only its TTLs, this raises.
                 await self._client.get_record(key)
-                say(f"the file has no TTLs of partition {partition}: {problem}")
-                self._zero_s[partition] = None
+                print_message(f"the file has no TTLs of partition {partition}: {problem}")
+                self._clock_origin_s[partition] = None
                 break
-            now = await self._client.get_record(key)
-            if now is None:
+            current = await self._client.get_record(key)
+            if current is None:
                 return None
-            if left_s and now.mod_revision == record.mod_revision:
-                self._zero_s[partition] = time.monotonic() + left_s - record.expiry_ms / 1000
-            record = now
-        zero_s = self._zero_s.get(partition)
-        if not record.expiry_ms or zero_s is None:
+            if left_s and current.mod_revision == record.mod_revision:
+                self._clock_origin_s[partition] = (
+                    time.monotonic() + left_s - record.expiry_ms / 1000
+                )
+            record = current
+        origin_s = self._clock_origin_s.get(partition)
+        if not record.expiry_ms or origin_s is None:
             return record.value, 0
-        return record.value, max(1, record.expiry_ms - int((time.monotonic() - zero_s) * 1000))
+        return record.value, max(1, record.expiry_ms - int((time.monotonic() - origin_s) * 1000))

@@ -10,16 +10,23 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.keys.receipts import (
-    Receipts,
+    ReceiptCollector,
     add_read_options,
     add_receipt_option,
+    consistency_level,
     join_session,
-    level_of,
 )
 from kvstore.cli.options import Options, Output
-from kvstore.cli.parser import Parser, from_argument, whole
-from kvstore.cli.printing import json_line, reporting_change, say, shortened, write, write_table
-from kvstore.cli.progress import Advance, printing_progress, progress
+from kvstore.cli.parser import Parser, argument_bytes, integer
+from kvstore.cli.printing import (
+    json_line,
+    print_message,
+    reporting_applied_write,
+    shortened,
+    write,
+    write_table,
+)
+from kvstore.cli.progress import ProgressCallback, progress, progress_if_redirected
 from kvstore.codec.text import to_json
 from kvstore.errors import ConfigurationError, InvalidArgument, KVStoreError
 
@@ -27,7 +34,7 @@ if TYPE_CHECKING:
     from kvstore.client import AsyncClient
 
 _TABLE_ROWS: Final = 500
-_PIECE_BYTES: Final = 4096
+_PIPE_BUF_BYTES: Final = 4096
 """A writable pipe accepts this many bytes without blocking (Linux's PIPE_BUF)."""
 
 
@@ -51,7 +58,7 @@ def add_scan(parser: Parser) -> None:
       kvstore scan --prefix log/ --reverse --limit 20 --print-cursor
     """
     add_range_options(parser)
-    parser.option("--limit N", "At most N keys. [default: all]", whole())
+    parser.option("--limit N", "At most N keys. [default: all]", integer())
     parser.option("--cursor C", "Continue a scan that ended at C.")
     parser.switch("--keys-only", "Print no values.")
     parser.switch("--reverse", "From the last key down.")
@@ -61,48 +68,48 @@ def add_scan(parser: Parser) -> None:
     parser.set_defaults(run=_scan)
 
 
-def _scan(options: Options, typed: Namespace) -> None:
-    level = level_of(typed)
-    receipts = Receipts(typed.receipt)
+def _scan(options: Options, args: Namespace) -> None:
+    level = consistency_level(args)
+    receipts = ReceiptCollector(args.receipt)
 
     async def work(client: AsyncClient, printer: ScanPrinter) -> None:
-        await join_session(client, typed)
-        wanted = partial(
-            client.scan_keys if typed.keys_only else client.scan,
-            prefix=typed.prefix,
-            start=typed.start,
-            end=typed.end,
-            limit=typed.limit,
-            reverse=typed.reverse,
-            consistent=typed.consistent,
+        await join_session(client, args)
+        open_scan = partial(
+            client.scan_keys if args.keys_only else client.scan,
+            prefix=args.prefix,
+            start=args.start,
+            end=args.end,
+            limit=args.limit,
+            reverse=args.reverse,
+            consistent=args.consistent,
             consistency=level,
-            cursor=typed.cursor,
-            receipts=receipts.taken,
+            cursor=args.cursor,
+            receipts=receipts.collected,
         )
-        async with aclosing(wanted()) as found:
+        async with aclosing(open_scan()) as found:
             try:
                 async for entry in found:
                     printer.add(*((entry, b"") if isinstance(entry, bytes) else entry))
-                    receipts.shorten()
-                    if typed.consistent or options.output is Output.TABLE:
+                    receipts.trim()
+                    if args.consistent or options.output is Output.TABLE:
                         await printer.drain()
             finally:
-                if typed.print_cursor:
+                if args.print_cursor:
                     printer.finish()
-                    say(f"cursor {found.cursor}")
+                    print_message(f"cursor {found.cursor}")
 
-    with printing_progress("scanning") as advance:
+    with progress_if_redirected("scanning") as advance:
         printer = ScanPrinter(
             options.output or Output.SIMPLE,
             advance,
-            keys_only=typed.keys_only,
-            is_patient=typed.consistent,
+            keys_only=args.keys_only,
+            is_buffered=args.consistent,
         )
         try:
             receipts.run(options, partial(work, printer=printer), in_json=False)
         finally:
             printer.finish()
-    explain_nothing(typed, printer.count)
+    warn_if_glob_prefix(args, printer.count)
 
 
 class ScanPrinter:
@@ -113,12 +120,12 @@ class ScanPrinter:
     """
 
     def __init__(
-        self, output: Output, advance: Advance, *, keys_only: bool, is_patient: bool
+        self, output: Output, advance: ProgressCallback, *, keys_only: bool, is_buffered: bool
     ) -> None:
         self._output = output
         self._advance = advance
         self._keys_only = keys_only
-        self._is_patient = is_patient
+        self._is_buffered = is_buffered
         self.count = 0
         self._rows: list[tuple[bytes, ...]] = []
         self._lines = bytearray()
@@ -133,7 +140,7 @@ class ScanPrinter:
             self._rows.append((key,) if self._keys_only else (key, value))
             if len(self._rows) == _TABLE_ROWS:
                 self.finish()
-        elif self._is_patient:
+        elif self._is_buffered:
             self._lines += self._line(key, value)
         else:
             self._write(self._line(key, value))
@@ -148,7 +155,7 @@ class ScanPrinter:
             import asyncio  # noqa: PLC0415 - not for --help
 
             await asyncio.sleep(0)
-        await write_patiently(self._lines, _PIECE_BYTES)
+        await write_nonblocking(self._lines, _PIPE_BUF_BYTES)
 
     def finish(self) -> None:
         """Prints all buffered rows."""
@@ -166,55 +173,57 @@ class ScanPrinter:
         return key + b"\n" if self._keys_only else b"%b\t%b\n" % (key, value)
 
 
-async def write_patiently(lines: bytearray, bytes_min: int = 1) -> None:
+async def write_nonblocking(lines: bytearray, bytes_min: int = 1) -> None:
     """Moves bytes from the buffer `lines` to standard output, until fewer than `bytes_min` remain.
 
     Waits asynchronously while a pipe is full, so the event loop keeps running.
     """
     while len(lines) >= bytes_min:
-        end = lines.rfind(b"\n", 0, _PIECE_BYTES) + 1 or _whole_characters(lines)
-        await _room()
+        end = lines.rfind(b"\n", 0, _PIPE_BUF_BYTES) + 1 or _utf8_boundary(lines)
+        await _wait_writable()
         write(bytes(lines[:end]))
         sys.stdout.flush()
         del lines[:end]
 
 
-def _whole_characters(line: bytearray) -> int:
+def _utf8_boundary(line: bytearray) -> int:
     """Returns where to cut a long line without splitting a UTF-8 character."""
-    for end in range(_PIECE_BYTES, _PIECE_BYTES - 4, -1):
+    for end in range(_PIPE_BUF_BYTES, _PIPE_BUF_BYTES - 4, -1):
         if end >= len(line) or line[end] & 0xC0 != 0x80:
             return end
-    return _PIECE_BYTES
+    return _PIPE_BUF_BYTES
 
 
-async def _room() -> None:
+async def _wait_writable() -> None:
     """Waits until standard output is ready for writing. Files are always ready."""
     import asyncio  # noqa: PLC0415 - not for --help
 
     loop = asyncio.get_running_loop()
-    has_room = asyncio.Event()
+    is_writable = asyncio.Event()
     with suppress(OSError, NotImplementedError):
         descriptor = sys.stdout.fileno()
-        loop.add_writer(descriptor, has_room.set)
+        loop.add_writer(descriptor, is_writable.set)
         try:
-            await has_room.wait()
+            await is_writable.wait()
         finally:
             loop.remove_writer(descriptor)
 
 
 def add_range_options(parser: Parser) -> None:
     """Adds --prefix, --start and --end."""
-    parser.option("--prefix P", "Only keys with the prefix P.", from_argument)
-    parser.option("--start K", "Only keys from K on, K included.", from_argument)
-    parser.option("--end K", "Only keys before K.", from_argument)
-    parser.surplus = "--prefix {}"
+    parser.option("--prefix P", "Only keys with the prefix P.", argument_bytes)
+    parser.option("--start K", "Only keys from K on, K included.", argument_bytes)
+    parser.option("--end K", "Only keys before K.", argument_bytes)
+    parser.extra_argument_hint = "--prefix {}"
 
 
-def explain_nothing(typed: Namespace, found: int) -> None:
+def warn_if_glob_prefix(args: Namespace, found: int) -> None:
     """Prints a hint if no keys were `found` and --prefix ends in *, which is not a wildcard."""
-    if not found and (typed.prefix or b"").endswith(b"*"):
-        plain = shortened(typed.prefix.rstrip(b"*"))
-        say(f"no key begins with {shortened(typed.prefix)}; did you mean --prefix {plain}?")
+    if not found and (args.prefix or b"").endswith(b"*"):
+        plain = shortened(args.prefix.rstrip(b"*"))
+        print_message(
+            f"no key begins with {shortened(args.prefix)}; did you mean --prefix {plain}?"
+        )
 
 
 def add_count(parser: Parser) -> None:
@@ -232,19 +241,19 @@ def add_count(parser: Parser) -> None:
     parser.set_defaults(run=_count)
 
 
-def _count(options: Options, typed: Namespace) -> None:
-    receipts = Receipts(typed.receipt)
-    span = {"prefix": typed.prefix, "start": typed.start, "end": typed.end}
-    with progress(None, lines="counting") as advance:
+def _count(options: Options, args: Namespace) -> None:
+    receipts = ReceiptCollector(args.receipt)
+    span = {"prefix": args.prefix, "start": args.start, "end": args.end}
+    with progress(None, label="counting") as advance:
         found = receipts.run(
             options,
             lambda client: client.count(
-                **span, receipts=receipts.taken, progress=lambda counted: advance(0, counted)
+                **span, receipts=receipts.collected, progress=lambda counted: advance(0, counted)
             ),
             in_json=False,
         )
     options.show({"count": found}, str(found))
-    explain_nothing(typed, found)
+    warn_if_glob_prefix(args, found)
 
 
 def add_delete_range(parser: Parser) -> None:
@@ -263,33 +272,33 @@ def add_delete_range(parser: Parser) -> None:
     parser.set_defaults(run=_delete_range)
 
 
-def _delete_range(options: Options, typed: Namespace) -> int:
-    span = {"prefix": typed.prefix, "start": typed.start, "end": typed.end}
+def _delete_range(options: Options, args: Namespace) -> int:
+    span = {"prefix": args.prefix, "start": args.start, "end": args.end}
     if all(each is None for each in span.values()):
         raise ConfigurationError(
             "delete-range needs --prefix, --start or --end; use --start '' to delete all keys"
         )
-    if not typed.prefix and not typed.yes and not _is_confirmed(typed.start, typed.end):
-        say("nothing was deleted")
+    if not args.prefix and not args.yes and not _is_confirmed(args.start, args.end):
+        print_message("nothing was deleted")
         return ExitCode.NO
-    gone = 0
-    with progress(None, lines="deleting") as advance:
+    deleted_so_far = 0
+    with progress(None, label="deleting") as advance:
 
-        def note(deleted: int) -> None:
-            nonlocal gone
-            gone = deleted
+        def on_progress(deleted: int) -> None:
+            nonlocal deleted_so_far
+            deleted_so_far = deleted
             advance(0, deleted)
 
         try:
-            deleted = options.run(lambda client: client.delete_range(**span, progress=note))
+            deleted = options.run(lambda client: client.delete_range(**span, progress=on_progress))
         except (KVStoreError, KeyboardInterrupt) as problem:
             # An invalid request has deleted nothing.
-            if gone or not isinstance(problem, ConfigurationError | InvalidArgument):
-                say(f"at least {gone} keys had been deleted when it ended")
+            if deleted_so_far or not isinstance(problem, ConfigurationError | InvalidArgument):
+                print_message(f"at least {deleted_so_far} keys had been deleted when it ended")
             raise
-    with reporting_change():
+    with reporting_applied_write():
         options.show({"deleted": deleted}, f"deleted {deleted} keys")
-    explain_nothing(typed, deleted)
+    warn_if_glob_prefix(args, deleted)
     return ExitCode.DONE
 
 

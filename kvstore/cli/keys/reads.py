@@ -5,10 +5,15 @@ from __future__ import annotations
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
-from kvstore.cli.exits import ExitCode, no_such_key
-from kvstore.cli.keys.receipts import Receipts, add_read_options, join_session, level_of
+from kvstore.cli.exits import ExitCode, report_missing_key
+from kvstore.cli.keys.receipts import (
+    ReceiptCollector,
+    add_read_options,
+    consistency_level,
+    join_session,
+)
 from kvstore.cli.options import Options, Output
-from kvstore.cli.parser import Parser, from_argument
+from kvstore.cli.parser import Parser, argument_bytes
 from kvstore.cli.printing import write, write_json, write_table
 from kvstore.codec.text import to_json
 
@@ -30,30 +35,32 @@ def add_get(parser: Parser) -> None:
       kvstore get user/1 user/2 user/3
       kvstore get greeting --max-staleness 5 --receipt
     """
-    parser.add_argument("keys", metavar="KEY…", nargs="+", type=from_argument, help="Which keys.")
+    parser.add_argument("keys", metavar="KEY…", nargs="+", type=argument_bytes, help="Which keys.")
     add_read_options(parser)
     parser.set_defaults(run=_get)
 
 
-def _get(options: Options, typed: Namespace) -> int:
-    wanted: list[bytes] = list(dict.fromkeys(typed.keys))
-    is_one = len(typed.keys) == 1
-    level = level_of(typed)
-    receipts = Receipts(typed.receipt)
+def _get(options: Options, args: Namespace) -> int:
+    wanted: list[bytes] = list(dict.fromkeys(args.keys))
+    is_one = len(args.keys) == 1
+    level = consistency_level(args)
+    receipts = ReceiptCollector(args.receipt)
 
     async def read(client: AsyncClient) -> dict[bytes, Record]:
-        await join_session(client, typed)
+        await join_session(client, args)
         if not is_one:
-            return await client.get_many_records(wanted, consistency=level, receipts=receipts.taken)
+            return await client.get_many_records(
+                wanted, consistency=level, receipts=receipts.collected
+            )
         answer = await client.read(wanted[0], consistency=level)
-        if receipts.taken is not None:
-            receipts.taken.append(answer.receipt)
+        if receipts.collected is not None:
+            receipts.collected.append(answer.receipt)
         return {} if answer.record is None else {wanted[0]: answer.record}
 
     found = receipts.run(options, read, in_json=is_one)
     if options.output is Output.JSON:
         if is_one and not found:
-            receipts.say()
+            receipts.print_latest()
         more = receipts.as_json() if is_one else {}
         for key, record in found.items():
             write_json({**record_to_json(key, record), **more})
@@ -68,7 +75,7 @@ def _get(options: Options, typed: Namespace) -> int:
                 write(b"%b\t%b\n" % (key, record.value))
     missing = [key for key in wanted if key not in found]
     for key in missing:
-        no_such_key(key)
+        report_missing_key(key)
     return ExitCode.NO if missing else ExitCode.DONE
 
 
@@ -82,20 +89,20 @@ def add_exists(parser: Parser) -> None:
       kvstore exists user/1 user/2
       kvstore exists maintenance --quiet && echo "closed for maintenance"
     """
-    parser.add_argument("keys", metavar="KEY…", nargs="+", type=from_argument, help="Which keys.")
+    parser.add_argument("keys", metavar="KEY…", nargs="+", type=argument_bytes, help="Which keys.")
     parser.switch("--quiet", "Print nothing; only set the exit code.")
     parser.set_defaults(run=_exists)
 
 
-def _exists(options: Options, typed: Namespace) -> int:
-    found = options.run(lambda client: client.get_many(typed.keys))
-    answers = [] if typed.quiet else [(key, key in found) for key in typed.keys]
-    if options.output is Output.TABLE and answers:
-        write_table(("key", "exists"), answers)
+def _exists(options: Options, args: Namespace) -> int:
+    found = options.run(lambda client: client.get_many(args.keys))
+    results = [] if args.quiet else [(key, key in found) for key in args.keys]
+    if options.output is Output.TABLE and results:
+        write_table(("key", "exists"), results)
     else:
-        for key, exists in answers:
+        for key, exists in results:
             options.show({"key": key, "exists": exists}, "yes" if exists else "no")
-    return ExitCode.DONE if found.keys() >= set(typed.keys) else ExitCode.NO
+    return ExitCode.DONE if found.keys() >= set(args.keys) else ExitCode.NO
 
 
 def add_ttl(parser: Parser) -> None:
@@ -107,15 +114,15 @@ def add_ttl(parser: Parser) -> None:
       kvstore ttl session/7f3a
       kvstore ttl session/7f3a --output json
     """
-    parser.add_argument("key", metavar="KEY", type=from_argument, help="Which key.")
+    parser.add_argument("key", metavar="KEY", type=argument_bytes, help="Which key.")
     parser.set_defaults(run=_ttl)
 
 
-def _ttl(options: Options, typed: Namespace) -> int:
-    key: bytes = typed.key
+def _ttl(options: Options, args: Namespace) -> int:
+    key: bytes = args.key
     left_s = options.run(lambda client: client.ttl(key))
     if left_s == 0:
-        return no_such_key(key)
+        return report_missing_key(key)
     options.show({"key": key, "ttl_s": left_s}, "never" if left_s is None else f"{left_s:.3f}")
     return ExitCode.DONE
 

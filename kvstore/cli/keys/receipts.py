@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser, duration
-from kvstore.cli.printing import say
+from kvstore.cli.printing import print_message
 from kvstore.errors import InvalidArgument
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-KEPT_MAX: Final = 4096
+RECEIPTS_MAX: Final = 4096
 """The most receipts that a long scan keeps. This exceeds any cluster's partition count."""
 
 
@@ -34,26 +34,26 @@ def add_read_options(parser: Parser) -> None:
     add_receipt_option(parser)
 
 
-def level_of(typed: Namespace) -> Level:
+def consistency_level(args: Namespace) -> Level:
     """Returns the requested consistency level. Raises InvalidArgument."""
-    level: str | None = typed.consistency
-    if typed.max_staleness is not None:
+    level: str | None = args.consistency
+    if args.max_staleness is not None:
         from kvstore.client import Stale  # noqa: PLC0415 - seldom
 
         if level not in (None, "stale"):
             raise InvalidArgument("--max-staleness is for --consistency stale only")
-        return Stale(typed.max_staleness)
+        return Stale(args.max_staleness)
     if level == "stale":
         raise InvalidArgument("--consistency stale needs --max-staleness TIME")
     if level is None:
-        return "linearizable" if typed.token is None else "session"
+        return "linearizable" if args.token is None else "session"
     return level
 
 
-async def join_session(client: AsyncClient, typed: Namespace) -> None:
+async def join_session(client: AsyncClient, args: Namespace) -> None:
     """Merges the session token of --token, if given, so that reads see what that session saw."""
-    if typed.token is not None:
-        await client.merge_token(typed.token)
+    if args.token is not None:
+        await client.merge_token(args.token)
 
 
 def add_receipt_option(parser: Parser) -> None:
@@ -61,11 +61,11 @@ def add_receipt_option(parser: Parser) -> None:
     parser.switch("--receipt", "Print which node answered, and from which state.")
 
 
-class Receipts:
+class ReceiptCollector:
     """Collects a command's receipts (which node served a request, from which state), if asked."""
 
-    def __init__(self, wanted: bool) -> None:
-        self.taken: list[Receipt] | None = [] if wanted else None
+    def __init__(self, is_enabled: bool) -> None:
+        self.collected: list[Receipt] | None = [] if is_enabled else None
         """Pass this as `receipts` to calls of the client, which append to it."""
         self._token = ""
 
@@ -78,48 +78,48 @@ class Receipts:
         output, receipts are printed only on failure: the caller adds them to its own result.
         """
 
-        async def noting(client: AsyncClient) -> T:
+        async def run_and_save_token(client: AsyncClient) -> T:
             try:
                 return await work(client)
             finally:
-                if self.taken is not None:
+                if self.collected is not None:
                     self._token = client.token()
 
         try:
-            result = options.run(noting)
+            result = options.run(run_and_save_token)
         except BaseException:
-            self.say()
+            self.print_latest()
             raise
         if options.output is not Output.JSON or not in_json:
-            self.say()
+            self.print_latest()
         return result
 
     def as_json(self) -> dict[str, object]:
         """Returns the JSON field that --receipt adds: who served the requests, from which state."""
-        if self.taken is None:
+        if self.collected is None:
             return {}
-        return {"receipt": self._described(self.taken[-1], True) if self.taken else None}
+        return {"receipt": self._to_record(self.collected[-1], True) if self.collected else None}
 
-    def say(self) -> None:
+    def print_latest(self) -> None:
         """Prints which node last served each partition, and from which state (its last receipt).
 
         The final line also has the session token.
         """
-        last = self._last()
+        last = self._latest_per_partition()
         for each in last:
-            said = self._described(each, each is last[-1]).items()
-            say("receipt: " + ", ".join(f"{name} {value}" for name, value in said))
+            items = self._to_record(each, each is last[-1]).items()
+            print_message("receipt: " + ", ".join(f"{name} {value}" for name, value in items))
 
-    def shorten(self) -> None:
+    def trim(self) -> None:
         """Bounds memory: once many requests are recorded, keeps only the last of each partition."""
-        if self.taken is not None and len(self.taken) > KEPT_MAX:
-            self.taken[:] = self._last()
+        if self.collected is not None and len(self.collected) > RECEIPTS_MAX:
+            self.collected[:] = self._latest_per_partition()
 
-    def _last(self) -> list[Receipt]:
-        last = {each.partition: each for each in self.taken or ()}
+    def _latest_per_partition(self) -> list[Receipt]:
+        last = {each.partition: each for each in self.collected or ()}
         return [last[partition] for partition in sorted(last)]
 
-    def _described(self, receipt: Receipt, with_token: bool) -> dict[str, object]:
+    def _to_record(self, receipt: Receipt, with_token: bool) -> dict[str, object]:
         fields = {n: v for n, v in asdict(receipt).items() if v is not None}
         token = {"token": self._token} if with_token else {}
         return {**fields, "level": receipt.level.value, **token}

@@ -11,11 +11,11 @@ from typing import Final, get_args
 from kvstore.cli.commands import COMMANDS, parser_of
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.keys.reads import record_to_json
-from kvstore.cli.keys.receipts import Receipts, add_receipt_option
+from kvstore.cli.keys.receipts import ReceiptCollector, add_receipt_option
 from kvstore.cli.keys.writes import operation_of, result_name
 from kvstore.cli.options import SHARED_DESTS, Options, Output
-from kvstore.cli.parser import Parser, from_argument, whole
-from kvstore.cli.printing import reporting_change, write, write_json, write_line, write_table
+from kvstore.cli.parser import Parser, argument_bytes, integer
+from kvstore.cli.printing import reporting_applied_write, write, write_json, write_line, write_table
 from kvstore.codec.record import Record
 from kvstore.codec.text import to_json
 from kvstore.codec.transaction import Subject
@@ -32,7 +32,7 @@ _CONDITIONS: Final = ("absent", "exists", *_SUBJECTS)
 _OPERATIONS: Final = sorted(
     ("get", *(name for name, (module, _) in COMMANDS.items() if module == "keys.writes"))
 )
-_INSTEAD: Final = {
+_UNSUPPORTED_OPTIONS: Final = {
     "return_previous": "add a 'get' before it",
     **dict.fromkeys(("consistency", "max_staleness", "token"), "it reads linearizably"),
     **dict.fromkeys(("receipt", *SHARED_DESTS), "give it to txn itself"),
@@ -40,7 +40,7 @@ _INSTEAD: Final = {
 """Options that operations of a transaction do not support, and the alternative."""
 
 
-def _quoted(names: Iterable[str], incomplete: str) -> list[str]:
+def _quoted_completions(names: Iterable[str], incomplete: str) -> list[str]:
     """Returns the completions of `incomplete` among `names`, each with an opening quote."""
     quote = incomplete[:1] if incomplete[:1] in ("'", '"') else "'"
     return [each for name in names if (each := f"{quote}{name}").startswith(incomplete)]
@@ -74,48 +74,50 @@ def add_txn(parser: Parser) -> None:
         ("--else OPERATION", _OPERATIONS, "To do otherwise; repeat it for more."),
     ):
         option = parser.option(name, text, action="append", default=[])
-        option.complete = partial(_quoted, begins)  # type: ignore[attr-defined]  # see Parser
+        option.complete = partial(_quoted_completions, begins)  # type: ignore[attr-defined]  # see Parser
     add_receipt_option(parser)
-    parser.surplus = "--then '{}'"
+    parser.extra_argument_hint = "--then '{}'"
     parser.set_defaults(run=_txn)
 
 
-def _txn(options: Options, typed: Namespace) -> int:
-    conditions, then, otherwise = (getattr(typed, name) for name in ("if", "then", "else"))
+def _txn(options: Options, args: Namespace) -> int:
+    conditions, then, otherwise = (getattr(args, name) for name in ("if", "then", "else"))
     if not (conditions or then or otherwise):
         raise ConfigurationError("a transaction needs --if, --then or --else")
-    compare = [_condition(each) for each in conditions]
+    compare = [_parse_condition(each) for each in conditions]
     branches = (
-        [_operation("then", each) for each in then],
-        [_operation("else", each) for each in otherwise],
+        [_parse_operation("then", each) for each in then],
+        [_parse_operation("else", each) for each in otherwise],
     )
-    receipts = Receipts(typed.receipt)
+    receipts = ReceiptCollector(args.receipt)
     result = receipts.run(
-        options, lambda client: client.transaction(compare, *branches, receipts=receipts.taken)
+        options, lambda client: client.transaction(compare, *branches, receipts=receipts.collected)
     )
     done = branches[0] if result.succeeded else branches[1]
     branch = "then" if result.succeeded else "else"
-    with reporting_change():
-        _print(options, branch, list(zip(done, result.results, strict=True)), receipts)
+    with reporting_applied_write():
+        _print_results(options, branch, list(zip(done, result.results, strict=True)), receipts)
     return ExitCode.DONE if result.succeeded else ExitCode.NO
 
 
-def _condition(text: str) -> Compare:
+def _parse_condition(text: str) -> Compare:
     """Parses a value of --if; raises ConfigurationError."""
-    words = _words("if", text)
+    words = _split_words("if", text)
     match words:
         case ["exists", key]:
-            return Compare.exists(from_argument(key))
+            return Compare.exists(argument_bytes(key))
         case ["absent", key]:
-            return Compare.absent(from_argument(key))
+            return Compare.absent(argument_bytes(key))
         case [subject, key, relation, operand] if subject in _SUBJECTS:
             if relation not in get_args(RelationName):
                 raise ConfigurationError(f"--if {text!r}: {relation!r} is none of ==, !=, < and >")
             return Compare(
-                from_argument(key),
+                argument_bytes(key),
                 _SUBJECTS[subject],
                 relation,
-                from_argument(operand) if subject == "value" else _number(text, subject, operand),
+                argument_bytes(operand)
+                if subject == "value"
+                else _parse_number(text, subject, operand),
             )
     raise ConfigurationError(
         f"--if {text!r} is neither 'exists KEY' nor 'absent KEY', nor 'SUBJECT KEY RELATION VALUE' "
@@ -123,50 +125,50 @@ def _condition(text: str) -> Compare:
     )
 
 
-def _number(text: str, subject: str, operand: str) -> int:
+def _parse_number(text: str, subject: str, operand: str) -> int:
     try:
-        return whole(None)(operand)
+        return integer(None)(operand)
     except ValueError as problem:
         raise ConfigurationError(
             f"--if {text!r}: {subject} is {operand!r}; it must be {problem}"
         ) from problem
 
 
-def _operation(option: str, text: str) -> Operation:
+def _parse_operation(option: str, text: str) -> Operation:
     """Parses a value of --then or --else with the parser of the command that it names."""
-    name, *rest = _words(option, text) or [""]
+    name, *rest = _split_words(option, text) or [""]
     if name not in _OPERATIONS:
         raise ConfigurationError(
             f"--{option} {text!r} does not begin with one of {', '.join(_OPERATIONS)}"
         )
     try:
-        typed = parser_of(name).read(rest)
-        for each, instead in _INSTEAD.items():
-            if getattr(typed, each, None):
-                shown = each.removeprefix("shared_").removeprefix("return_").replace("_", "-")
-                raise ConfigurationError(f"txn does not support --{shown} here; {instead}")
+        args = parser_of(name).read(rest)
+        for each, instead in _UNSUPPORTED_OPTIONS.items():
+            if getattr(args, each, None):
+                flag = each.removeprefix("shared_").removeprefix("return_").replace("_", "-")
+                raise ConfigurationError(f"txn does not support --{flag} here; {instead}")
         if name != "get":
-            operation: Operation = operation_of(typed)
+            operation: Operation = operation_of(args)
             return operation
-        if len(typed.keys) > 1:
+        if len(args.keys) > 1:
             raise ConfigurationError("get takes one key here")
-        return Get(typed.keys[0])
+        return Get(args.keys[0])
     except ConfigurationError as problem:
         raise ConfigurationError(f"--{option} {text!r}: {problem}") from problem
 
 
-def _words(option: str, text: str) -> list[str]:
+def _split_words(option: str, text: str) -> list[str]:
     try:
         return shlex.split(text)
     except ValueError as problem:
         raise ConfigurationError(f"--{option} {text!r}: {problem}".lower()) from problem
 
 
-def _print(
+def _print_results(
     options: Options,
     branch: str,
     pairs: Sequence[tuple[Operation, OperationResult]],
-    receipts: Receipts,
+    receipts: ReceiptCollector,
 ) -> None:
     if options.output is Output.JSON:
         results = [_as_json(*each) for each in pairs]
@@ -198,8 +200,8 @@ def _as_bytes(result: OperationResult) -> bytes:
 
 def _as_json(operation: Operation, result: OperationResult) -> dict[str, object]:
     key = _key_of(operation)
-    said: dict[str, object] = {"operation": type(operation).__name__.lower(), "key": to_json(key)}
+    common: dict[str, object] = {"operation": type(operation).__name__.lower(), "key": to_json(key)}
     if isinstance(operation, Get):
         record = record_to_json(key, result) if isinstance(result, Record) else None
-        return {**said, "record": record}
-    return {**said, result_name(operation): result}
+        return {**common, "record": record}
+    return {**common, result_name(operation): result}

@@ -13,20 +13,20 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.cli.exits import ExitCode
-from kvstore.cli.keys.ranges import add_range_options, write_patiently
+from kvstore.cli.keys.ranges import add_range_options, write_nonblocking
 from kvstore.cli.keys.reads import record_to_json
 from kvstore.cli.options import Options, Output
-from kvstore.cli.parser import Parser, from_argument, whole
-from kvstore.cli.printing import OutputLost, json_line, say, shortened, write_table
+from kvstore.cli.parser import Parser, argument_bytes, integer
+from kvstore.cli.printing import OutputLost, json_line, print_message, shortened, write_table
 from kvstore.codec.text import to_json
 from kvstore.errors import ConfigurationError, HistoryGone
 
 if TYPE_CHECKING:
     from kvstore import AsyncClient, AsyncWatch, Change
 
-_TAKEN_MAX: Final = 256
+_BATCH_CHANGES_MAX: Final = 256
 """The most changes that are printed together."""
-_LOOK_EVERY_S: Final = 1.0
+_READER_CHECK_INTERVAL_S: Final = 1.0
 """How often an idle watch checks that its output still has a reader."""
 
 
@@ -49,33 +49,35 @@ def add_watch(parser: Parser) -> None:
       kvstore watch --prefix user/ --snapshot
       kvstore watch --prefix job/ --limit 1
     """
-    parser.add_argument("key", metavar="KEY", nargs="?", type=from_argument, help="Only this key.")
+    parser.add_argument("key", metavar="KEY", nargs="?", type=argument_bytes, help="Only this key.")
     add_range_options(parser)
     parser.option("--cursor C", "Resume where an earlier watch ended.")
     parser.switch("--snapshot", "First print all existing keys, as puts.")
     parser.switch("--previous", "Print the replaced values, too.")
     parser.switch("--keys-only", "Print no values.")
-    parser.option("--limit N", "Exit after N changes; 0: only print a cursor.", whole())
+    parser.option("--limit N", "Exit after N changes; 0: only print a cursor.", integer())
     parser.set_defaults(run=_watch)
 
 
-def _watch(options: Options, typed: Namespace) -> int:
+def _watch(options: Options, args: Namespace) -> int:
     import asyncio  # noqa: PLC0415 - not for --help
 
-    if typed.cursor is not None and typed.snapshot:
+    if args.cursor is not None and args.snapshot:
         raise ConfigurationError(
             "--cursor resumes a watch, and --snapshot starts with the existing keys: give only"
             " one of them"
         )
-    if (typed.prefix or b"").endswith(b"*"):
-        plain = shortened(typed.prefix.rstrip(b"*"))
-        say(f"--prefix takes no pattern; if * is not part of the keys, use --prefix {plain}")
+    if (args.prefix or b"").endswith(b"*"):
+        plain = shortened(args.prefix.rstrip(b"*"))
+        print_message(
+            f"--prefix takes no pattern; if * is not part of the keys, use --prefix {plain}"
+        )
 
     async def work(client: AsyncClient) -> None:
         if options.connection is None:
-            _end_at_sigterm()
-        async with _asked(client, typed) as changes:
-            await _print_changes(changes, options.output, typed)
+            _cancel_on_sigterm()
+        async with _open_watch(client, args) as changes:
+            await _print_changes(changes, options.output, args)
 
     try:
         options.run(work)
@@ -87,53 +89,53 @@ def _watch(options: Options, typed: Namespace) -> int:
     return ExitCode.DONE
 
 
-def _asked(client: AsyncClient, typed: Namespace) -> AsyncWatch:
-    how = {"previous": typed.previous, "keys_only": typed.keys_only}
-    span = {"prefix": typed.prefix, "start": typed.start, "end": typed.end}
-    if typed.snapshot:
-        return client.snapshot_and_watch(typed.key, **span, **how)
-    return client.watch(typed.key, **span, cursor=typed.cursor, **how)
+def _open_watch(client: AsyncClient, args: Namespace) -> AsyncWatch:
+    how = {"previous": args.previous, "keys_only": args.keys_only}
+    span = {"prefix": args.prefix, "start": args.start, "end": args.end}
+    if args.snapshot:
+        return client.snapshot_and_watch(args.key, **span, **how)
+    return client.watch(args.key, **span, cursor=args.cursor, **how)
 
 
-async def _print_changes(changes: AsyncWatch, output: Output | None, typed: Namespace) -> None:
-    left: int | None = typed.limit
+async def _print_changes(changes: AsyncWatch, output: Output | None, args: Namespace) -> None:
+    left: int | None = args.limit
     printed = changes.cursor
     try:
         while left is None or left > 0:
-            count = _TAKEN_MAX if left is None else min(left, _TAKEN_MAX)
-            some = await changes.take(count, wait_s=_LOOK_EVERY_S)
-            if some:
-                await _print(some, output, typed)
+            count = _BATCH_CHANGES_MAX if left is None else min(left, _BATCH_CHANGES_MAX)
+            batch = await changes.take(count, wait_s=_READER_CHECK_INTERVAL_S)
+            if batch:
+                await _print_batch(batch, output, args)
                 printed = changes.cursor
-                left = None if left is None else left - len(some)
+                left = None if left is None else left - len(batch)
             else:
                 _check_reader()
     finally:
         if sys.stderr.isatty():
             sys.stderr.write("\r")  # overwrite the echoed ^C
-        say(f"to resume: {shlex.join(_next_command(typed, printed))}")
+        print_message(f"to resume: {shlex.join(_resume_command(args, printed))}")
 
 
-def _next_command(typed: Namespace, cursor: str) -> Iterator[str]:
+def _resume_command(args: Namespace, cursor: str) -> Iterator[str]:
     yield from ("kvstore", "watch", "--cursor", cursor)
-    if typed.previous:
+    if args.previous:
         yield "--previous"
-    if typed.keys_only:
+    if args.keys_only:
         yield "--keys-only"
 
 
-async def _print(changes: Sequence[Change], output: Output | None, typed: Namespace) -> None:
+async def _print_batch(changes: Sequence[Change], output: Output | None, args: Namespace) -> None:
     if output is Output.TABLE:
         columns = ["kind", "key", "revision", "value", "previous"]
-        if typed.keys_only:
+        if args.keys_only:
             columns.remove("value")
-        if not typed.previous:
+        if not args.previous:
             columns.remove("previous")
         write_table(columns, [[_cell(each, name) for name in columns] for each in changes])
         sys.stdout.flush()
         return
     line = _json_line if output is Output.JSON else _line
-    await write_patiently(bytearray().join([line(each, typed) for each in changes]))
+    await write_nonblocking(bytearray().join([line(each, args) for each in changes]))
 
 
 def _cell(change: Change, column: str) -> object:
@@ -143,24 +145,24 @@ def _cell(change: Change, column: str) -> object:
     return b"" if found is None else found
 
 
-def _line(change: Change, typed: Namespace) -> bytes:
+def _line(change: Change, args: Namespace) -> bytes:
     cells = [change.kind.value.encode(), change.key]
     if change.value is not None:
         cells.append(change.value)
-    if typed.previous and change.previous is not None:
+    if args.previous and change.previous is not None:
         cells += [b""] * (3 - len(cells)) + [change.previous.value]
     return b"\t".join(cells) + b"\n"
 
 
-def _json_line(change: Change, typed: Namespace) -> bytes:
+def _json_line(change: Change, args: Namespace) -> bytes:
     found: dict[str, Any] = {"kind": change.kind.value, "key": to_json(change.key)}
-    if not typed.keys_only:
+    if not args.keys_only:
         found["value"] = None if change.value is None else to_json(change.value)
     found |= {"revision": change.revision, "partition": change.partition}
-    if typed.previous:
+    if args.previous:
         before = change.previous
         found["previous"] = None if before is None else record_to_json(change.key, before)
-    if typed.snapshot:
+    if args.snapshot:
         found["is_snapshot"] = change.is_snapshot
     if change.transaction is not None:
         found["transaction"] = change.transaction
@@ -168,7 +170,7 @@ def _json_line(change: Change, typed: Namespace) -> bytes:
     return json_line(found)
 
 
-def _end_at_sigterm() -> None:
+def _cancel_on_sigterm() -> None:
     """Makes SIGTERM cancel this task only once, since `timeout` may send the signal twice."""
     import asyncio  # noqa: PLC0415 - not for --help
 

@@ -7,13 +7,13 @@ from argparse import Namespace
 from dataclasses import fields
 from typing import Any, Final
 
-from kvstore.cli.exits import ExitCode, complain, exit_code_of, no_such_key
+from kvstore.cli.exits import ExitCode, exit_code_of, print_error, report_missing_key
 from kvstore.cli.fast.run import INPUT_BYTES_MAX
 from kvstore.cli.keys.reads import record_to_json
-from kvstore.cli.keys.receipts import Receipts, add_receipt_option
-from kvstore.cli.options import Options, need_standard_input
-from kvstore.cli.parser import Parser, duration, from_argument, whole
-from kvstore.cli.printing import reporting_change, say
+from kvstore.cli.keys.receipts import ReceiptCollector, add_receipt_option
+from kvstore.cli.options import Options, require_standard_input
+from kvstore.cli.parser import Parser, argument_bytes, duration, integer
+from kvstore.cli.printing import print_message, reporting_applied_write
 from kvstore.errors import BatchFailed, ConfigurationError, InvalidArgument
 from kvstore.operations import (
     Append,
@@ -27,7 +27,7 @@ from kvstore.operations import (
 )
 from kvstore.operations.operation import Write
 
-_RESULTS: Final[dict[type, str]] = {
+_RESULT_NAMES: Final[dict[type, str]] = {
     Put: "revision",
     Delete: "deleted",
     Increment: "number",
@@ -59,7 +59,7 @@ def add_put(parser: Parser) -> None:
     _add_conditions(parser)
     _add_previous(parser)
     add_receipt_option(parser)
-    parser.surplus = "a value of several words in quotes"
+    parser.extra_argument_hint = "a value of several words in quotes"
     parser.set_defaults(run=_write, operation=Put)
 
 
@@ -76,31 +76,33 @@ def add_delete(parser: Parser) -> None:
       kvstore delete price --if-revision 381
       kvstore delete job --previous
     """
-    parser.add_argument("keys", metavar="KEY…", nargs="+", type=from_argument, help="Which keys.")
+    parser.add_argument("keys", metavar="KEY…", nargs="+", type=argument_bytes, help="Which keys.")
     _add_conditions(parser)
     _add_previous(parser)
     add_receipt_option(parser)
     parser.set_defaults(run=_delete, operation=Delete)
 
 
-def _delete(options: Options, typed: Namespace) -> int:
-    if len(typed.keys) == 1:
-        return _write(options, typed)
-    if typed.return_previous or (typed.if_revision, typed.if_value) != (None, None):
+def _delete(options: Options, args: Namespace) -> int:
+    if len(args.keys) == 1:
+        return _write(options, args)
+    if args.return_previous or (args.if_revision, args.if_value) != (None, None):
         raise ConfigurationError("--if-revision, --if-value and --previous take one key")
-    keys = list(dict.fromkeys(typed.keys))
-    receipts = Receipts(typed.receipt)
+    keys = list(dict.fromkeys(args.keys))
+    receipts = ReceiptCollector(args.receipt)
     try:
         deleted = receipts.run(
-            options, lambda client: client.delete_many(keys, receipts=receipts.taken), in_json=False
+            options,
+            lambda client: client.delete_many(keys, receipts=receipts.collected),
+            in_json=False,
         )
     except BatchFailed as problem:
         return _report_failed_deletes(problem)
-    with reporting_change():
+    with reporting_applied_write():
         options.show({"keys": len(keys), "deleted": deleted})
     if deleted == len(keys):
         return ExitCode.DONE
-    say(f"deleted {deleted} of {len(keys)} keys; the rest did not exist")
+    print_message(f"deleted {deleted} of {len(keys)} keys; the rest did not exist")
     return ExitCode.NO
 
 
@@ -109,7 +111,7 @@ def _report_failed_deletes(problem: BatchFailed) -> int:
     codes = {key: exit_code_of(error) for key, error in problem.failed.items()}
     key = max(codes, key=lambda each: (codes[each] is ExitCode.UNKNOWN, codes[each]))
     gone, named = len(problem.done), len(problem.done) + len(codes)
-    complain(f"{gone} of {named} keys are gone; deleting {key!r} failed: {problem.failed[key]}")
+    print_error(f"{gone} of {named} keys are gone; deleting {key!r} failed: {problem.failed[key]}")
     return codes[key]
 
 
@@ -125,12 +127,12 @@ def add_increment(parser: Parser) -> None:
       kvstore increment requests/10.0.0.7 --ttl 1m --keep-ttl
     """
     _add_key(parser)
-    parser.option("--by N", "How much to add.", whole(None), default=1)
-    parser.option("--initial N", "The value of an absent key.", whole(None), default=0)
+    parser.option("--by N", "How much to add.", integer(None), default=1)
+    parser.option("--initial N", "The value of an absent key.", integer(None), default=0)
     _add_ttl(parser)
     _add_keep_ttl(parser)
     add_receipt_option(parser)
-    parser.surplus = "--by {}"
+    parser.extra_argument_hint = "--by {}"
     parser.set_defaults(run=_write, operation=Increment)
 
 
@@ -147,7 +149,7 @@ def add_append(parser: Parser) -> None:
     _add_value(parser, "SUFFIX", "The suffix; - reads standard input.")
     _add_ttl(parser)
     add_receipt_option(parser)
-    parser.surplus = "a suffix of several words in quotes"
+    parser.extra_argument_hint = "a suffix of several words in quotes"
     parser.set_defaults(run=_write, operation=Append)
 
 
@@ -165,59 +167,61 @@ def add_touch(parser: Parser) -> None:
     parser.switch("--no-ttl", "The key does not expire.")
     _add_conditions(parser)
     add_receipt_option(parser)
-    parser.surplus = "--ttl {}"
+    parser.extra_argument_hint = "--ttl {}"
     parser.set_defaults(run=_write, operation=Touch)
 
 
-def _write(options: Options, typed: Namespace) -> int:
+def _write(options: Options, args: Namespace) -> int:
     """Executes the requested operation, and prints its result."""
     for name in ("value", "suffix"):
-        if getattr(typed, name, None) == b"-":
-            setattr(typed, name, _standard_input(options))
-    operation: Write[int | PutResult | DeleteResult] = operation_of(typed)
-    receipts = Receipts(typed.receipt)
-    result = receipts.run(options, lambda client: client.apply(operation, receipts=receipts.taken))
-    more = receipts.as_json()
+        if getattr(args, name, None) == b"-":
+            setattr(args, name, _standard_input(options))
+    operation: Write[int | PutResult | DeleteResult] = operation_of(args)
+    receipts = ReceiptCollector(args.receipt)
+    result = receipts.run(
+        options, lambda client: client.apply(operation, receipts=receipts.collected)
+    )
+    json_only = receipts.as_json()
     plain: bytes | str | None = None
     shown: dict[str, object] = {}
     if isinstance(result, PutResult | DeleteResult):
         before = result.previous
         result = result.revision if isinstance(result, PutResult) else result.deleted
-        more["previous"] = None if before is None else record_to_json(typed.key, before)
+        json_only["previous"] = None if before is None else record_to_json(args.key, before)
         shown["previous"] = b"" if before is None else before.value
         plain = None if before is None else before.value
     elif not isinstance(result, bool):
         plain = str(result)
-    with reporting_change():
-        options.show({"key": typed.key, result_name(operation): result, **shown}, plain, more)
-    return no_such_key(typed.key) if result is False else ExitCode.DONE
+    with reporting_applied_write():
+        options.show({"key": args.key, result_name(operation): result, **shown}, plain, json_only)
+    return report_missing_key(args.key) if result is False else ExitCode.DONE
 
 
-def operation_of(typed: Namespace) -> Any:
+def operation_of(args: Namespace) -> Any:
     """Builds the Put, Delete or other write that a parsed command line describes.
 
     Each field of the operation comes from the argument of the same name. Raises ConfigurationError
     if options conflict.
     """
-    if getattr(typed, "if_absent", False) and (typed.if_revision, typed.if_value) != (None, None):
+    if getattr(args, "if_absent", False) and (args.if_revision, args.if_value) != (None, None):
         raise ConfigurationError("--if-absent excludes --if-revision and --if-value")
-    if typed.operation is Touch and typed.no_ttl is (typed.ttl is not None):
+    if args.operation is Touch and args.no_ttl is (args.ttl is not None):
         raise ConfigurationError("a touch needs one of --ttl TIME and --no-ttl")
-    if typed.operation is Delete:
-        if len(typed.keys) > 1:
+    if args.operation is Delete:
+        if len(args.keys) > 1:
             raise ConfigurationError("delete takes one key here")
-        typed.key = typed.keys[0]
-    names = [each.name for each in fields(typed.operation)]
-    return typed.operation(**{name: getattr(typed, name) for name in names})
+        args.key = args.keys[0]
+    names = [each.name for each in fields(args.operation)]
+    return args.operation(**{name: getattr(args, name) for name in names})
 
 
 def result_name(operation: Operation | Write[Any]) -> str:
     """Returns the JSON field that holds the result of `operation`, such as "revision" for a put."""
-    return _RESULTS[type(operation)]
+    return _RESULT_NAMES[type(operation)]
 
 
 def _add_key(parser: Parser) -> None:
-    parser.add_argument("key", metavar="KEY", type=from_argument, help="Which key.")
+    parser.add_argument("key", metavar="KEY", type=argument_bytes, help="Which key.")
 
 
 def _add_ttl(parser: Parser) -> None:
@@ -229,13 +233,13 @@ def _add_keep_ttl(parser: Parser) -> None:
 
 
 def _add_value(parser: Parser, metavar: str, text: str) -> None:
-    parser.add_argument(metavar.lower(), metavar=metavar, type=from_argument, help=text)
+    parser.add_argument(metavar.lower(), metavar=metavar, type=argument_bytes, help=text)
 
 
 def _add_conditions(parser: Parser) -> None:
     text = "Only if the key has revision N; 0: if it does not exist."
-    parser.option("--if-revision N", text, whole())
-    parser.option("--if-value V", "Only if the key's value is V.", from_argument)
+    parser.option("--if-revision N", text, integer())
+    parser.option("--if-value V", "Only if the key's value is V.", argument_bytes)
 
 
 def _add_previous(parser: Parser) -> None:
@@ -244,7 +248,7 @@ def _add_previous(parser: Parser) -> None:
 
 
 def _standard_input(options: Options) -> bytes:
-    need_standard_input(options)
+    require_standard_input(options)
     data = sys.stdin.buffer.read(INPUT_BYTES_MAX + 1)
     if len(data) > INPUT_BYTES_MAX:
         raise InvalidArgument(

@@ -11,22 +11,22 @@ from typing import TYPE_CHECKING, Final
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output, as_record, partition_name, write_rows
 from kvstore.cli.parser import Parser
-from kvstore.cli.printing import say, write_json, write_line, write_table
+from kvstore.cli.printing import print_message, write_json, write_line, write_table
 from kvstore.cluster.ids import META_GROUP, GroupId, PartitionId, group_of, replica_of
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import decode_configuration
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.command import ORDER, Command, OperationKind, decode_command
+from kvstore.codec.command import HISTORY_KINDS, Command, OperationKind, decode_command
 from kvstore.codec.peer.scrub import is_mark
 from kvstore.codec.text import to_cell, to_json
-from kvstore.node.needs import check_node_needs
+from kvstore.node.needs import check_node_platform
 
 if TYPE_CHECKING:
     from kvstore.cli.process.stopped_node import GroupSurvey, StoppedNode
     from kvstore.commitlog.survey import LogFinding, SurveyedSegment
 
-_ROWS_A_TABLE: Final = 1000
+_ROWS_PER_TABLE: Final = 1000
 """The rows per table. Bounded, because a table is held in memory before it is drawn."""
 
 
@@ -47,34 +47,34 @@ def add_inspect(parser: Parser) -> None:
     """
     parser.add_argument("directory", metavar="DIR", help="The node's --data-dir.")
     text = "List the log entries of one group: a partition's number, or meta."
-    parser.option("--entries GROUP", text, _group)
+    parser.option("--entries GROUP", text, _parse_group)
     parser.set_defaults(run=_inspect)
 
 
-def _inspect(options: Options, typed: Namespace) -> int:
-    check_node_needs()
+def _inspect(options: Options, args: Namespace) -> int:
+    check_node_platform()
     from kvstore.cli.process.stopped_node import StoppedNode  # noqa: PLC0415 - platform-dependent
 
-    with closing(StoppedNode(typed.directory)) as node:
+    with closing(StoppedNode(args.directory)) as node:
         node.read()
         node.check_unused()
-        if typed.entries is None:
-            _print(options.output, node)
+        if args.entries is None:
+            _print_report(options.output, node)
             return ExitCode.NO if node.is_damaged else ExitCode.DONE
         if node.is_damaged:
-            say(f"damage was found: see kvstore inspect {typed.directory}")
-        found = node.groups.get(typed.entries)
+            print_message(f"damage was found: see kvstore inspect {args.directory}")
+        found = node.groups.get(args.entries)
         if found is None or found.indexes[0] is None:
-            say(
-                f"the log has no entries of group {partition_name(typed.entries)}; without"
+            print_message(
+                f"the log has no entries of group {partition_name(args.entries)}; without"
                 " --entries, this command lists all groups"
             )
             return ExitCode.NO
-        _print_entries(options.output, node.entries(found.log), typed.entries)
+        _print_entries(options.output, node.entries(found.log), args.entries)
     return ExitCode.NO if node.is_damaged else ExitCode.DONE
 
 
-def _group(name: str) -> GroupId:
+def _parse_group(name: str) -> GroupId:
     """Parses a partition's number or "meta", for `type=`."""
     if name == "meta":
         return META_GROUP
@@ -88,12 +88,12 @@ _ENTRY_COLUMNS: Final = ("index", "term", "kind", "bytes", "what")
 _GROUP_COLUMNS: Final = ("group", "term", "vote", "commit", "first", "last", "applied", "records")
 
 
-def _print(output: Output | None, node: StoppedNode) -> None:
+def _print_report(output: Output | None, node: StoppedNode) -> None:
     if output is Output.JSON:
         write_json(_as_json(node))
         return
     log = node.log
-    write_line(f"{node.path}: {_owner(node)}")
+    write_line(f"{node.path}: {_describe_owner(node)}")
     write_line(
         f"commit log format {node.log_format}: {len(log.segments)} segments, {log.spares} spare, "
         f"{log.bytes_on_disk / (1 << 20):.1f} MiB"
@@ -108,13 +108,13 @@ def _print(output: Output | None, node: StoppedNode) -> None:
     for finding in node.findings:
         state = "damaged" if finding.is_damage else "torn"
         write_line(f"{state} {finding.file}, byte {finding.byte}: {finding.problem}")
-    for meaning in dict.fromkeys(map(_meaning, node.findings)):
+    for meaning in dict.fromkeys(map(_explain_finding, node.findings)):
         write_line(meaning)
     for note in node.notes:
         write_line(f"note: {note}")
 
 
-def _owner(node: StoppedNode) -> str:
+def _describe_owner(node: StoppedNode) -> str:
     identity = node.identity
     if identity is None:
         return "the node that owns this data is unknown"
@@ -129,7 +129,7 @@ def _batches(segment: SurveyedSegment) -> str | None:
     return None if segment.last_batch is None else f"{segment.first_batch}-{segment.last_batch}"
 
 
-def _meaning(finding: LogFinding) -> str:
+def _explain_finding(finding: LogFinding) -> str:
     if finding.is_damage:
         return (
             "A node that starts here does not use these data: it copies them again from the other"
@@ -155,7 +155,7 @@ def _as_json(node: StoppedNode) -> dict[str, object]:
         },
         "groups": [_group_json(group) for group in node.groups.values()],
         "findings": [
-            {**as_record(each, is_damage="damage"), "meaning": _meaning(each)}
+            {**as_record(each, is_damage="damage"), "meaning": _explain_finding(each)}
             for each in node.findings
         ],
         "notes": node.notes,
@@ -186,7 +186,7 @@ def _print_entries(output: Output | None, entries: Iterator[Entry], group: Group
         return
     rows = (tuple(record.values())[: len(_ENTRY_COLUMNS)] for record in records)
     if output is Output.TABLE:
-        while some := list(islice(rows, _ROWS_A_TABLE)):
+        while some := list(islice(rows, _ROWS_PER_TABLE)):
             write_table(_ENTRY_COLUMNS, some)
     else:
         for row in rows:
@@ -205,7 +205,7 @@ def _entry_record(entry: Entry, group: GroupId) -> dict[str, object]:
         "term": entry.term,
         "kind": entry.kind.name.lower(),
         "bytes": len(entry.data),
-        "what": _what(entry, group) if command is None else _summary(command),
+        "what": _describe_entry(entry, group) if command is None else _describe_command(command),
     }
     if command is not None:
         record["operation_count"] = len(command.keys)
@@ -221,15 +221,15 @@ def _entry_record(entry: Entry, group: GroupId) -> dict[str, object]:
     return record
 
 
-def _what(entry: Entry, group: GroupId) -> str:
+def _describe_entry(entry: Entry, group: GroupId) -> str:
     if entry.kind is EntryKind.MEMBERSHIP:
-        return _membership(entry.data)
+        return _describe_membership(entry.data)
     if not entry.data:
         return "a new leader's first entry"
     if is_mark(entry):
         return "a scrub's mark"
     if group == META_GROUP:
-        return _short(entry.data)
+        return _abbreviated(entry.data)
     return f"unknown command: {entry.data[:16].hex()}"
 
 
@@ -243,11 +243,11 @@ def _command(entry: Entry, group: GroupId) -> Command | None:
         return None
 
 
-def _summary(command: Command) -> str:
-    if command.kinds == ORDER:
+def _describe_command(command: Command) -> str:
+    if command.kinds == HISTORY_KINDS:
         return "what to keep for watchers"
     parts = [
-        f"{name} {_short(key)}" + (f" ({len(argument)} bytes)" if name == "put" else "")
+        f"{name} {_abbreviated(key)}" + (f" ({len(argument)} bytes)" if name == "put" else "")
         for name, key, argument in _first_operations(command)
     ]
     more = len(command.keys) - len(parts)
@@ -260,7 +260,7 @@ def _first_operations(command: Command) -> Iterator[tuple[str, bytes, bytes]]:
         yield OperationKind(kind).name.lower(), key, argument
 
 
-def _membership(data: bytes) -> str:
+def _describe_membership(data: bytes) -> str:
     try:
         configuration: Configuration = decode_configuration(data)
     except ValueError:
@@ -275,5 +275,5 @@ def _membership(data: bytes) -> str:
     return ", ".join(f"{name} {' '.join(map(str, some))}" for name, some in replicas.items())
 
 
-def _short(data: bytes) -> str:
+def _abbreviated(data: bytes) -> str:
     return to_cell(data[:_BYTES_MAX]) + ("…" if len(data) > _BYTES_MAX else "")

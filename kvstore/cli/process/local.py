@@ -16,14 +16,14 @@ from typing import Final
 from kvstore import local
 from kvstore.cli.commands import COMMANDS
 from kvstore.cli.options import DEFAULT_ENDPOINTS, Options, Output, write_rows
-from kvstore.cli.parser import Parser, whole
-from kvstore.cli.printing import say, write, write_json, write_line, write_table
-from kvstore.cli.progress import waiting
+from kvstore.cli.parser import Parser, integer
+from kvstore.cli.printing import print_message, write, write_json, write_line, write_table
+from kvstore.cli.progress import status_line
 from kvstore.errors import Unavailable
 from kvstore.local.redis_gateway import gateway_status
 from kvstore.local.state import default_folder, has_cluster
 from kvstore.spelling.values import split_list
-from kvstore.system.machine import with_home
+from kvstore.system.machine import expand_home
 
 _FOLLOW_POLL_S: Final = 0.2
 _REDIS_PORT: Final = 6379
@@ -42,9 +42,9 @@ def add_up(parser: Parser) -> None:
       kvstore local up --redis
       export KVSTORE_ENDPOINTS=$(kvstore local up --base-port 0)
     """
-    parser.option("--nodes N", "Number of nodes. [default: 3]", whole())
-    parser.option("--partitions N", "Number of partitions. [default: 16]", whole())
-    parser.option("--replicas N", "Copies of each partition. [default: 3]", whole())
+    parser.option("--nodes N", "Number of nodes. [default: 3]", integer())
+    parser.option("--partitions N", "Number of partitions. [default: 16]", integer())
+    parser.option("--replicas N", "Copies of each partition. [default: 3]", integer())
     text = "Zones of the nodes, in turn: a,b puts n1 and n3 into a, and n2 into b."
     parser.option("--zones NAME,…", text)
     parser.switch(
@@ -53,47 +53,49 @@ def add_up(parser: Parser) -> None:
         " commands use them.",
     )
     text = "Port of n1; n2 gets the next one, and so on. 0: any free ports. [default: 7001]"
-    parser.option("--base-port PORT", text, whole(0, 65535))
+    parser.option("--base-port PORT", text, integer(0, 65535))
     parser.switch("--redis", "Also start a Redis gateway. kvstore local down stops it.")
     text = "Port of the Redis gateway; implies --redis. 0: any free port. [default: 6379]"
-    parser.option("--redis-port PORT", text, whole(0, 65535))
-    add_folder(parser)
+    parser.option("--redis-port PORT", text, integer(0, 65535))
+    add_data_dir(parser)
     parser.set_defaults(run=_up)
 
 
-def _up(options: Options, typed: Namespace) -> None:
-    folder, port = _folder(typed), typed.base_port
+def _up(options: Options, args: Namespace) -> None:
+    folder, port = _folder(args), args.base_port
     if port is None and not has_cluster(folder):
         port = 7001
-    zones = split_list(typed.zones or "")
-    own = {
+    zones = split_list(args.zones or "")
+    node_settings = {
         f"n{number}": {"zone": zone}
-        for number, zone in zip(range(1, (typed.nodes or 3) + 1), cycle(zones), strict=False)
+        for number, zone in zip(range(1, (args.nodes or 3) + 1), cycle(zones), strict=False)
     }
     with waiting_for_nodes() as show:
         cluster = local.LocalCluster(
-            typed.nodes,
-            partitions=typed.partitions,
-            replicas=typed.replicas,
+            args.nodes,
+            partitions=args.partitions,
+            replicas=args.replicas,
             data_dir=folder,
             base_port=port or None,
-            node_settings=own,
-            secure=typed.secure or None,
+            node_settings=node_settings,
+            secure=args.secure or None,
             progress=show,
         )
         started = cluster.up()
-    for sentence in _without_effect(typed.partitions, typed.replicas, len(cluster.node_ids)):
-        say(sentence)
+    for sentence in _ignored_setting_warnings(
+        args.partitions, args.replicas, len(cluster.node_ids)
+    ):
+        print_message(sentence)
     ending = "s" if len(cluster.node_ids) == 1 else ""
     state = f"serve{ending}" if started else f"run{ending} already"
-    say(f"{', '.join(cluster.node_ids)} {state}; data in {folder}")
+    print_message(f"{', '.join(cluster.node_ids)} {state}; data in {folder}")
     if DEFAULT_ENDPOINTS not in cluster.endpoints.split(","):
-        say(f"for other commands: export KVSTORE_ENDPOINTS={cluster.endpoints}")
+        print_message(f"for other commands: export KVSTORE_ENDPOINTS={cluster.endpoints}")
     if cluster.tls is not None:
         files = {"CA": cluster.tls.ca, "CERT": cluster.tls.cert, "KEY": cluster.tls.key}
         words = " ".join(f"KVSTORE_TLS_{name}={quote(str(file))}" for name, file in files.items())
-        say(f"for other commands: export {words}")
-    redis = _start_redis(cluster, typed)
+        print_message(f"for other commands: export {words}")
+    redis = _start_redis(cluster, args)
     if options.output is Output.JSON:
         write_json({"endpoints": cluster.endpoints, "nodes": cluster.addresses, **redis})
     elif options.output is Output.TABLE:
@@ -102,26 +104,28 @@ def _up(options: Options, typed: Namespace) -> None:
         write_line(cluster.endpoints)
 
 
-def _start_redis(cluster: local.LocalCluster, typed: Namespace) -> dict[str, str]:
+def _start_redis(cluster: local.LocalCluster, args: Namespace) -> dict[str, str]:
     """Starts a Redis gateway if requested, and returns the gateway's field for the JSON output."""
-    if not typed.redis and typed.redis_port is None:
+    if not args.redis and args.redis_port is None:
         if (gateway := gateway_status(cluster.data_dir)) and gateway.pid is None:
-            say("the Redis gateway is down: --redis starts it")
+            print_message("the Redis gateway is down: --redis starts it")
         return {}
-    url = cluster.start_redis(_REDIS_PORT if typed.redis_port is None else typed.redis_port)
-    say(f"for Redis clients: {url}")
+    url = cluster.start_redis(_REDIS_PORT if args.redis_port is None else args.redis_port)
+    print_message(f"for Redis clients: {url}")
     if cluster.tls is not None:
-        say("their password is a token, such as the output of kvstore user token admin")
+        print_message("their password is a token, such as the output of kvstore user token admin")
     return {"redis": url}
 
 
-def _without_effect(partitions: int | None, replicas: int | None, nodes: int) -> Iterator[str]:
+def _ignored_setting_warnings(
+    partitions: int | None, replicas: int | None, nodes: int
+) -> Iterator[str]:
     """Yields a warning for each flag and variable that the cluster ignores."""
     from kvstore.node.settings.settings import NodeSettings  # noqa: PLC0415 - not for --help
-    from kvstore.node.settings.settings_fields import too_many_replicas  # noqa: PLC0415
+    from kvstore.node.settings.settings_fields import too_many_replicas_warning  # noqa: PLC0415
     from kvstore.spelling.misspelt import unknown_variables  # noqa: PLC0415
 
-    if too_many := too_many_replicas(replicas or 0, nodes):
+    if too_many := too_many_replicas_warning(replicas or 0, nodes):
         yield too_many
     for name, given in (("PARTITIONS", partitions), ("REPLICAS", replicas)):
         if given is None and os.environ.get(f"KVSTORE_{name}"):
@@ -138,13 +142,13 @@ def add_status(parser: Parser) -> None:
       kvstore local status
       kvstore local status --output json
     """
-    add_folder(parser)
+    add_data_dir(parser)
     parser.set_defaults(run=_status)
 
 
-def _status(options: Options, typed: Namespace) -> None:
+def _status(options: Options, args: Namespace) -> None:
     columns = ("node", "state", "serving", "address", "pid")
-    cluster = attach(typed)
+    cluster = attach(args)
     rows = [(r.node_id, r.state.value, r.serving, r.address, r.pid) for r in cluster.status()]
     if gateway := gateway_status(cluster.data_dir):
         rows.append(("redis", gateway.state.value, gateway.serving, gateway.address, gateway.pid))
@@ -156,15 +160,15 @@ def _status(options: Options, typed: Namespace) -> None:
     write_rows(options.output, "", columns, cells, names=2)
 
 
-def _action(name: str, done: str) -> Callable[[Parser], None]:
+def _node_subcommand(name: str, confirmation: str) -> Callable[[Parser], None]:
     """Builds a `kvstore local` subcommand that acts on one node.
 
     The subcommand calls the `LocalCluster` method `name`, and prints `confirmation`.
     """
 
-    def run(_options: Options, typed: Namespace) -> None:
-        getattr(attach(typed), name)(typed.node)
-        say(f"{typed.node} {done}")
+    def run(_options: Options, args: Namespace) -> None:
+        getattr(attach(args), name)(args.node)
+        print_message(f"{args.node} {confirmation}")
 
     def add(parser: Parser) -> None:
         add_node_name(parser)
@@ -175,10 +179,10 @@ def _action(name: str, done: str) -> Callable[[Parser], None]:
     return add
 
 
-add_kill = _action("kill", "is down")
-add_stop = _action("stop", "is down")
-add_pause = _action("pause", "is paused")
-add_resume = _action("resume", "has resumed")
+add_kill = _node_subcommand("kill", "is down")
+add_stop = _node_subcommand("stop", "is down")
+add_pause = _node_subcommand("pause", "is paused")
+add_resume = _node_subcommand("resume", "has resumed")
 
 
 def add_start(parser: Parser) -> None:
@@ -195,11 +199,11 @@ def add_start(parser: Parser) -> None:
     parser.set_defaults(run=_start)
 
 
-def _start(_options: Options, typed: Namespace) -> None:
+def _start(_options: Options, args: Namespace) -> None:
     with waiting_for_nodes() as show:
-        serves = attach(typed, show).start(typed.node, rejoin=typed.rejoin)
+        serves = attach(args, show).start(args.node, rejoin=args.rejoin)
     state = "serves" if serves else "runs, and waits for a majority: start more nodes"
-    say(f"{typed.node} {state}")
+    print_message(f"{args.node} {state}")
 
 
 def add_logs(parser: Parser) -> None:
@@ -211,17 +215,17 @@ def add_logs(parser: Parser) -> None:
     """
     add_node_name(parser)
     add = parser.add_argument
-    add("-n", "--lines", metavar="N", type=whole(), default=100, help="How many lines.")
+    add("-n", "--lines", metavar="N", type=integer(), default=100, help="How many lines.")
     add("-f", "--follow", action="store_true", help="Print new lines as they come, until Ctrl-C.")
     parser.set_defaults(run=_logs)
 
 
-def _logs(_options: Options, typed: Namespace) -> None:
-    cluster = attach(typed)
-    write(cluster.logs(typed.node, typed.lines).encode(errors="replace"))
-    if not typed.follow:
+def _logs(_options: Options, args: Namespace) -> None:
+    cluster = attach(args)
+    write(cluster.logs(args.node, args.lines).encode(errors="replace"))
+    if not args.follow:
         return
-    with cluster.log_file(typed.node).open("rb") as file:
+    with cluster.log_file(args.node).open("rb") as file:
         file.seek(0, 2)
         while True:
             sys.stdout.flush()
@@ -237,35 +241,35 @@ def add_down(parser: Parser) -> None:
       kvstore local down --delete-data
     """
     parser.switch("--delete-data", "Also delete the cluster's data and logs.")
-    add_folder(parser)
+    add_data_dir(parser)
     parser.set_defaults(run=_down)
 
 
-def _down(_options: Options, typed: Namespace) -> None:
-    attach(typed).down(delete_data=typed.delete_data)
-    say("the cluster is down" + ("; its data is deleted" if typed.delete_data else ""))
+def _down(_options: Options, args: Namespace) -> None:
+    attach(args).down(delete_data=args.delete_data)
+    print_message("the cluster is down" + ("; its data is deleted" if args.delete_data else ""))
 
 
 def add_node_name(parser: Parser) -> None:
     """Adds the positional argument NODE, and --data-dir."""
     parser.add_argument("node", metavar="NODE", help="The node's name, such as n2.")
-    parser.surplus = "one command for each node"
-    add_folder(parser)
+    parser.extra_argument_hint = "one command for each node"
+    add_data_dir(parser)
 
 
-def add_folder(parser: Parser) -> None:
+def add_data_dir(parser: Parser) -> None:
     """Adds --data-dir, the directory of the local cluster."""
     text = "The cluster's folder. [default: kvstore/local in the user's state directory]"
     parser.option("--data-dir DIR", text, Path)
 
 
-def _folder(typed: Namespace) -> Path:
-    return default_folder() if typed.data_dir is None else with_home(typed.data_dir)
+def _folder(args: Namespace) -> Path:
+    return default_folder() if args.data_dir is None else expand_home(args.data_dir)
 
 
-def attach(typed: Namespace, show: Callable[[str], None] | None = None) -> local.LocalCluster:
+def attach(args: Namespace, show: Callable[[str], None] | None = None) -> local.LocalCluster:
     """Attaches to the cluster in --data-dir. `show` receives status messages during waits."""
-    return local.LocalCluster.attach(_folder(typed), progress=show)
+    return local.LocalCluster.attach(_folder(args), progress=show)
 
 
 @contextmanager
@@ -274,7 +278,7 @@ def waiting_for_nodes() -> Iterator[Callable[[str], None]]:
 
     Cuts an Unavailable error from the block down to its first line.
     """
-    with waiting() as show:
+    with status_line() as show:
         try:
             yield show
         except Unavailable as problem:  # `kvstore local logs` shows the rest of the message

@@ -6,8 +6,8 @@ from argparse import Namespace
 
 from kvstore.cli.options import Options
 from kvstore.cli.parser import Parser
-from kvstore.cli.printing import reporting_change, say
-from kvstore.cli.process.local import add_folder, add_node_name, attach, waiting_for_nodes
+from kvstore.cli.printing import print_message, reporting_applied_write
+from kvstore.cli.process.local import add_data_dir, add_node_name, attach, waiting_for_nodes
 
 
 def add_add(parser: Parser) -> None:
@@ -23,18 +23,18 @@ def add_add(parser: Parser) -> None:
     parser.add_argument(
         "node", metavar="NODE", nargs="?", help="Its name. [default: the next one, such as n4]"
     )
-    parser.surplus = "one command for each node"
-    add_folder(parser)
+    parser.extra_argument_hint = "one command for each node"
+    add_data_dir(parser)
     parser.set_defaults(run=_add)
 
 
-def _add(options: Options, typed: Namespace) -> None:
+def _add(options: Options, args: Namespace) -> None:
     with waiting_for_nodes() as show:
-        cluster = attach(typed, show)
-        node = cluster.add(typed.node)
+        cluster = attach(args, show)
+        node = cluster.add(args.node)
     address = cluster.addresses[node]
-    say(f"{node} has joined; its share of the data moves to it now")
-    with reporting_change():
+    print_message(f"{node} has joined; its share of the data moves to it now")
+    with reporting_applied_write():
         options.show({"node": node, "address": address}, f"{node} {address}")
 
 
@@ -51,7 +51,7 @@ def add_remove(parser: Parser) -> None:
     parser.set_defaults(run=_remove)
 
 
-def _remove(_options: Options, typed: Namespace) -> None:
+def _remove(_options: Options, args: Namespace) -> None:
     with waiting_for_nodes() as show:
-        attach(typed, show).remove(typed.node)
-    say(f"{typed.node} is removed")
+        attach(args, show).remove(args.node)
+    print_message(f"{args.node} is removed")

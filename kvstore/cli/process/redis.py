@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.cli.options import Options
-from kvstore.cli.parser import Parser, whole
+from kvstore.cli.parser import Parser, integer
 from kvstore.errors import ConfigurationError
 from kvstore.redis.core.layout import PREFIX_DEFAULT
 from kvstore.redis.server.limits import CONNECTIONS_MAX_DEFAULT
@@ -41,20 +41,20 @@ def add_redis(parser: Parser) -> None:
     parser.option("--listen-tls-key FILE", "The key of that certificate.", Path)
     parser.option("--metrics-listen HOST:PORT", "Serve /metrics, /healthz and /readyz by HTTP.")
     text = "Refuse further Redis connections."
-    parser.option("--connections-max N", text, whole(1), default=CONNECTIONS_MAX_DEFAULT)
+    parser.option("--connections-max N", text, integer(1), default=CONNECTIONS_MAX_DEFAULT)
     parser.switch("--log-json", "Log one JSON object per line.")
     parser.set_defaults(run=_redis)
 
 
-def _redis(options: Options, typed: Namespace) -> None:
-    typed.prefix = os.fsencode(typed.prefix)
-    if not 0 < len(typed.prefix) <= _PREFIX_BYTES_MAX:
+def _redis(options: Options, args: Namespace) -> None:
+    args.prefix = os.fsencode(args.prefix)
+    if not 0 < len(args.prefix) <= _PREFIX_BYTES_MAX:
         raise ConfigurationError(f"--prefix must have 1 to {_PREFIX_BYTES_MAX} bytes")
-    for flag, address in (("--listen", typed.listen), ("--metrics-listen", typed.metrics_listen)):
+    for flag, address in (("--listen", args.listen), ("--metrics-listen", args.metrics_listen)):
         if address is not None and ":" not in address:
             raise ConfigurationError(f"{flag} takes HOST:PORT, not {address!r}")
-    if typed.listen_tls_key and not typed.listen_tls_cert:
+    if args.listen_tls_key and not args.listen_tls_cert:
         raise ConfigurationError("--listen-tls-key needs --listen-tls-cert")
     from kvstore.cli.process.redis_process import run_gateway  # noqa: PLC0415 - not for --help
 
-    run_gateway(options, typed)
+    run_gateway(options, args)

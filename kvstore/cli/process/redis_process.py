@@ -16,13 +16,13 @@ from typing import Final
 import structlog
 
 from kvstore.cli.options import DEFAULT_ENDPOINTS, DEFAULT_TIMEOUT_S, Options
-from kvstore.cli.process.redis_monitoring import GatewayEndpoint
+from kvstore.cli.process.redis_monitoring import GatewayHttpPort
 from kvstore.client import AsyncClient
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.node.logs import configure_logging
-from kvstore.redis.server.gateway import Gateway, GatewaySettings
-from kvstore.security.tls import Credentials, Tls
-from kvstore.service.rpc.listener import bind, raise_limit
+from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.security.tls import Tls, TlsCredentials
+from kvstore.service.rpc.listener import bind, raise_open_files_limit
 from kvstore.system.collector import tune_for_serving
 from kvstore.system.machine import new_event_loop
 
@@ -31,30 +31,30 @@ _RETRY_S: Final = 1.0
 _log: Final = structlog.get_logger("kvstore.redis")
 
 
-def run_gateway(options: Options, typed: Namespace) -> None:
+def run_gateway(options: Options, args: Namespace) -> None:
     """Runs the Redis gateway until SIGTERM or Ctrl-C. Raises ConfigurationError."""
-    configure_logging("info", as_json=typed.log_json)
-    tls = typed.listen_tls_cert and _listening_context(typed.listen_tls_cert, typed.listen_tls_key)
-    raise_limit()
+    configure_logging("info", as_json=args.log_json)
+    tls = args.listen_tls_cert and _server_tls_context(args.listen_tls_cert, args.listen_tls_key)
+    raise_open_files_limit()
     tune_for_serving()
     with (
-        bind(typed.listen) as bound,
+        bind(args.listen) as bound,
         suppress(KeyboardInterrupt, asyncio.CancelledError),
         asyncio.Runner(loop_factory=new_event_loop) as runner,
     ):
-        runner.run(_serve(replace(options, token_file=None, identity=None), typed, bound, tls))
+        runner.run(_serve(replace(options, token_file=None, client_id=None), args, bound, tls))
     _log.info("the gateway has stopped")
 
 
 async def _serve(
-    options: Options, typed: Namespace, bound: socket.socket, tls: ssl.SSLContext | None
+    options: Options, args: Namespace, bound: socket.socket, tls: ssl.SSLContext | None
 ) -> None:
     host, port, *_ = bound.getsockname()
     settings = GatewaySettings(
-        typed.prefix,
+        args.prefix,
         options.timeout_s or DEFAULT_TIMEOUT_S,
-        typed.connections_max,
-        allows_anonymous=typed.allow_anonymous or ipaddress.ip_address(host).is_loopback,
+        args.connections_max,
+        allows_anonymous=args.allow_anonymous or ipaddress.ip_address(host).is_loopback,
     )
 
     def connect(token: str | None) -> AsyncClient:
@@ -64,13 +64,13 @@ async def _serve(
         with suppress(NotImplementedError):  # Windows has only Ctrl-C
             asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     async with AsyncExitStack() as stack:
-        gateway = await stack.enter_async_context(Gateway(connect, settings))
-        if typed.metrics_listen:
-            await stack.enter_async_context(GatewayEndpoint(typed.metrics_listen, gateway))
-        is_open = await _reach_cluster(gateway, options.endpoints or DEFAULT_ENDPOINTS)
+        gateway = await stack.enter_async_context(RedisGateway(connect, settings))
+        if args.metrics_listen:
+            await stack.enter_async_context(GatewayHttpPort(args.metrics_listen, gateway))
+        is_open = await _wait_for_cluster(gateway, options.endpoints or DEFAULT_ENDPOINTS)
         if is_open and not settings.allows_anonymous:
             raise ConfigurationError(
-                f"the cluster asks this gateway for no login, so whoever reaches {typed.listen}"
+                f"the cluster asks this gateway for no login, so whoever reaches {args.listen}"
                 " could read and delete its data: turn on users (docs/security.md), listen on "
                 "127.0.0.1, or pass --allow-anonymous"
             )
@@ -85,24 +85,24 @@ async def _serve(
         await asyncio.Event().wait()
 
 
-async def _reach_cluster(gateway: Gateway, endpoints: str) -> bool:
+async def _wait_for_cluster(gateway: RedisGateway, endpoints: str) -> bool:
     """Waits until the cluster responds, and returns whether it accepts callers without a token."""
     while True:
         try:
-            return await gateway.shared.users.is_cluster_open()
+            return await gateway.shared.users.cluster_allows_anonymous()
         except Unavailable as problem:
             _log.warning("waiting for the cluster", endpoints=endpoints, problem=str(problem))
             await asyncio.sleep(_RETRY_S)
 
 
-def _listening_context(cert: Path, key: Path | None) -> ssl.SSLContext:
+def _server_tls_context(cert: Path, key: Path | None) -> ssl.SSLContext:
     """Returns the TLS context for Redis clients. A handshake reloads files that have changed."""
-    credentials = Credentials(Tls(cert, cert, key), version_min="1.2")
+    credentials = TlsCredentials(Tls(cert, cert, key), version_min="1.2")
 
     def use_current_files(connection: ssl.SSLObject | ssl.SSLSocket, *_rest: object) -> None:
-        connection.context = credentials.serving()
+        connection.context = credentials.server_context()
 
-    context = credentials.serving()
+    context = credentials.server_context()
     context.verify_mode = ssl.CERT_NONE  # clients identify themselves with tokens
     context.sni_callback = use_current_files
     return context

@@ -9,10 +9,10 @@ from argparse import Namespace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.cli.options import uncollected
+from kvstore.cli.options import gc_disabled
 from kvstore.cli.parser import Parser
 from kvstore.errors import ConfigurationError
-from kvstore.node.needs import check_node_needs
+from kvstore.node.needs import check_node_platform
 
 if TYPE_CHECKING:
     from kvstore.cli.options import Options
@@ -42,7 +42,7 @@ _METAVARS: Final = {
     "log_json": "true|false",
 }
 # One option gives both of these settings.
-_ELECTION: Final = ("election_timeout_ms_min", "election_timeout_ms_max")
+_ELECTION_TIMEOUT_FIELDS: Final = ("election_timeout_ms_min", "election_timeout_ms_max")
 
 
 def add_serve(parser: Parser) -> None:
@@ -62,14 +62,14 @@ def add_serve(parser: Parser) -> None:
           --initial-nodes n1=10.0.0.1:7001,n2=10.0.0.2:7001,n3=10.0.0.3:7001
       kvstore serve --config /etc/kvstore.toml
     """
-    check_node_needs()
+    check_node_platform()
     from kvstore.node.settings.settings import NodeSettings  # noqa: PLC0415 - platform-dependent
 
     fields = NodeSettings.model_fields
     parser.add_argument("--config", metavar="FILE", help="TOML file with the options below.")
     for name, field in fields.items():
-        if name == _ELECTION[0]:
-            ends = "-".join(str(fields[end].default) for end in _ELECTION)
+        if name == _ELECTION_TIMEOUT_FIELDS[0]:
+            ends = "-".join(str(fields[end].default) for end in _ELECTION_TIMEOUT_FIELDS)
             parser.add_argument(
                 "--election-timeout-ms",
                 metavar="MIN-MAX",
@@ -78,9 +78,9 @@ def add_serve(parser: Parser) -> None:
                     f" [default: {ends}]"
                 ),
             )
-        elif name not in _ELECTION:
+        elif name not in _ELECTION_TIMEOUT_FIELDS:
             is_switch = field.annotation is bool
-            text = f"{field.description or ''}{_default(field)}".replace("%", "%%")
+            text = f"{field.description or ''}{_default_help(field)}".replace("%", "%%")
             parser.add_argument(
                 f"--{name.replace('_', '-')}",
                 dest=name,
@@ -94,24 +94,24 @@ def add_serve(parser: Parser) -> None:
     parser.set_defaults(run=_serve)
 
 
-def _default(field: Any) -> str:
+def _default_help(field: Any) -> str:
     if field.is_required() or field.default in (None, {}, (), ""):
         return ""
     shown = str(field.default)
     return f" [default: {shown.lower() if isinstance(field.default, bool) else shown}]"
 
 
-def _serve(_options: Options, typed: Namespace) -> int:
-    settings = settings_from(typed)
-    is_hidden = "rich" not in sys.modules
-    if is_hidden:
+def _serve(_options: Options, args: Namespace) -> int:
+    settings = settings_from(args)
+    hides_rich = "rich" not in sys.modules
+    if hides_rich:
         # structlog would import rich for colours that no node prints: a tenth of the startup time.
         sys.modules["rich"] = None  # type: ignore[assignment]
     try:
-        with uncollected():
+        with gc_disabled():
             from kvstore.node import process  # noqa: PLC0415 - after the settings are checked
     finally:
-        if is_hidden:
+        if hides_rich:
             del sys.modules["rich"]
     if settings.clock_file is not None:
         from kvstore.cli.process.chaos_node import run  # noqa: PLC0415 - for nodes of `kvstore chaos`
@@ -120,11 +120,11 @@ def _serve(_options: Options, typed: Namespace) -> int:
     return process.run(settings)
 
 
-def settings_from(typed: Namespace) -> NodeSettings:
+def settings_from(args: Namespace) -> NodeSettings:
     """Returns a node's settings from the command line, the environment and the settings file."""
     from kvstore.node.settings.settings_sources import load_settings  # noqa: PLC0415 - platform-dependent
 
-    flags = {name: value for name, value in vars(typed).items() if value is not None}
+    flags = {name: value for name, value in vars(args).items() if value is not None}
     flags.pop("run", None)
     config: str | None = flags.pop("config", os.environ.get("KVSTORE_CONFIG") or None)
     pair: str | None = flags.pop("election_timeout_ms", None)
@@ -132,5 +132,5 @@ def settings_from(typed: Namespace) -> NodeSettings:
         least, separator, most = pair.partition("-")
         if not separator:
             raise ConfigurationError(f"election-timeout-ms is {pair!r}; it must be MIN-MAX")
-        flags.update(zip(_ELECTION, (least, most), strict=True))
+        flags.update(zip(_ELECTION_TIMEOUT_FIELDS, (least, most), strict=True))
     return load_settings(flags, None if config is None else Path(config))

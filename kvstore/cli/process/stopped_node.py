@@ -127,19 +127,19 @@ class StoppedNode:
 
         The payloads of log entries are not kept in memory.
         """
-        self.log = self._surveyor.survey(self._visit)
+        self.log = self._surveyor.survey(self._replay_record)
         self.findings += self.log.findings
         if not self.log.segments and (self.identity is None or self.identity.replica_id is None):
             self.notes.append("there is no commit log yet")
         elif not self.log.segments:
             problem = "the commit log is gone, though the node was a member of a cluster"
-            self._find(self._log_folder, problem)
+            self._record_damage(self._log_folder, problem)
         self.groups = dict(sorted(self.groups.items()))
         for group in self.groups.values():
             try:
                 group.log.end_recovery()
             except CorruptionError as problem:
-                self._find(self._log_folder, f"group {group.name}: {problem}")
+                self._record_damage(self._log_folder, f"group {group.name}: {problem}")
         self._read_engine()
 
     @property
@@ -152,15 +152,15 @@ class StoppedNode:
         log.reader = self._surveyor
         index = log.first_index()
         while index <= log.last_index():
-            some = log.entries(index, Index(log.last_index() + 1), _READ_BYTES)
-            yield from some
-            index = Index(some[-1].index + 1)
+            batch = log.entries(index, Index(log.last_index() + 1), _READ_BYTES)
+            yield from batch
+            index = Index(batch[-1].index + 1)
 
     def close(self) -> None:
         """Closes all files."""
         self._surveyor.close()
 
-    def _find(self, path: str, problem: str, byte: int = 0) -> None:
+    def _record_damage(self, path: str, problem: str, byte: int = 0) -> None:
         self.findings.append(LogFinding(path, byte, problem, is_damage=True))
 
     def _read_identity(self) -> Identity | None:
@@ -168,13 +168,13 @@ class StoppedNode:
         try:
             identity = read_identity(self._files, self.path)
         except CorruptionError as problem:
-            self._find(path, str(problem))
+            self._record_damage(path, str(problem))
             return None
         if identity is None:
-            self._find(path, "the file is missing")
+            self._record_damage(path, "the file is missing")
         return identity
 
-    def _visit(self, record: LogRecord, position: LogPosition) -> None:
+    def _replay_record(self, record: LogRecord, position: LogPosition) -> None:
         number = GroupId(record.group)
         group = self.groups.get(number)
         if group is None:
@@ -186,7 +186,7 @@ class StoppedNode:
             elif not record.payload:
                 pass  # belongs to a member epoch that has ended
             elif record.kind == RecordKind.ENTRIES:
-                self._take_entries(group, record.payload, position)
+                self._recover_entries(group, record.payload, position)
             elif record.kind == RecordKind.HARD_STATE:
                 group.hard_state = decode_hard_state(record.payload)
             elif record.kind == RecordKind.BOUNDS:
@@ -194,21 +194,21 @@ class StoppedNode:
             else:
                 group.other_kinds[record.kind] += 1
         except CodecError as problem:
-            self._find_at(position, f"an invalid record: {problem}")
+            self._record_damage_at(position, f"an invalid record: {problem}")
 
-    def _take_entries(self, group: GroupSurvey, payload: bytes, position: LogPosition) -> None:
+    def _recover_entries(self, group: GroupSurvey, payload: bytes, position: LogPosition) -> None:
         """Adds a record of entries to the log of `group`. After a gap, the log restarts there."""
         try:
             group.log.recover(payload, position)
         except CorruptionError as problem:
-            self._find_at(position, f"group {group.name}: {problem}")
+            self._record_damage_at(position, f"group {group.name}: {problem}")
             first = decode_entries(payload)[0].index
             group.log.install(Bounds(Index(first - 1)))
             group.log.recover(payload, position)
 
-    def _find_at(self, position: LogPosition, problem: str) -> None:
+    def _record_damage_at(self, position: LogPosition, problem: str) -> None:
         path = posixpath.join(self._log_folder, segment_name(position.segment))
-        self._find(path, problem, position.offset)
+        self._record_damage(path, problem, position.offset)
 
     def _read_engine(self) -> None:
         folder = posixpath.join(self.path, ENGINE_FOLDER)
@@ -220,7 +220,7 @@ class StoppedNode:
                 for group in self.groups.values():
                     self._read_state(folder, engine, group)
         except CorruptionError as problem:
-            self._find(folder, str(problem))
+            self._record_damage(folder, str(problem))
         except (KVStoreError, OSError) as problem:
             self.notes.append(f"the engine could not be read: {problem}")
 
@@ -232,8 +232,8 @@ class StoppedNode:
         # A damaged log has already been reported.
         if applied > last and not any(each.is_damage for each in self.log.findings):
             ahead = f"group {group.name} has applied {applied} entries"
-            self._find(folder, f"{ahead}, but its log ends at {last}")
+            self._record_damage(folder, f"{ahead}, but its log ends at {last}")
         try:
             check_not_quarantined(engine, group.group)
         except CorruptionError as problem:
-            self._find(folder, str(problem))
+            self._record_damage(folder, str(problem))

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.cli.options import DEFAULT_ENDPOINTS, DEFAULT_TIMEOUT_S, Options, Output, write_rows
-from kvstore.cli.parser import Parser, duration, number, whole, within
-from kvstore.cli.printing import say, write_json, write_line, write_table
+from kvstore.cli.parser import Parser, bounded, duration, integer, number
+from kvstore.cli.printing import print_message, write_json, write_line, write_table
 from kvstore.cli.progress import progress
 from kvstore.errors import ConfigurationError
 from kvstore.spelling.values import parse_size
@@ -18,9 +18,9 @@ from kvstore.spelling.values import parse_size
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient
     from kvstore.proof.bench.load import LoadPlan
-    from kvstore.proof.bench.outcome import Outcome
+    from kvstore.proof.bench.outcome import LoadResult
 
-_LOOK_EVERY_S: Final = 0.5
+_PROGRESS_INTERVAL_S: Final = 0.5
 _DAY_S: Final = 86_400.0
 
 
@@ -32,7 +32,7 @@ def add_put(parser: Parser) -> None:
       kvstore bench put --callers 1024 --seconds 30 --value-bytes 1KiB --output json
       kvstore bench put --rate 2000 --plot put.svg
     """
-    _add_load(parser, lambda known, _typed: known.PUT)
+    _add_load_options(parser, lambda workloads, _args: workloads.PUT)
 
 
 def add_get(parser: Parser) -> None:
@@ -42,7 +42,7 @@ def add_get(parser: Parser) -> None:
       kvstore bench get
       kvstore bench get --callers 1 --keys 1000
     """
-    _add_load(parser, lambda known, _typed: known.GET)
+    _add_load_options(parser, lambda workloads, _args: workloads.GET)
 
 
 def add_mixed(parser: Parser) -> None:
@@ -52,7 +52,7 @@ def add_mixed(parser: Parser) -> None:
       kvstore bench mixed --reads 0.9
     """
     _add_reads(parser, 0.5)
-    _add_load(parser, lambda known, typed: known.mixed("mixed", typed.reads))
+    _add_load_options(parser, lambda workloads, args: workloads.mixed_workload("mixed", args.reads))
 
 
 def add_batch(parser: Parser) -> None:
@@ -61,9 +61,9 @@ def add_batch(parser: Parser) -> None:
     examples:
       kvstore bench batch --batch 64 --callers 16
     """
-    kind = whole(1, 10_000)
+    kind = integer(1, 10_000)
     parser.add_argument("--batch", metavar="N", type=kind, default=64, help="Keys in each call.")
-    _add_load(parser, lambda known, typed: known.batches(typed.batch), 16)
+    _add_load_options(parser, lambda workloads, args: workloads.batch_workload(args.batch), 16)
 
 
 def add_connections(parser: Parser) -> None:
@@ -73,14 +73,16 @@ def add_connections(parser: Parser) -> None:
       kvstore bench connections --processes 32
     """
     _add_reads(parser, 0.0)
-    _add_load(parser, lambda known, typed: known.mixed("connections", typed.reads), 1, 32)
+    _add_load_options(
+        parser, lambda workloads, args: workloads.mixed_workload("connections", args.reads), 1, 32
+    )
 
 
 def _ycsb(letter: str, what: str) -> Callable[[Parser], None]:
     name = f"ycsb-{letter}"
 
     def add(parser: Parser) -> None:
-        _add_load(parser, lambda known, _typed: known.YCSB[name])
+        _add_load_options(parser, lambda workloads, _args: workloads.YCSB[name])
 
     add.__doc__ = f"""Workload {letter.upper()} of YCSB: {what}.
 
@@ -110,7 +112,7 @@ def _add_reads(parser: Parser, default: float) -> None:
     )
 
 
-def _add_load(
+def _add_load_options(
     parser: Parser,
     workload: Callable[[Any, Namespace], object],
     callers: int = 256,
@@ -123,12 +125,12 @@ def _add_load(
     """
     add = parser.add_argument
     text = "Concurrent operations per process."
-    add("--callers", metavar="N", type=whole(1, 65_536), default=callers, help=text)
+    add("--callers", metavar="N", type=integer(1, 65_536), default=callers, help=text)
     text = "Number of client processes."
-    add("--processes", metavar="N", type=whole(1, 256), default=processes, help=text)
-    add("--keys", metavar="N", type=whole(1, 10_000_000), default=10_000, help="Number of keys.")
+    add("--processes", metavar="N", type=integer(1, 256), default=processes, help=text)
+    add("--keys", metavar="N", type=integer(1, 10_000_000), default=10_000, help="Number of keys.")
     text = "Size of a value, such as 1KiB."
-    add("--value-bytes", metavar="SIZE", type=size(0, 16 << 20), default=256, help=text)
+    add("--value-bytes", metavar="SIZE", type=byte_size(0, 16 << 20), default=256, help=text)
     text = "How long to measure."
     add("--seconds", metavar="TIME", type=duration(_DAY_S), default=5.0, help=text)
     text, type_ = "How long to run the same load before that.", duration(_DAY_S, or_zero=True)
@@ -138,7 +140,7 @@ def _add_load(
         " was due, and so includes waiting. [default: each caller waits for its previous response]"
     )
     add("--rate", metavar="N", type=number(0.001, 10_000_000), help=text)
-    add("--seed", metavar="N", type=whole(), default=0, help="Chooses keys and operations.")
+    add("--seed", metavar="N", type=integer(), default=0, help="Chooses keys and operations.")
     add("--plot", metavar="FILE.svg", type=Path, help="Draw the results.")
     parser.set_defaults(run=_bench, workload=workload)
 
@@ -146,91 +148,96 @@ def _add_load(
 # --- the load
 
 
-def _bench(options: Options, typed: Namespace) -> None:
+def _bench(options: Options, args: Namespace) -> None:
     from kvstore.proof.bench import workloads  # noqa: PLC0415 - not for --help
     from kvstore.proof.bench.load import LoadPlan  # noqa: PLC0415
 
-    if typed.plot is not None and typed.plot.suffix != ".svg":
-        raise ConfigurationError(f"--plot is {str(typed.plot)!r}; it must end in .svg")
-    workload = typed.workload(workloads, typed)
-    if workload.batch > typed.keys:
+    if args.plot is not None and args.plot.suffix != ".svg":
+        raise ConfigurationError(f"--plot is {str(args.plot)!r}; it must end in .svg")
+    workload = args.workload(workloads, args)
+    if workload.batch > args.keys:
         raise ConfigurationError(
-            f"--batch is {workload.batch}; it must be at most the number of keys, {typed.keys}"
+            f"--batch is {workload.batch}; it must be at most the number of keys, {args.keys}"
         )
     plan = LoadPlan(
         workload,
-        typed.callers,
-        typed.keys,
-        typed.value_bytes,
-        typed.seconds,
-        typed.warm_up,
-        typed.rate,
-        typed.seed,
-        typed.processes,
+        args.callers,
+        args.keys,
+        args.value_bytes,
+        args.seconds,
+        args.warm_up,
+        args.rate,
+        args.seed,
+        args.processes,
     )
-    outcome = options.run(lambda client: _load(options, client, plan))
+    outcome = options.run(lambda client: _run_load(options, client, plan))
     for kind, count in outcome.failures.items():
-        say(f"{count} operations failed with {kind}")
+        print_message(f"{count} operations failed with {kind}")
     _report(options.output, plan, outcome)
-    if typed.plot is not None:
+    if args.plot is not None:
         from kvstore.proof.bench.plot import plot  # noqa: PLC0415 - only where one is drawn
 
-        title = f"{workload.name}: {outcome.operations_per_s:,.0f} operations/s, {_callers(plan)}"
+        title = (
+            f"{workload.name}: {outcome.operations_per_s:,.0f} operations/s,"
+            f" {_describe_callers(plan)}"
+        )
         note = f"{plan.value_bytes}-byte values, {plan.keys} keys, seed {plan.seed}; latency"
-        typed.plot.write_text(plot(title, f"{note} {_since(plan)}", outcome), encoding="utf-8")
+        args.plot.write_text(
+            plot(title, f"{note} {_describe_latency_start(plan)}", outcome), encoding="utf-8"
+        )
 
 
-async def _load(options: Options, client: AsyncClient, plan: LoadPlan) -> Outcome:
+async def _run_load(options: Options, client: AsyncClient, plan: LoadPlan) -> LoadResult:
     import asyncio  # noqa: PLC0415 - not for --help
 
-    from kvstore.proof.bench.load import Load, put_all  # noqa: PLC0415
+    from kvstore.proof.bench.load import LoadRunner, preload_keys  # noqa: PLC0415
     from kvstore.proof.bench.processes import run_processes  # noqa: PLC0415
 
     await client.cluster_map()  # fail early if the cluster is unreachable
-    if plan.workload.reads:
-        say(f"putting {plan.keys} keys first")
-        await put_all(client, plan)
-    whole_ms = int(1000 * (plan.warm_up_s + plan.seconds))
+    if plan.workload.needs_preload:
+        print_message(f"putting {plan.keys} keys first")
+        await preload_keys(client, plan)
+    total_ms = int(1000 * (plan.warm_up_s + plan.seconds))
     began_s = time.monotonic()
-    with progress(whole_ms, lines=plan.workload.name, unit="operations") as advance:
+    with progress(total_ms, label=plan.workload.name, unit="operations") as advance:
 
-        def watch(calls: int) -> None:
+        def on_progress(calls: int) -> None:
             passed_ms = int(1000 * (time.monotonic() - began_s))
-            advance(min(whole_ms, passed_ms), calls * plan.workload.batch)
+            advance(min(total_ms, passed_ms), calls * plan.workload.batch)
 
         if plan.processes > 1:
             endpoints = options.endpoints or DEFAULT_ENDPOINTS
             timeout_s = options.timeout_s or DEFAULT_TIMEOUT_S
-            shown = options.tls, options.shown_token
-            return await run_processes(endpoints, timeout_s, plan, watch, *shown)
-        load = Load(plan)
+            credentials = options.tls, options.login_token
+            return await run_processes(endpoints, timeout_s, plan, on_progress, *credentials)
+        load = LoadRunner(plan)
 
-        async def look() -> None:
+        async def poll_progress() -> None:
             while True:
-                await asyncio.sleep(_LOOK_EVERY_S)
-                watch(load.calls)
+                await asyncio.sleep(_PROGRESS_INTERVAL_S)
+                on_progress(load.calls)
 
-        looking = asyncio.create_task(look())
+        polling = asyncio.create_task(poll_progress())
         try:
-            return await load.run(plan.next_operations(client))
+            return await load.run(plan.operation_sources(client))
         finally:
-            looking.cancel()
+            polling.cancel()
 
 
 # --- the report
 
 
-def _callers(plan: LoadPlan) -> str:
+def _describe_callers(plan: LoadPlan) -> str:
     callers = f"{plan.callers} caller{'' if plan.callers == 1 else 's'}"
     return callers if plan.processes == 1 else f"{callers} in each of {plan.processes} processes"
 
 
-def _since(plan: LoadPlan) -> str:
+def _describe_latency_start(plan: LoadPlan) -> str:
     return "from when it was issued" if plan.rate_per_s is None else "from when it was due"
 
 
-def _report(output: Output | None, plan: LoadPlan, outcome: Outcome) -> None:
-    from kvstore.proof.bench.outcome import times  # noqa: PLC0415 - not for --help
+def _report(output: Output | None, plan: LoadPlan, outcome: LoadResult) -> None:
+    from kvstore.proof.bench.outcome import quantiles_ms  # noqa: PLC0415 - not for --help
 
     found: dict[str, Any] = {
         "workload": plan.workload.name,
@@ -240,7 +247,8 @@ def _report(output: Output | None, plan: LoadPlan, outcome: Outcome) -> None:
         **outcome.summary(),
     }
     kinds = {
-        kind.value: {"calls": each.count, **times(each)} for kind, each in outcome.by_kind.items()
+        kind.value: {"calls": each.count, **quantiles_ms(each)}
+        for kind, each in outcome.by_kind.items()
     }
     if output is Output.JSON:
         found |= {
@@ -255,24 +263,27 @@ def _report(output: Output | None, plan: LoadPlan, outcome: Outcome) -> None:
         return
     if output is Output.TABLE:
         found["rate"] = found["rate"] or "closed loop"
-        write_table(list(found), [list(found.values())], f"Latency {_since(plan)}.")
+        write_table(
+            list(found), [list(found.values())], f"Latency {_describe_latency_start(plan)}."
+        )
     else:
         write_line(
-            f"{plan.workload.name}: {outcome.operations_per_s:,.0f} ops/s with {_callers(plan)};"
-            f" p50 {found['p50_ms']} ms, p99 {found['p99_ms']} ms, p99.9 {found['p99.9_ms']} ms,"
-            f" max {found['max_ms']} ms {_since(plan)}; {found['failures']} failures"
+            f"{plan.workload.name}: {outcome.operations_per_s:,.0f} ops/s with"
+            f" {_describe_callers(plan)}; p50 {found['p50_ms']} ms, p99 {found['p99_ms']} ms,"
+            f" p99.9 {found['p99.9_ms']} ms, max {found['max_ms']} ms"
+            f" {_describe_latency_start(plan)}; {found['failures']} failures"
         )
     if len(kinds) > 1:
         rows = [(kind, *each.values()) for kind, each in kinds.items()]
-        write_rows(output, "", ("kind", "calls", *times(outcome.latencies())), rows)
+        write_rows(output, "", ("kind", "calls", *quantiles_ms(outcome.latencies())), rows)
     if outcome.overdue:
-        say(
+        print_message(
             f"{outcome.overdue} operations were due and never sent, as all callers waited: the rate"
             " exceeds the cluster's throughput, so latencies grow with the length of the run"
         )
 
 
-def size(least: int = 0, most: int = 1 << 63) -> Callable[[str], int]:
+def byte_size(minimum: int = 0, maximum: int = 1 << 63) -> Callable[[str], int]:
     """Returns a converter of sizes such as 4096, 64KiB, 64MiB or 1GiB to bytes."""
-    span = f"from {least} to {most}, such as 4096, 64KiB or 1GiB"
-    return within(least, most, parse_size, f"a number of bytes {span}")
+    span = f"from {minimum} to {maximum}, such as 4096, 64KiB or 1GiB"
+    return bounded(minimum, maximum, parse_size, f"a number of bytes {span}")

@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.cli.options import Options
-from kvstore.cli.parser import Parser, duration, number, whole
-from kvstore.node.needs import check_node_needs
+from kvstore.cli.parser import Parser, duration, integer, number
+from kvstore.node.needs import check_node_platform
 from kvstore.proof.chaos import NetworkKind
 
 _SEED_MAX: Final = (1 << 63) - 1
-_SEEDS_DRAWN: Final = 1_000_000
+_RANDOM_SEED_LIMIT: Final = 1_000_000
 _WEEK_S: Final = 7 * 86_400.0
 
 
@@ -41,19 +41,19 @@ def add_chaos(parser: Parser) -> None:
     """
     add = parser.add_argument
     text = "Determines the faults. [default: a random number]"
-    add("--seed", metavar="N", type=whole(0, _SEED_MAX), help=text)
+    add("--seed", metavar="N", type=integer(0, _SEED_MAX), help=text)
     text = "How long to inject faults, such as 5m."
     add("--duration", metavar="TIME", type=duration(_WEEK_S), default=60.0, help=text)
     add("--faults", metavar="NAME,…", help="Which faults, or none. [default: all possible ones]")
     add("--workload", metavar="NAME,…", help="What clients do. [default: all workloads]")
-    add("--clients", metavar="N", type=whole(1, 1024), default=8, help="Number of clients.")
+    add("--clients", metavar="N", type=integer(1, 1024), default=8, help="Number of clients.")
     text = "Maximum operations per second, of all clients together. 0: no limit."
     add("--rate", metavar="N", type=number(0, 1_000_000), default=400.0, help=text)
     add("--report", metavar="DIR", type=Path, help="Folder for the report. [default: ./chaos-SEED]")
 
     add = parser.add_argument_group("a new cluster").add_argument
-    add("--nodes", metavar="N", type=whole(1, 16), default=3, help="How many nodes it has.")
-    add("--partitions", metavar="N", type=whole(1, 1024), default=16, help="How many partitions.")
+    add("--nodes", metavar="N", type=integer(1, 16), default=3, help="How many nodes it has.")
+    add("--partitions", metavar="N", type=integer(1, 1024), default=16, help="How many partitions.")
     kinds = tuple(kind.value for kind in NetworkKind)
     text = "How to break its network. Namespaces need root."
     add("--network", metavar="|".join(kinds), choices=kinds, default=kinds[0], help=text)
@@ -69,10 +69,10 @@ def add_chaos(parser: Parser) -> None:
     parser.set_defaults(run=_chaos)
 
 
-def _chaos(options: Options, typed: Namespace) -> int:
-    check_node_needs()
+def _chaos(options: Options, args: Namespace) -> int:
+    check_node_platform()
     from kvstore.cli.proof.chaos_run import run_chaos  # noqa: PLC0415 - not for --help
 
-    if typed.seed is None:
-        typed.seed = secrets.randbelow(_SEEDS_DRAWN)
-    return run_chaos(typed, options)
+    if args.seed is None:
+        args.seed = secrets.randbelow(_RANDOM_SEED_LIMIT)
+    return run_chaos(args, options)

@@ -18,50 +18,50 @@ import uvloop
 
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output, as_record
-from kvstore.cli.printing import say, write_json, write_line
+from kvstore.cli.printing import print_message, write_json, write_line
 from kvstore.cli.proof.verify import JUDGE_S_MAX, exit_code_of_verdict, judge_run, print_judgement
 from kvstore.errors import ConfigurationError
 from kvstore.proof.chaos import NetworkKind
 from kvstore.proof.chaos.compose_target import ComposeTarget
-from kvstore.proof.chaos.faults import chosen_kinds, kinds_named
+from kvstore.proof.chaos.faults import parse_fault_kinds, select_fault_kinds
 from kvstore.proof.chaos.faults.fault import Fault
 from kvstore.proof.chaos.local_target import LocalTarget
-from kvstore.proof.chaos.rounds import Summary, quantile
-from kvstore.proof.chaos.run import Plan, Run, fresh_folder
+from kvstore.proof.chaos.rounds import ChaosSummary, quantile
+from kvstore.proof.chaos.run import ChaosPlan, ChaosRun, create_run_folder
 from kvstore.proof.chaos.running_target import RunningTarget
-from kvstore.proof.chaos.target import Target
+from kvstore.proof.chaos.target import ChaosTarget
 from kvstore.proof.judge.judgement import Judgement
 from kvstore.proof.report.report import REPORT_NAME
 from kvstore.proof.workloads import WORKLOADS, workloads_named
 
-_LOOK_EVERY_S: Final = 0.25
+_POLL_S: Final = 0.25
 _LINE_EVERY_S: Final = 5.0
 _ERRORS_SHOWN: Final = 6
 
 
-def run_chaos(typed: Namespace, options: Options) -> int:
+def run_chaos(args: Namespace, options: Options) -> int:
     """Runs a chaos test, checks its history, writes the report, and returns the exit code.
 
     Raises ConfigurationError or OSError.
     """
-    names = tuple(WORKLOADS) if typed.workload is None else workloads_named(typed.workload)
-    chosen = None if typed.faults is None else kinds_named(typed.faults)
-    target = choose_target(typed, options)
-    kinds = chosen_kinds(target, chosen)
-    folder = _report_folder(typed)
-    say(f"seed {typed.seed}; the report will be in {folder}")
-    plan = Plan(
-        command=tuple(repeating_command(typed, names, kinds)),
+    names = tuple(WORKLOADS) if args.workload is None else workloads_named(args.workload)
+    chosen = None if args.faults is None else parse_fault_kinds(args.faults)
+    target = choose_target(args, options)
+    kinds = select_fault_kinds(target, chosen)
+    folder = _report_folder(args)
+    print_message(f"seed {args.seed}; the report will be in {folder}")
+    plan = ChaosPlan(
+        command=tuple(reproduce_command(args, names, kinds)),
         version=version("kvstore"),
-        seed=typed.seed,
+        seed=args.seed,
         workloads=names,
         kinds=kinds,
-        clients=typed.clients,
-        rate=typed.rate,
-        duration_s=typed.duration,
-        prefix=_prefix(target, typed.seed),
+        clients=args.clients,
+        rate=args.rate,
+        duration_s=args.duration,
+        prefix=_prefix(target, args.seed),
         folder=folder,
-        has_users=typed.secure,
+        has_users=args.secure,
     )
     summary = _run(plan, target)
     summary.election_timeout_ms = target.election_timeout_ms
@@ -75,23 +75,23 @@ def run_chaos(typed: Namespace, options: Options) -> int:
     return code if summary.trouble is None else ExitCode.UNAVAILABLE
 
 
-def choose_target(typed: Namespace, options: Options) -> Target:
+def choose_target(args: Namespace, options: Options) -> ChaosTarget:
     """Returns the cluster to test. Raises ConfigurationError if the options conflict."""
-    if typed.endpoints is not None and typed.compose is not None:
+    if args.endpoints is not None and args.compose is not None:
         raise ConfigurationError("--compose starts a cluster and --endpoints names one: give one")
-    if typed.endpoints is None and (typed.data_dir is not None or typed.i_own_this_cluster):
-        name = "--i-own-this-cluster" if typed.data_dir is None else "--data-dir"
+    if args.endpoints is None and (args.data_dir is not None or args.i_own_this_cluster):
+        name = "--i-own-this-cluster" if args.data_dir is None else "--data-dir"
         raise ConfigurationError(f"{name} is for a running cluster: name it by --endpoints")
-    network = NetworkKind(typed.network)
-    if typed.endpoints is None and typed.compose is None:
+    network = NetworkKind(args.network)
+    if args.endpoints is None and args.compose is None:
         return LocalTarget(
-            nodes=typed.nodes,
-            partitions=typed.partitions,
+            nodes=args.nodes,
+            partitions=args.partitions,
             network=network,
-            secure=typed.secure,
-            tell=say,
+            secure=args.secure,
+            notify=print_message,
         )
-    if typed.secure:
+    if args.secure:
         raise ConfigurationError(
             "--secure is for a cluster that this command starts itself: leave --endpoints and"
             " --compose out"
@@ -101,19 +101,19 @@ def choose_target(typed: Namespace, options: Options) -> Target:
             f"--network {network.value} is for a cluster of processes that this command starts"
             " itself: leave --endpoints and --compose out"
         )
-    if typed.compose is not None:
-        return ComposeTarget(typed.compose, typed.seed)
+    if args.compose is not None:
+        return ComposeTarget(args.compose, args.seed)
     return RunningTarget(
-        typed.endpoints,
-        owned=typed.i_own_this_cluster,
-        data_dir=typed.data_dir,
+        args.endpoints,
+        owned=args.i_own_this_cluster,
+        data_dir=args.data_dir,
         tls=options.tls,
-        token=options.shown_token,
+        token=options.login_token,
     )
 
 
-def repeating_command(
-    typed: Namespace, workloads: Sequence[str], kinds: Sequence[type[Fault]]
+def reproduce_command(
+    args: Namespace, workloads: Sequence[str], kinds: Sequence[type[Fault]]
 ) -> list[str]:
     """Returns the command line that repeats a chaos run, without its --report folder.
 
@@ -122,27 +122,27 @@ def repeating_command(
     words = ["kvstore", "chaos", "--faults", ",".join(kind.name for kind in kinds) or "none"]
     words += ["--workload", ",".join(workloads)]
     names = ["seed", "duration", "clients", "rate"]
-    if typed.endpoints is not None:
+    if args.endpoints is not None:
         names += ["endpoints", "data_dir"]
-        words += ["--i-own-this-cluster"] if typed.i_own_this_cluster else []
-    elif typed.compose is not None:
+        words += ["--i-own-this-cluster"] if args.i_own_this_cluster else []
+    elif args.compose is not None:
         names += ["compose"]
     else:
         names += ["nodes", "partitions", "network"]
-        words += ["--secure"] if typed.secure else []
+        words += ["--secure"] if args.secure else []
     for name in names:
-        value = getattr(typed, name)
+        value = getattr(args, name)
         if value is not None:
             shown = f"{value:g}" if isinstance(value, float) else str(value)
             words += [f"--{name.replace('_', '-')}", shown]
     return words
 
 
-def _run(plan: Plan, target: Target) -> Summary:
-    async def watched() -> Summary:
-        run = Run(plan, target)
-        with _ended_by_signals(run):
-            async with watching(run):
+def _run(plan: ChaosPlan, target: ChaosTarget) -> ChaosSummary:
+    async def watched() -> ChaosSummary:
+        run = ChaosRun(plan, target)
+        with _stop_on_signals(run):
+            async with reporting_progress(run):
                 return await run.run()
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
@@ -150,17 +150,17 @@ def _run(plan: Plan, target: Target) -> Summary:
 
 
 @contextmanager
-def _ended_by_signals(run: Run) -> Iterator[None]:
+def _stop_on_signals(run: ChaosRun) -> Iterator[None]:
     """Makes the first Ctrl-C, SIGTERM or SIGHUP end the run early, and the second exit at once."""
     loop = asyncio.get_running_loop()
 
     def on_signal() -> None:
         if not run.is_stopping:
             run.stop()
-            say("ending early: what is broken is healed, then the report is written")
+            print_message("ending early: what is broken is healed, then the report is written")
             return
-        run.target.end_now()
-        say("ended at once; nothing was judged")
+        run.target.close_now()
+        print_message("ended at once; nothing was judged")
         os._exit(ExitCode.INTERRUPTED)
 
     numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -173,18 +173,18 @@ def _ended_by_signals(run: Run) -> Iterator[None]:
             loop.remove_signal_handler(number)
 
 
-def _report_folder(typed: Namespace) -> Path:
+def _report_folder(args: Namespace) -> Path:
     """Returns a new or empty folder for the report."""
-    folder: Path | None = typed.report
+    folder: Path | None = args.report
     if folder is None:
-        return fresh_folder(Path.cwd(), typed.seed)
+        return create_run_folder(Path.cwd(), args.seed)
     folder.mkdir(parents=True, exist_ok=True)
     if any(folder.iterdir()):
         raise ConfigurationError(f"{folder} is not empty: name another folder by --report")
     return folder
 
 
-def _prefix(target: Target, seed: int) -> bytes:
+def _prefix(target: ChaosTarget, seed: int) -> bytes:
     """Returns the prefix of the run's keys. Only a shared cluster needs a prefix."""
     return b"chaos/%d-%s/" % (seed, os.urandom(4).hex().encode()) if target.is_shared else b""
 
@@ -193,9 +193,9 @@ def _prefix(target: Target, seed: int) -> bytes:
 
 
 @asynccontextmanager
-async def watching(run: Run) -> AsyncIterator[None]:
+async def reporting_progress(run: ChaosRun) -> AsyncIterator[None]:
     """Reports the progress of `run` on standard error while the block runs."""
-    task = asyncio.create_task(_tell(run))
+    task = asyncio.create_task(_print_progress(run))
     try:
         yield
     finally:
@@ -205,28 +205,32 @@ async def watching(run: Run) -> AsyncIterator[None]:
             await task
 
 
-async def _tell(run: Run) -> None:
+async def _print_progress(run: ChaosRun) -> None:
     """Prints a line for each phase and fault, and every few seconds in between."""
-    said, at_s = "", 0.0
+    printed, at_s = "", 0.0
     while True:
-        await asyncio.sleep(_LOOK_EVERY_S)
-        now = run.rounds.now if run.rounds is not None and run.rounds.now else run.phase
-        if now != said or time.monotonic() >= at_s + _LINE_EVERY_S:
-            said, at_s = now, time.monotonic()
+        await asyncio.sleep(_POLL_S)
+        activity = (
+            run.rounds.current_fault
+            if run.rounds is not None and run.rounds.current_fault
+            else run.phase
+        )
+        if activity != printed or time.monotonic() >= at_s + _LINE_EVERY_S:
+            printed, at_s = activity, time.monotonic()
             errors = run.recorder.errors
             kinds = ", ".join(f"{n} {kind}" for kind, n in errors.most_common(_ERRORS_SHOWN))
-            say(
-                f"{now}; {run.recorder.operations} operations, {errors.total()} errors"
+            print_message(
+                f"{activity}; {run.recorder.operations} operations, {errors.total()} errors"
                 f"{kinds and f' ({kinds})'}, {run.left_s:.0f} s left"
             )
 
 
 def _print_summary(
-    plan: Plan, summary: Summary, judgement: Judgement, output: Output | None
+    plan: ChaosPlan, summary: ChaosSummary, judgement: Judgement, output: Output | None
 ) -> None:
     """Prints the results of the run."""
     if output is Output.JSON:
-        write_json(_figures(plan, summary, judgement))
+        write_json(_summary_record(plan, summary, judgement))
         return
     print_judgement(judgement, output)
     write_line(
@@ -256,7 +260,9 @@ def _print_summary(
     write_line(f"to repeat it: {shlex.join(plan.command)}")
 
 
-def _figures(plan: Plan, summary: Summary, judgement: Judgement) -> dict[str, object]:
+def _summary_record(
+    plan: ChaosPlan, summary: ChaosSummary, judgement: Judgement
+) -> dict[str, object]:
     figures: dict[str, Any] = {
         "seed": plan.seed,
         "verdict": judgement.verdict.value,

@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output
-from kvstore.cli.parser import Parser, whole
-from kvstore.cli.printing import say, write_json, write_line
+from kvstore.cli.parser import Parser, integer
+from kvstore.cli.printing import print_message, write_json, write_line
 from kvstore.cli.progress import progress
 from kvstore.errors import ConfigurationError
-from kvstore.node.needs import check_node_needs
+from kvstore.node.needs import check_node_platform
 
 if TYPE_CHECKING:
-    from kvstore.proof.simulation.campaign import Totals
-    from kvstore.proof.simulation.runtime.trace import Report
+    from kvstore.proof.simulation.campaign import CampaignTotals
+    from kvstore.proof.simulation.runtime.trace import SeedReport
 
 _SEED_MAX: Final = (1 << 63) - 1
 _SEEDS_MAX: Final = 10_000_000
@@ -54,48 +54,48 @@ def add_simulate(parser: Parser) -> None:
       kvstore simulate --seed 17 --trace events.jsonl
     """
     add = parser.add_argument
-    add("--seed", metavar="N", type=whole(0, _SEED_MAX), help="Run only this seed.")
-    add("--seeds", metavar="N", type=whole(1, _SEEDS_MAX), default=100, help="How many seeds.")
-    add("--from", metavar="N", type=whole(0, _SEED_MAX), default=0, help="The first seed.")
-    add("--jobs", metavar="N", type=whole(1, 1024), default=1, help="How many processes to use.")
+    add("--seed", metavar="N", type=integer(0, _SEED_MAX), help="Run only this seed.")
+    add("--seeds", metavar="N", type=integer(1, _SEEDS_MAX), default=100, help="How many seeds.")
+    add("--from", metavar="N", type=integer(0, _SEED_MAX), default=0, help="The first seed.")
+    add("--jobs", metavar="N", type=integer(1, 1024), default=1, help="How many processes to use.")
     add("--profile", metavar="NAME", default="everything", help="Which faults, see above.")
     add("--trace", metavar="FILE", type=Path, help="Write all events of --seed as JSON lines.")
-    parser.surplus = "--seed {}"
+    parser.extra_argument_hint = "--seed {}"
     parser.set_defaults(run=_simulate)
 
 
-def _simulate(options: Options, typed: Namespace) -> int:
-    check_node_needs()
+def _simulate(options: Options, args: Namespace) -> int:
+    check_node_platform()
     from kvstore.proof.simulation import campaign  # noqa: PLC0415 - not for --help
     from kvstore.proof.simulation.faults import profile_named  # noqa: PLC0415
 
-    profile_named(typed.profile)
-    first, count = (getattr(typed, "from"), typed.seeds) if typed.seed is None else (typed.seed, 1)
-    tasks = [campaign.Task(seed, typed.profile) for seed in range(first, first + count)]
-    totals, interrupted = campaign.Totals(), False
-    if typed.trace is not None:
-        if typed.seed is None:
+    profile_named(args.profile)
+    first, count = (getattr(args, "from"), args.seeds) if args.seed is None else (args.seed, 1)
+    tasks = [campaign.Task(seed, args.profile) for seed in range(first, first + count)]
+    totals, interrupted = campaign.CampaignTotals(), False
+    if args.trace is not None:
+        if args.seed is None:
             raise ConfigurationError("--trace is for one seed: name it with --seed")
-        totals.add(campaign.run_traced(tasks[0], typed.trace))
+        totals.add(campaign.run_traced(tasks[0], args.trace))
     else:
         # Treat SIGTERM like Ctrl-C: stop early, but still report.
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         try:
-            with progress(count, lines="simulating", unit="seeds") as advance:
+            with progress(count, label="simulating", unit="seeds") as advance:
                 campaign.run_campaign(
-                    tasks, typed.jobs, totals, lambda: advance(totals.seeds, totals.seeds)
+                    tasks, args.jobs, totals, lambda: advance(totals.seeds, totals.seeds)
                 )
         except KeyboardInterrupt:
             interrupted = True
-    _report(options, totals, typed.profile, count)
+    _report(options, totals, args.profile, count)
     if totals.failures:
         return ExitCode.NO
     return ExitCode.INTERRUPTED if interrupted else ExitCode.DONE
 
 
-def _report(options: Options, totals: Totals, profile: str, asked: int) -> None:
+def _report(options: Options, totals: CampaignTotals, profile: str, seeds_requested: int) -> None:
     for report in totals.failures:
-        _explain(report)
+        _print_failure(report)
     if options.output is Output.JSON:
         write_json(
             {
@@ -103,39 +103,41 @@ def _report(options: Options, totals: Totals, profile: str, asked: int) -> None:
                 "seeds": totals.seeds,
                 "seconds": round(totals.elapsed_s, 3),
                 "seeds_per_hour": round(totals.seeds_per_hour),
-                "times_real_time": round(totals.times_real, 1),
+                "times_real_time": round(totals.speedup, 1),
                 "events": totals.events,
                 "operations": totals.operations,
                 "faults": totals.faults,
                 "meetings": totals.meetings,
                 "undecided": totals.undecided,
                 "hashes": totals.hashes,
-                "failures": [_failure(report) for report in totals.failures],
+                "failures": [_failure_record(report) for report in totals.failures],
             }
         )
         return
     write_line(
-        f"{totals.seeds} of {asked} seeds of profile {profile} in {totals.elapsed_s:.1f} s:"
-        f" {totals.seeds_per_hour:,.0f} seeds an hour, {totals.times_real:.0f} times real time"
+        f"{totals.seeds} of {seeds_requested} seeds of profile {profile} in {totals.elapsed_s:.1f}"
+        f" s: {totals.seeds_per_hour:,.0f} seeds an hour, {totals.speedup:.0f} times real time"
     )
-    write_line(f"operations checked: {_counts(totals.operations)}")
-    write_line(f"faults injected: {_counts(totals.faults)}")
+    write_line(f"operations checked: {_format_counts(totals.operations)}")
+    write_line(f"faults injected: {_format_counts(totals.faults)}")
     if totals.meetings:
-        from kvstore.proof.judge.mixed.meetings import PAIRS  # noqa: PLC0415 - not for --help
+        from kvstore.proof.judge.mixed.meetings import FEATURE_PAIRS  # noqa: PLC0415 - not for --help
 
-        write_line(f"pairs of features that met on a key: {len(totals.meetings)} of {len(PAIRS)}")
+        write_line(
+            f"pairs of features that met on a key: {len(totals.meetings)} of {len(FEATURE_PAIRS)}"
+        )
     if totals.undecided:
         write_line(f"keys whose history could not be judged to its end: {totals.undecided}")
     if len(totals.hashes) == 1:
         write_line(f"trace hash: {totals.hashes[0]}")
 
 
-def _counts(counts: dict[str, int]) -> str:
+def _format_counts(counts: dict[str, int]) -> str:
     parts = [f"{count} {name}" for name, count in sorted(counts.items())]
     return f"{sum(counts.values())} ({', '.join(parts)})" if parts else "none"
 
 
-def _failure(report: Report) -> dict[str, object]:
+def _failure_record(report: SeedReport) -> dict[str, object]:
     failure = report.failure
     return {
         "seed": report.seed,
@@ -145,18 +147,18 @@ def _failure(report: Report) -> dict[str, object]:
     }
 
 
-def _explain(report: Report) -> None:
+def _print_failure(report: SeedReport) -> None:
     """Prints the violated guarantee, the last events, and the command that reproduces the run."""
     failure = report.failure
     if failure is None:
         return
-    say(f"seed {report.seed}: {report.shape}")
-    say(f"the last of {report.events} events:")
-    for event in failure.readable(_EVENTS_SHOWN):
-        say(f"  {event}")
-    say(f"seed {report.seed} breaks: {failure.invariant}")
-    say(failure.detail)
+    print_message(f"seed {report.seed}: {report.shape}")
+    print_message(f"the last of {report.events} events:")
+    for event in failure.notable_events(_EVENTS_SHOWN):
+        print_message(f"  {event}")
+    print_message(f"seed {report.seed} breaks: {failure.invariant}")
+    print_message(failure.detail)
     if failure.cause:
-        say(failure.cause.rstrip())
+        print_message(failure.cause.rstrip())
     command = ["kvstore", "simulate", "--profile", report.profile, "--seed", str(report.seed)]
-    say(f"to see it again: {shlex.join(command)} --trace events.jsonl")
+    print_message(f"to see it again: {shlex.join(command)} --trace events.jsonl")

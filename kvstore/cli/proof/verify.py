@@ -14,17 +14,17 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output
-from kvstore.cli.parser import Parser, duration, whole
-from kvstore.cli.printing import say, write_json, write_line, write_table
-from kvstore.cli.progress import Advance, progress
+from kvstore.cli.parser import Parser, duration, integer
+from kvstore.cli.printing import print_message, write_json, write_line, write_table
+from kvstore.cli.progress import ProgressCallback, progress
 from kvstore.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from kvstore.cli.files.packed_file import PackedFile
+    from kvstore.cli.files.packed_file import InputFile
     from kvstore.proof.judge.finding import Finding
     from kvstore.proof.judge.history import History
     from kvstore.proof.judge.judgement import Judgement
-    from kvstore.proof.judge.registers.decide import Limits
+    from kvstore.proof.judge.registers.decide import SearchLimits
 
 JUDGE_S_MAX: Final = 600.0
 _SHOWN_MAX: Final = 5
@@ -69,7 +69,7 @@ def add_verify(parser: Parser) -> None:
     parser.add_argument(
         "--bank-total",
         metavar="N",
-        type=whole(None),
+        type=integer(None),
         help="The sum of a bank's accounts. [default: what most reads of the bank say]",
     )
     parser.add_argument(
@@ -81,19 +81,19 @@ def add_verify(parser: Parser) -> None:
     parser.set_defaults(run=_verify)
 
 
-def _verify(options: Options, typed: Namespace) -> int:
-    path: Path = typed.history
+def _verify(options: Options, args: Namespace) -> int:
+    path: Path = args.history
     if str(path) != "-" and path.is_dir():
-        judgement, was_interrupted = judge_run(path, typed.timeout, typed.bank_total)
+        judgement, was_interrupted = judge_run(path, args.timeout, args.bank_total)
     else:
-        judgement, was_interrupted = _judge(_read(path), typed.timeout, typed.bank_total)
+        judgement, was_interrupted = _judge(_read_history(path), args.timeout, args.bank_total)
     if options.output is Output.JSON:
         from kvstore.proof.judge.judgement import judgement_record  # noqa: PLC0415 - not for --help
 
         write_json(judgement_record(judgement))
     else:
         print_judgement(judgement, options.output)
-    _draw(judgement, typed.svg)
+    _draw_counterexample(judgement, args.svg)
     code = exit_code_of_verdict(judgement)
     return ExitCode.INTERRUPTED if was_interrupted and code is ExitCode.UNDECIDED else code
 
@@ -107,23 +107,23 @@ def exit_code_of_verdict(judgement: Judgement) -> ExitCode:
 # --- reading and judging
 
 
-def _read(path: Path) -> History:
-    from kvstore.cli.files.packed_file import DAMAGED, PackedFile  # noqa: PLC0415 - not for --help
+def _read_history(path: Path) -> History:
+    from kvstore.cli.files.packed_file import DECOMPRESSION_ERRORS, InputFile  # noqa: PLC0415 - not for --help
     from kvstore.proof.judge.history import History  # noqa: PLC0415
 
-    with closing(PackedFile(path)) as file, progress(file.size_bytes, lines="reading") as advance:
+    with closing(InputFile(path)) as file, progress(file.size_bytes, label="reading") as advance:
         try:
-            return History.parse(_counted(file, advance), file.name, may_be_torn=True)
+            return History.parse(_lines_with_progress(file, advance), file.name, may_be_torn=True)
         except UnicodeDecodeError as problem:
             what = f"not {problem.encoding.upper()}; save the file as UTF-8"
             raise ConfigurationError(f"{file.name}: {what}") from problem
-        except DAMAGED as problem:
+        except DECOMPRESSION_ERRORS as problem:
             raise ConfigurationError(
                 f"{file.name}: its compressed data is damaged: {problem}"
             ) from problem
 
 
-def _counted(file: PackedFile, advance: Advance) -> Iterator[str | bytes]:
+def _lines_with_progress(file: InputFile, advance: ProgressCallback) -> Iterator[str | bytes]:
     encoding = json.detect_encoding(file.contents.peek(4)[:4])
     # Programs on Windows write UTF-16.
     is_utf8 = encoding.startswith("utf-8")
@@ -137,9 +137,12 @@ def _judge(history: History, timeout_s: float, bank_total: int | None) -> tuple[
     from kvstore.proof.judge.judge import judge  # noqa: PLC0415 - not for --help
 
     total = len(history.operations)
-    with _limits(timeout_s) as (limits, pressed), progress(total, lines="judging") as tell:
-        judgement = judge(history, limits, bank_total=bank_total, progress=tell)
-    return judgement, bool(pressed)
+    with (
+        _interruptible_limits(timeout_s) as (limits, interrupts),
+        progress(total, label="judging") as advance,
+    ):
+        judgement = judge(history, limits, bank_total=bank_total, progress=advance)
+    return judgement, bool(interrupts)
 
 
 def judge_run(directory: Path, timeout_s: float, bank_total: int | None) -> tuple[Judgement, bool]:
@@ -149,31 +152,37 @@ def judge_run(directory: Path, timeout_s: float, bank_total: int | None) -> tupl
     """
     from kvstore.proof.report.report import REPORT_NAME, write_report  # noqa: PLC0415
 
-    with _limits(timeout_s) as (limits, pressed), progress(None, lines="judging") as tell:
-        judgement = write_report(directory, limits, bank_total=bank_total, progress=tell)
-    say(f"the report is in {directory / REPORT_NAME}")
-    return judgement, bool(pressed)
+    with (
+        _interruptible_limits(timeout_s) as (limits, interrupts),
+        progress(None, label="judging") as advance,
+    ):
+        judgement = write_report(directory, limits, bank_total=bank_total, progress=advance)
+    print_message(f"the report is in {directory / REPORT_NAME}")
+    return judgement, bool(interrupts)
 
 
 @contextmanager
-def _limits(timeout_s: float) -> Iterator[tuple[Limits, list[int]]]:
+def _interruptible_limits(timeout_s: float) -> Iterator[tuple[SearchLimits, list[int]]]:
     """Yields limits that end the check on timeout or Ctrl-C, and a list that records the signal.
 
     The first Ctrl-C keeps the findings so far; the second aborts.
     """
-    from kvstore.proof.judge.registers.decide import Limits  # noqa: PLC0415 - not for --help
+    from kvstore.proof.judge.registers.decide import SearchLimits  # noqa: PLC0415 - not for --help
 
     until_s = time.monotonic() + timeout_s
-    pressed: list[int] = []
+    interrupts: list[int] = []
 
     def interrupt(signal_number: int, _frame: object) -> None:
-        if pressed:
+        if interrupts:
             raise KeyboardInterrupt
-        pressed.append(signal_number)
+        interrupts.append(signal_number)
 
     before = signal.signal(signal.SIGINT, interrupt)
     try:
-        yield Limits(should_stop=lambda: bool(pressed) or time.monotonic() > until_s), pressed
+        yield (
+            SearchLimits(should_stop=lambda: bool(interrupts) or time.monotonic() > until_s),
+            interrupts,
+        )
     finally:
         signal.signal(signal.SIGINT, before)
 
@@ -186,8 +195,8 @@ def print_judgement(judgement: Judgement, output: Output | None) -> None:
     draws_tables = output is Output.TABLE or sys.stdout.isatty()
     write_line(f"{judgement.verdict.value}: {judgement.operations} operations")
     rows = [
-        (p.promise.value, p.ruling.value, p.objects, p.operations, p.violations, p.undecided)
-        for p in judgement.promises
+        (p.guarantee.value, p.verdict.value, p.objects, p.operations, p.violations, p.undecided)
+        for p in judgement.guarantees
     ]
     if draws_tables:
         write_table(_COLUMNS, rows)
@@ -209,12 +218,12 @@ def print_judgement(judgement: Judgement, output: Output | None) -> None:
 
 
 def _print_finding(finding: Finding, draws_tables: bool) -> None:
-    from kvstore.proof.judge.finding import HEADER, operation_rows, operations_table  # noqa: PLC0415
+    from kvstore.proof.judge.finding import TABLE_HEADER, operation_rows, operations_table  # noqa: PLC0415
 
     write_line(f"\n{finding.headline()}")
     shown = finding.operations[:_OPERATIONS_SHOWN]
     if shown and draws_tables:
-        write_table(HEADER, operation_rows(shown))
+        write_table(TABLE_HEADER, operation_rows(shown))
     elif shown:
         write_line(operations_table(shown))
     if len(finding.operations) > len(shown):
@@ -223,23 +232,25 @@ def _print_finding(finding: Finding, draws_tables: bool) -> None:
         write_line(reason)
 
 
-def _draw(judgement: Judgement, svg: Path | None) -> None:
+def _draw_counterexample(judgement: Judgement, svg: Path | None) -> None:
     """Writes a timeline of the counterexample to `svg`, or says how to get one."""
-    shown = judgement.counterexample
-    if shown is None:
+    counterexample = judgement.counterexample
+    if counterexample is None:
         if svg is not None:
-            say(f"nothing to draw: {svg} is not written")
+            print_message(f"nothing to draw: {svg} is not written")
         return
     if svg is None:
-        say("--svg FILE draws these operations as a timeline")
+        print_message("--svg FILE draws these operations as a timeline")
         return
     from kvstore.proof.report.timeline import timeline_svg  # noqa: PLC0415 - not for --help
 
-    drawing = timeline_svg(shown.operations, shown.headline(), until_ns=shown.until_ns)
+    drawing = timeline_svg(
+        counterexample.operations, counterexample.headline(), until_ns=counterexample.until_ns
+    )
     try:
         svg.write_text(drawing + "\n", encoding="utf-8")
     except OSError as problem:
         raise ConfigurationError(
             f"{svg} cannot be written: {problem.strerror}; the verdict is {judgement.verdict.value}"
         ) from problem
-    say(f"a timeline is in {svg}")
+    print_message(f"a timeline is in {svg}")

@@ -27,7 +27,7 @@ _CLEAR: Final = b"\x1b[2J"
 _LOCAL_MODES, _CONTROL_CHARACTERS = 3, 6
 """Indexes into the result of `termios.tcgetattr`."""
 _COLOURS: Final = {Style.GOOD: b"\x1b[32m", Style.BAD: b"\x1b[31m"}
-_LOOKS: Final = {
+_ATTRIBUTES: Final = {
     Style.PLAIN: b"",
     Style.GOOD: b"\x1b[1m",
     Style.BAD: b"\x1b[1m",
@@ -39,12 +39,12 @@ _LOOKS: Final = {
 class Screen:
     """A context manager that takes over the terminal. Its callbacks run on the event loop."""
 
-    def __init__(self, typed: Callable[[str], None], redraw: Callable[[], None]) -> None:
-        """`typed` receives each key press, including Ctrl-C; SIGTERM is delivered as Ctrl-C.
+    def __init__(self, on_key: Callable[[str], None], redraw: Callable[[], None]) -> None:
+        """`on_key` receives each key press, including Ctrl-C; SIGTERM is delivered as Ctrl-C.
 
         `redraw` is called when the terminal is resized or the process resumes.
         """
-        self._typed = typed
+        self._on_key = on_key
         self._redraw = redraw
         self._shown: list[bytes] = []
         """The lines currently on the terminal."""
@@ -57,13 +57,13 @@ class Screen:
         loop = asyncio.get_running_loop()
         self._keyboard = _open_terminal()
         self._modes = termios.tcgetattr(self._keyboard)
-        self._take_keys()
+        self._enter_cbreak_mode()
         _send(_ENTER)
-        loop.add_reader(self._keyboard, self._read)
-        loop.add_signal_handler(signal.SIGTERM, self._typed, CTRL_C)
+        loop.add_reader(self._keyboard, self._read_keys)
+        loop.add_signal_handler(signal.SIGTERM, self._on_key, CTRL_C)
         loop.add_signal_handler(signal.SIGWINCH, self._redraw_all)
-        loop.add_signal_handler(signal.SIGTSTP, self._pause)
-        loop.add_signal_handler(signal.SIGCONT, self._go_on)
+        loop.add_signal_handler(signal.SIGTSTP, self._suspend)
+        loop.add_signal_handler(signal.SIGCONT, self._resume)
         return self
 
     def __exit__(self, *_problem: object) -> None:
@@ -71,7 +71,7 @@ class Screen:
         for each in (signal.SIGTERM, signal.SIGWINCH, signal.SIGTSTP, signal.SIGCONT):
             loop.remove_signal_handler(each)
         loop.remove_reader(self._keyboard)
-        self._leave()
+        self._restore_terminal()
         os.close(self._keyboard)
 
     def size(self) -> tuple[int, int]:
@@ -98,10 +98,10 @@ class Screen:
 
     def _encoded(self, line: Line) -> bytes:
         text = line.text.encode(sys.stdout.encoding, "replace")
-        look = _LOOKS[line.style] + self._colours.get(line.style, b"")
-        return b"%s%s\x1b[0m" % (look, text)
+        attributes = _ATTRIBUTES[line.style] + self._colours.get(line.style, b"")
+        return b"%s%s\x1b[0m" % (attributes, text)
 
-    def _read(self) -> None:
+    def _read_keys(self) -> None:
         try:
             keys = os.read(self._keyboard, 100).decode(errors="replace")
         except BlockingIOError:
@@ -112,16 +112,16 @@ class Screen:
             asyncio.get_running_loop().remove_reader(self._keyboard)
         if not keys.startswith("\x1b"):  # ignore escape sequences, such as arrow keys
             for key in keys:
-                self._typed(key)
+                self._on_key(key)
 
-    def _take_keys(self) -> None:
+    def _enter_cbreak_mode(self) -> None:
         modes = termios.tcgetattr(self._keyboard)
         modes[_LOCAL_MODES] &= ~(termios.ICANON | termios.ECHO)
         # Read Ctrl-C as a key: as a signal, it would also kill the calling script.
         modes[_CONTROL_CHARACTERS][termios.VINTR] = modes[_CONTROL_CHARACTERS][termios.VQUIT] = 0
         termios.tcsetattr(self._keyboard, termios.TCSADRAIN, modes)
 
-    def _leave(self) -> None:
+    def _restore_terminal(self) -> None:
         _send(_LEAVE)
         termios.tcsetattr(self._keyboard, termios.TCSADRAIN, self._modes)
 
@@ -129,19 +129,19 @@ class Screen:
         self._shown = []
         self._redraw()
 
-    def _pause(self) -> None:
+    def _suspend(self) -> None:
         """Handles Ctrl-Z: restores the terminal, and stops the process until `fg`."""
         loop = asyncio.get_running_loop()
-        self._leave()
+        self._restore_terminal()
         loop.remove_signal_handler(signal.SIGTSTP)
         signal.raise_signal(signal.SIGTSTP)
-        loop.add_signal_handler(signal.SIGTSTP, self._pause)
+        loop.add_signal_handler(signal.SIGTSTP, self._suspend)
         _send(_ENTER)
-        self._go_on()
+        self._resume()
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         """Takes over the terminal again on resuming, even after an uncatchable SIGSTOP."""
-        self._take_keys()
+        self._enter_cbreak_mode()
         self._redraw_all()
 
 

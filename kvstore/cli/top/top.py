@@ -6,10 +6,10 @@ import os
 import sys
 from argparse import Namespace
 
-from kvstore.cli.admin.hot import add_measure
+from kvstore.cli.admin.hot import add_ranking_option
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output
-from kvstore.cli.parser import Parser, within
+from kvstore.cli.parser import Parser, bounded
 from kvstore.spelling.values import parse_duration
 
 
@@ -34,8 +34,8 @@ def add_top(parser: Parser) -> None:
       kvstore top --once
       kvstore top --interval 10 --output json | jq '.nodes[] | select(.state != "up")'
     """
-    add_measure(parser, "What to rank hot keys by.")
-    interval = within(
+    add_ranking_option(parser, "What to rank hot keys by.")
+    interval = bounded(
         0.1, 3600.0, parse_duration, "a time from 100ms to 1h, such as 500ms, 5 or 1m"
     )
     parser.option("--interval TIME", "The time between two refreshes.", interval, default=2.0)
@@ -43,20 +43,20 @@ def add_top(parser: Parser) -> None:
     parser.set_defaults(run=_top)
 
 
-def _top(options: Options, typed: Namespace) -> int:
+def _top(options: Options, args: Namespace) -> int:
     is_json = options.output is Output.JSON
-    if typed.once or is_json or not _has_terminal():
-        from kvstore.cli.top.top_looks import print_looks  # noqa: PLC0415 - not for --help
+    if args.once or is_json or not _has_terminal():
+        from kvstore.cli.top.top_looks import print_frames  # noqa: PLC0415 - not for --help
 
         options.run(
-            lambda client: print_looks(
-                client, typed.by, typed.interval, is_once=typed.once, is_json=is_json
+            lambda client: print_frames(
+                client, args.by, args.interval, is_once=args.once, is_json=is_json
             )
         )
     else:
         from kvstore.cli.top.top_live import show_live  # noqa: PLC0415 - not for --help
 
-        options.run(lambda client: show_live(client, typed.by, typed.interval))
+        options.run(lambda client: show_live(client, args.by, args.interval))
     return ExitCode.DONE
 
 

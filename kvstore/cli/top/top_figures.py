@@ -6,13 +6,13 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
-from kvstore.cli.admin.nodes import state_of
+from kvstore.cli.admin.nodes import membership_state
 from kvstore.client.admin.hot_keys import HotBy, HotKey
 from kvstore.client.admin.status import ClusterStatus, NodeStatus
-from kvstore.dashboard.moments import KINDS, Moment, NodeMoment, Pace
-from kvstore.dashboard.observer import View
-from kvstore.dashboard.security import Security, security_of
-from kvstore.dashboard.verdict import Verdict, verdict_on
+from kvstore.dashboard.moments import OPERATION_KINDS, ClusterActivity, NodeActivity, RateAndLatency
+from kvstore.dashboard.observer import PollResult
+from kvstore.dashboard.security import SecuritySummary, security_of
+from kvstore.dashboard.verdict import HealthSummary, summarize_health
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class NodeFigures:
     connections: int | None = None
 
     @property
-    def is_well(self) -> bool:
+    def is_healthy(self) -> bool:
         """Whether the node needs no attention."""
         return self.state not in {"down", "rejoining", "full", "unfit"}
 
@@ -61,7 +61,7 @@ class PartitionFigures:
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class TopFrame:
     """Everything that one refresh of `kvstore top` shows, from one poll of the cluster.
 
     If `problem` is set, no node responded, and little else is known.
@@ -71,11 +71,11 @@ class Look:
     problem: str | None
     is_healthy: bool
     """Whether every node responds, and every partition has a leader."""
-    verdict: Verdict
-    reads: Pace | None
+    verdict: HealthSummary
+    reads: RateAndLatency | None
     """This and the next three fields cover the time since the previous poll; None if unknown."""
-    writes: Pace | None
-    scans: Pace | None
+    writes: RateAndLatency | None
+    scans: RateAndLatency | None
     refused_per_s: float | None
     nodes: Sequence[NodeFigures]
     """The figures of each node, sorted by name."""
@@ -84,23 +84,26 @@ class Look:
     hot_by: HotBy
     hot_keys: Sequence[HotKey]
     hot_keys_problem: str | None
-    security: Security = field(default_factory=Security)
+    security: SecuritySummary = field(default_factory=SecuritySummary)
 
 
-def look_of(view: View, status: ClusterStatus, moment: Moment | None, hot_by: HotBy) -> Look:
+def build_frame(
+    poll: PollResult, status: ClusterStatus, interval: ClusterActivity | None, hot_by: HotBy
+) -> TopFrame:
     """Builds what `kvstore top` shows from one poll of the cluster.
 
     `interval` is the activity since the previous poll, or None if unknown. `hot_by` is what the
     hot keys are ranked by.
     """
-    verdict = verdict_on(status, view.problem, is_refused=view.is_refused)
-    if view.problem:
-        status = _unanswered(status, view.problem)
-    paces = moment.paces if moment else {}
-    doing = moment.nodes if moment else {}
+    verdict = summarize_health(status, poll.problem, is_refused=poll.is_refused)
+    if poll.problem:
+        status = _mark_unreachable(status, poll.problem)
+    rates = interval.rates if interval else {}
+    node_activity = interval.nodes if interval else {}
     leads = Counter(group.leader for group in status.partitions)
     nodes = [
-        _node(status, node, leads[node.node_id], doing.get(node.node_id)) for node in status.nodes
+        _node_figures(status, node, leads[node.node_id], node_activity.get(node.node_id))
+        for node in status.nodes
     ]
     partitions = [
         PartitionFigures(
@@ -113,25 +116,25 @@ def look_of(view: View, status: ClusterStatus, moment: Moment | None, hot_by: Ho
         )
         for number, group in enumerate(status.partitions)
     ]
-    return Look(
-        view.at_s,
-        view.problem,
-        view.problem is None and status.is_healthy,
+    return TopFrame(
+        poll.at_s,
+        poll.problem,
+        poll.problem is None and status.is_healthy,
         verdict,
-        paces.get("read"),
-        paces.get("write"),
-        paces.get("scan"),
-        moment.refused_per_s if moment else None,
+        rates.get("read"),
+        rates.get("write"),
+        rates.get("scan"),
+        interval.refused_per_s if interval else None,
         sorted(nodes, key=lambda node: node.node),
         sorted(partitions, key=_leaderless_and_busiest_first),
         hot_by,
-        view.hot_keys,
-        view.hot_keys_problem,
+        poll.hot_keys,
+        poll.hot_keys_problem,
         security_of(status),
     )
 
 
-def _unanswered(status: ClusterStatus, problem: str) -> ClusterStatus:
+def _mark_unreachable(status: ClusterStatus, problem: str) -> ClusterStatus:
     """Returns the last known `status`, reduced to what stays valid when no node responds."""
     nodes = (
         NodeStatus(node.node_id, node.replica, node.address, node.problem or problem)
@@ -140,8 +143,8 @@ def _unanswered(status: ClusterStatus, problem: str) -> ClusterStatus:
     return replace(status, nodes=tuple(nodes), partitions=(), shape=None, hot_spots=())
 
 
-def _node(
-    status: ClusterStatus, node: NodeStatus, leads: int, doing: NodeMoment | None
+def _node_figures(
+    status: ClusterStatus, node: NodeStatus, leads: int, activity: NodeActivity | None
 ) -> NodeFigures:
     lags = ((group.lag or {}).get(node.node_id, 0) for group in status.partitions)
     figures = NodeFigures(
@@ -152,9 +155,9 @@ def _node(
         max(lags, default=0),
         node.free_bytes or None,
     )
-    if doing is None:
+    if activity is None:
         return figures
-    reads, writes, scans = (doing.paces[kind] for kind in KINDS)
+    reads, writes, scans = (activity.rates[kind] for kind in OPERATION_KINDS)
     return replace(
         figures,
         reads_per_s=reads.per_s,
@@ -162,10 +165,10 @@ def _node(
         writes_per_s=writes.per_s,
         write_p99_ms=writes.p99_ms,
         scans_per_s=scans.per_s,
-        log_write_p99_ms=doing.log_write.p99_ms,
-        cpu=doing.cpu,
-        memory_bytes=doing.memory_bytes,
-        connections=doing.connections,
+        log_write_p99_ms=activity.log_write.p99_ms,
+        cpu=activity.cpu,
+        memory_bytes=activity.memory_bytes,
+        connections=activity.connections,
     )
 
 
@@ -179,7 +182,7 @@ def _state_of_node(status: ClusterStatus, node: NodeStatus) -> str:
     own = status.shape.nodes.get(node.node_id) if status.shape else None
     if status.shape is None or own is None:
         return "up"
-    state = state_of(status.shape, node, own)
+    state = membership_state(status.shape, node, own)
     return "up" if state == "active" else state
 
 

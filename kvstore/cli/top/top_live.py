@@ -7,9 +7,9 @@ from contextlib import suppress
 from typing import Final
 
 from kvstore.cli.top.screen import Screen
-from kvstore.cli.top.top_figures import Look
-from kvstore.cli.top.top_looks import Looks
-from kvstore.cli.top.top_picture import picture
+from kvstore.cli.top.top_figures import TopFrame
+from kvstore.cli.top.top_looks import TopPoller
+from kvstore.cli.top.top_picture import render_frame
 from kvstore.client import AsyncClient
 from kvstore.client.admin.hot_keys import HotBy
 
@@ -22,47 +22,47 @@ _FIRST_INTERVAL_S: Final = 0.5
 
 async def show_live(client: AsyncClient, hot_by: HotBy, interval_s: float) -> None:
     """Runs `kvstore top` full-screen, refreshing every `interval_s`, until the user quits."""
-    looks = Looks(client, hot_by)
-    await LiveView(looks, await looks.first(), hot_by).run(interval_s)
+    poller = TopPoller(client, hot_by)
+    await LiveView(poller, await poller.first(), hot_by).run(interval_s)
 
 
 class LiveView:
     """The full-screen mode of `kvstore top`: polls the cluster, redraws, and reacts to keys."""
 
-    def __init__(self, looks: Looks, first: Look, hot_by: HotBy) -> None:
-        self._looks = looks
-        self._look = first
+    def __init__(self, poller: TopPoller, first: TopFrame, hot_by: HotBy) -> None:
+        self._poller = poller
+        self._frame = first
         self._hot_by = hot_by
         """The measure by which the next poll ranks hot keys."""
-        self._is_wanted = asyncio.Event()
+        self._poll_now = asyncio.Event()
         """An event that triggers an immediate poll."""
         self._task: asyncio.Task[None] | None = None
         """The polling task. Quitting cancels it, since a poll may take seconds."""
 
     async def run(self, interval_s: float) -> None:
         """Polls and draws until the user quits."""
-        with Screen(self._do, self._draw) as self._screen:
-            self._task = asyncio.create_task(self._keep_looking(interval_s))
+        with Screen(self._on_key, self._draw) as self._screen:
+            self._task = asyncio.create_task(self._poll_loop(interval_s))
             with suppress(asyncio.CancelledError):
                 await self._task
 
-    async def _keep_looking(self, interval_s: float) -> None:
+    async def _poll_loop(self, interval_s: float) -> None:
         wait_s = min(interval_s, _FIRST_INTERVAL_S)
         while True:
             self._draw()
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._is_wanted.wait(), wait_s)
-            self._is_wanted.clear()
-            self._look = await self._looks.next(self._hot_by)
+                await asyncio.wait_for(self._poll_now.wait(), wait_s)
+            self._poll_now.clear()
+            self._frame = await self._poller.next(self._hot_by)
             wait_s = interval_s
 
-    def _do(self, key: str) -> None:
+    def _on_key(self, key: str) -> None:
         """Reacts to a key press: quits, or changes what hot keys are ranked by."""
         if key in _QUIT and self._task is not None:
             self._task.cancel()
         elif key in _HOT_BY:
             self._hot_by = _HOT_BY[key]
-            self._is_wanted.set()
+            self._poll_now.set()
             self._draw()
 
     def _draw(self) -> None:
@@ -71,4 +71,4 @@ class LiveView:
             for key, by in _HOT_BY.items()
         ]
         keys = f"q quit   hot keys by {''.join(choices)}"
-        self._screen.draw(picture(self._look, *self._screen.size(), keys))
+        self._screen.draw(render_frame(self._frame, *self._screen.size(), keys))

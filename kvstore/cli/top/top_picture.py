@@ -10,11 +10,11 @@ from typing import Any, Final, NamedTuple
 
 from rich.cells import cell_len, set_cell_size
 
-from kvstore.cli.top.top_figures import Look, NodeFigures
-from kvstore.dashboard.moments import Pace
-from kvstore.dashboard.verdict import Mood
+from kvstore.cli.top.top_figures import NodeFigures, TopFrame
+from kvstore.dashboard.moments import RateAndLatency
+from kvstore.dashboard.verdict import Severity
 
-LINES_BESIDE_ROWS: Final = 9
+FIXED_LINES: Final = 9
 """The fixed lines: state, rates, a note, security, three table headers, and two empty lines."""
 _GAP: Final = 1
 _ROWS_MIN: Final = 3
@@ -33,7 +33,7 @@ class Style(Enum):
     QUIET = "quiet"
 
 
-_STYLES: Final = {Mood.GOOD: Style.GOOD, Mood.NOTICE: Style.GOOD}
+_STYLES: Final = {Severity.GOOD: Style.GOOD, Severity.NOTICE: Style.GOOD}
 
 
 class Line(NamedTuple):
@@ -51,86 +51,88 @@ class Column:
     cell: Callable[[Any], str]
     is_text: bool = False
     """Text is left-aligned, and widens the column to its longest cell if there is space."""
-    from_width: int = 0
+    screen_width_min: int = 0
     """The column is omitted on screens narrower than this."""
     width: int = 0
     """The minimum width, if greater than that of the title."""
 
 
-def picture(look: Look, width: int, height: int, keys: str = "") -> list[Line]:
+def render_frame(frame: TopFrame, width: int, height: int, key_help: str = "") -> list[Line]:
     """Lays out the screen of `kvstore top` as exactly `height` lines of `width` columns.
 
     `key_help`, if given, becomes the last line.
     """
-    foot = [Line(keys, Style.QUIET)] if keys else []
-    rows = max(height - len(foot) - LINES_BESIDE_ROWS, 3 * _ROWS_MIN)
-    node_rows = min(len(look.nodes), max(rows // 2, _ROWS_MIN))
-    partition_rows = min(len(look.partitions), max((rows - node_rows) * 2 // 5, _ROWS_MIN))
-    lines = [*_head(look), *_nodes(look.nodes, node_rows, width)]
-    if look.problem is None:
+    foot = [Line(key_help, Style.QUIET)] if key_help else []
+    rows = max(height - len(foot) - FIXED_LINES, 3 * _ROWS_MIN)
+    node_rows = min(len(frame.nodes), max(rows // 2, _ROWS_MIN))
+    partition_rows = min(len(frame.partitions), max((rows - node_rows) * 2 // 5, _ROWS_MIN))
+    lines = [*_header_lines(frame), *_node_table(frame.nodes, node_rows, width)]
+    if frame.problem is None:
         lines += [
             Line(""),
-            *_table(_PARTITIONS, look.partitions[:partition_rows], width),
+            *_table(_PARTITIONS, frame.partitions[:partition_rows], width),
             Line(""),
-            *_hot_keys(look, rows - node_rows - partition_rows, width),
+            *_hot_keys(frame, rows - node_rows - partition_rows, width),
         ]
     lines = lines[: height - len(foot)]
     lines += [Line("")] * (height - len(foot) - len(lines))
-    return [Line(fitted(text, width), style) for text, style in (*lines, *foot)]
+    return [Line(fit_to_width(text, width), style) for text, style in (*lines, *foot)]
 
 
-def fitted(text: str, width: int) -> str:
+def fit_to_width(text: str, width: int) -> str:
     """Pads or truncates `text` to exactly `width` columns. A wide character takes two."""
-    shown = visible(text[: width + 1])
+    shown = escape_unprintable(text[: width + 1])
     if cell_len(shown) > width > 0:
         return set_cell_size(shown, width - 1) + "…"
     return set_cell_size(shown, width)
 
 
-def visible(text: str) -> str:
+def escape_unprintable(text: str) -> str:
     """Escapes unprintable characters, so that nothing in `text` controls the terminal."""
     return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)
 
 
-def _head(look: Look) -> list[Line]:
-    clock = time.strftime("%H:%M:%S", time.localtime(look.at_s))
-    paces = {"reads": look.reads, "writes": look.writes, "scans": look.scans}
-    done = "   ".join(f"{name} {_pace(pace)}" for name, pace in paces.items())
-    refused = "-" if look.refused_per_s is None else f"{_count(look.refused_per_s)}/s"
+def _header_lines(frame: TopFrame) -> list[Line]:
+    clock = time.strftime("%H:%M:%S", time.localtime(frame.at_s))
+    rates = {"reads": frame.reads, "writes": frame.writes, "scans": frame.scans}
+    done = "   ".join(f"{name} {_format_rate(rate)}" for name, rate in rates.items())
+    refused = "-" if frame.refused_per_s is None else f"{_count(frame.refused_per_s)}/s"
     return [
-        Line(f"{clock}  {look.verdict.sentence}", _STYLES.get(look.verdict.mood, Style.BAD)),
+        Line(f"{clock}  {frame.verdict.sentence}", _STYLES.get(frame.verdict.mood, Style.BAD)),
         Line(f"{done}   refused {refused}"),
-        Line(look.verdict.more[0] if look.verdict.more else ""),
-        Line(look.security.summary, Style.BAD if look.security.warnings else Style.QUIET),
+        Line(frame.verdict.more[0] if frame.verdict.more else ""),
+        Line(frame.security.summary, Style.BAD if frame.security.warnings else Style.QUIET),
     ]
 
 
-def _pace(pace: Pace | None) -> str:
-    if pace is None:
+def _format_rate(rate: RateAndLatency | None) -> str:
+    if rate is None:
         return "-"
-    p99 = "" if pace.p99_ms is None else f" (p99 {_ms(pace.p99_ms)} ms)"
-    return f"{_count(pace.per_s)}/s{p99}"
+    p99 = "" if rate.p99_ms is None else f" (p99 {_ms(rate.p99_ms)} ms)"
+    return f"{_count(rate.per_s)}/s{p99}"
 
 
-def _nodes(nodes: Sequence[NodeFigures], rows: int, width: int) -> Iterator[Line]:
+def _node_table(nodes: Sequence[NodeFigures], rows: int, width: int) -> Iterator[Line]:
     """Yields the node table. If not all nodes fit, unhealthy nodes come first."""
     if len(nodes) <= rows:
-        yield from _table(_NODES, nodes, width, lambda node: node.is_well)
+        yield from _table(_NODES, nodes, width, lambda node: node.is_healthy)
         return
-    urgent = sorted(nodes, key=lambda node: node.is_well)
-    yield from _table(_NODES, urgent[: rows - 1], width, lambda node: node.is_well)
+    urgent = sorted(nodes, key=lambda node: node.is_healthy)
+    yield from _table(_NODES, urgent[: rows - 1], width, lambda node: node.is_healthy)
     left = urgent[rows - 1 :]
-    ill = sum(not node.is_well for node in left)
-    yield Line(f"{len(left)} more nodes" + (f", {ill} of them unhealthy" if ill else ""))
+    unhealthy = sum(not node.is_healthy for node in left)
+    yield Line(
+        f"{len(left)} more nodes" + (f", {unhealthy} of them unhealthy" if unhealthy else "")
+    )
 
 
-def _hot_keys(look: Look, rows: int, width: int) -> Iterator[Line]:
-    per_s = _size if look.hot_by == "bytes" else _count
-    columns = (Column(f"{look.hot_by}/s", lambda key: per_s(key.per_s), width=8), *_KEYS)
-    yield from _table(columns, look.hot_keys[: max(rows, 0)], width)
-    if look.hot_keys_problem:
-        yield Line(look.hot_keys_problem, Style.QUIET)
-    elif not look.hot_keys:
+def _hot_keys(frame: TopFrame, rows: int, width: int) -> Iterator[Line]:
+    per_s = _size if frame.hot_by == "bytes" else _count
+    columns = (Column(f"{frame.hot_by}/s", lambda key: per_s(key.per_s), width=8), *_KEYS)
+    yield from _table(columns, frame.hot_keys[: max(rows, 0)], width)
+    if frame.hot_keys_problem:
+        yield Line(frame.hot_keys_problem, Style.QUIET)
+    elif not frame.hot_keys:
         yield Line("no key stands out", Style.QUIET)
 
 
@@ -138,27 +140,27 @@ def _table(
     columns: Sequence[Column],
     rows: Sequence[Any],
     width: int,
-    is_well: Callable[[Any], bool] = lambda _row: True,
+    is_healthy: Callable[[Any], bool] = lambda _row: True,
 ) -> Iterator[Line]:
-    shown = [column for column in columns if width >= column.from_width]
-    cells = [[visible(column.cell(row)) for column in shown] for row in rows]
+    shown = [column for column in columns if width >= column.screen_width_min]
+    cells = [[escape_unprintable(column.cell(row)) for column in shown] for row in rows]
     widths = [max(len(column.title), column.width) for column in shown]
     left = width - sum(widths) - _GAP * (len(shown) - 1)
-    for place, column in enumerate(shown):
+    for index, column in enumerate(shown):
         if column.is_text:
-            longest = max((cell_len(row[place]) for row in cells), default=0)
-            more = max(min(longest - widths[place], left), 0)
-            widths[place] += more
+            longest = max((cell_len(row[index]) for row in cells), default=0)
+            more = max(min(longest - widths[index], left), 0)
+            widths[index] += more
             left -= more
     titles = [column.title for column in shown]
     yield Line(_row(shown, titles, widths), Style.TITLE)
     for row, row_cells in zip(rows, cells, strict=True):
-        yield Line(_row(shown, row_cells, widths), Style.PLAIN if is_well(row) else Style.BAD)
+        yield Line(_row(shown, row_cells, widths), Style.PLAIN if is_healthy(row) else Style.BAD)
 
 
 def _row(columns: Sequence[Column], cells: Sequence[str], widths: Sequence[int]) -> str:
     return (" " * _GAP).join(
-        fitted(cell, width) if column.is_text else cell.rjust(width)
+        fit_to_width(cell, width) if column.is_text else cell.rjust(width)
         for column, cell, width in zip(columns, cells, widths, strict=True)
     )
 
@@ -198,15 +200,15 @@ _NODES: Final = (
     Column("p99 ms", lambda node: _ms(node.read_p99_ms)),
     Column("writes/s", lambda node: _count(node.writes_per_s)),
     Column("p99 ms", lambda node: _ms(node.write_p99_ms)),
-    Column("scans/s", lambda node: _count(node.scans_per_s), from_width=100),
-    Column("log p99 ms", lambda node: _ms(node.log_write_p99_ms), from_width=100),
+    Column("scans/s", lambda node: _count(node.scans_per_s), screen_width_min=100),
+    Column("log p99 ms", lambda node: _ms(node.log_write_p99_ms), screen_width_min=100),
     Column("cpu", lambda node: "-" if node.cpu is None else f"{node.cpu:.0%}", width=4),
     Column("memory", lambda node: _size(node.memory_bytes)),
     Column("free", lambda node: _size(node.free_bytes), width=5),
     Column("lag", lambda node: _count(node.lag), width=6),
     Column("leads", lambda node: str(node.leads)),
-    Column("connections", lambda node: _count(node.connections), from_width=120),
-    Column("address", lambda node: node.address, is_text=True, from_width=140),
+    Column("connections", lambda node: _count(node.connections), screen_width_min=120),
+    Column("address", lambda node: node.address, is_text=True, screen_width_min=140),
 )
 _PARTITIONS: Final = (
     Column("partition", lambda partition: str(partition.partition)),

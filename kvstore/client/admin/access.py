@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from google.protobuf.message import Message
 
-from kvstore.client.admin.leaders import ChangeRun
+from kvstore.client.admin.leaders import AdminCall
 from kvstore.client.transport.channel import STATUS
-from kvstore.client.transport.connection import Connection
+from kvstore.client.transport.connection import NodeConnection
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import InvalidArgument, InvariantViolation
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed
-from kvstore.security.access import Access, Role, TokenHash, User, hash_of, token_id_in
+from kvstore.security.access import Access, Role, TokenHash, User, hash_token, parse_token_id
 from kvstore.security.login import new_token
 
 if TYPE_CHECKING:
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 GET_ACCESS: Final = Method(pb.GetAccessRequest, pb.GetAccessResponse)
 CHANGE_ACCESS: Final = Method(pb.ChangeAccessRequest, pb.ChangeAccessResponse)
 _STATUS_TIMEOUT_S: Final = 0.5
-_LOOK_S: Final = 0.05
-_LOOK_S_MAX: Final = 2.0
+_POLL_S: Final = 0.05
+_PROPAGATION_S_MAX: Final = 2.0
 """How long to wait for a change of users or roles to reach all nodes.
 
 That takes a heartbeat or two; lagging nodes get the change when they catch up.
@@ -39,16 +39,16 @@ Q = TypeVar("Q", bound=Message)
 R = TypeVar("R", bound=Message)
 
 
-class AccessRun(ChangeRun):
+class AccessCall(AdminCall):
     """One admin call that reads or changes users and roles, retried until a node responds."""
 
     async def run(self, method: Method[Q, R], request: Q) -> R:
         """Returns the response. Raises InvalidArgument if the cluster rejects the request."""
-        return await self._taken(partial(self._answer, method, request))
+        return await self._retry_until_response(partial(self._call_any_node, method, request))
 
 
 @dataclass(frozen=True, slots=True)
-class UserShown:
+class UserInfo:
     """A user, as the cluster reports it."""
 
     name: str
@@ -57,7 +57,7 @@ class UserShown:
     """The non-secret ids of the user's tokens, oldest first."""
 
 
-class Users:
+class UserManager:
     """Manages the users and roles of a client's cluster.
 
     A change returns once all responding nodes have applied it, or after 2 s if one is cut off from
@@ -83,16 +83,16 @@ class Users:
         self._timeout_s = timeout_s
         self._make_token = make_token
 
-    async def list(self, *, omit_prefixes: bool = False) -> tuple[list[UserShown], list[Role]]:
+    async def list(self, *, omit_prefixes: bool = False) -> tuple[list[UserInfo], list[Role]]:
         """Returns all users and all roles, sorted by name."""
-        said = await self._ask(GET_ACCESS, pb.GetAccessRequest(omit_prefixes=omit_prefixes))
-        users = [UserShown(u.name, tuple(u.roles), tuple(u.token_ids)) for u in said.users]
-        return users, [_role_of(role) for role in said.roles]
+        response = await self._call(GET_ACCESS, pb.GetAccessRequest(omit_prefixes=omit_prefixes))
+        users = [UserInfo(u.name, tuple(u.roles), tuple(u.token_ids)) for u in response.users]
+        return users, [_role_of(role) for role in response.roles]
 
     async def export(self) -> Access:
         """Returns all users and roles with the hashes of their tokens. Needs feature level 2."""
-        said = await self._ask(GET_ACCESS, pb.GetAccessRequest(with_token_hashes=True))
-        return Access(said.epoch, map(_role_of, said.roles), map(_user_of, said.users))
+        response = await self._call(GET_ACCESS, pb.GetAccessRequest(with_token_hashes=True))
+        return Access(response.epoch, map(_role_of, response.roles), map(_user_of, response.users))
 
     async def restore(self, saved: Access) -> Access:
         """Adds the saved users and roles whose names are unused.
@@ -105,7 +105,7 @@ class Users:
         first = present = await self.export()
         while (epoch := await self._add_missing(saved, present)) is None:
             present = await self.export()
-        await self._wait_until_known(epoch)
+        await self._wait_until_propagated(epoch)
         return first
 
     async def _add_missing(self, saved: Access, present: Access) -> int | None:
@@ -126,10 +126,10 @@ class Users:
         epoch = present.epoch
         for request in requests:
             request.seen_epoch = epoch
-            done = await self._ask(CHANGE_ACCESS, request)
-            if done.is_outdated:
+            response = await self._call(CHANGE_ACCESS, request)
+            if response.is_outdated:
                 return None
-            epoch = done.epoch
+            epoch = response.epoch
         return epoch
 
     async def add(self, user: str) -> None:
@@ -148,28 +148,28 @@ class Users:
 
     async def revoke(self, user: str, role: str) -> None:
         """Revokes a role from a user."""
-        asked = pb.UserRole(user=user, role=role)
-        before = await self._change(pb.ChangeAccessRequest(revoke=asked))
+        message = pb.UserRole(user=user, role=role)
+        before = await self._change(pb.ChangeAccessRequest(revoke=message))
         if self._is_strict and role not in _user_in(before, user).roles:
             raise InvalidArgument(f"nothing was revoked: {user} has no role {role!r}")
 
     async def new_token(self, user: str, *, revoke_others: bool = False) -> str:
         """Creates and returns a token. The cluster gets only its hash, so save the token now."""
         token = self._make_token()
-        kept = hash_of(token)
-        if kept is None:
+        hashed = hash_token(token)
+        if hashed is None:
             raise InvariantViolation("an invalid token was created")
-        asked = pb.UserToken(
-            user=user, token_id=kept.id, token_hash=kept.hash, revoke_others=revoke_others
+        message = pb.UserToken(
+            user=user, token_id=hashed.id, token_hash=hashed.hash, revoke_others=revoke_others
         )
-        await self._change(pb.ChangeAccessRequest(add_token=asked))
+        await self._change(pb.ChangeAccessRequest(add_token=message))
         return token
 
     async def revoke_token(self, user: str, token_id: str = "") -> None:
         """Revokes one token, given as its id or in full, or all of the user's tokens by default."""
-        token_id = token_id and token_id_in(token_id)
-        gone = pb.UserToken(user=user, token_id=token_id)
-        before = await self._change(pb.ChangeAccessRequest(revoke_token=gone))
+        token_id = token_id and parse_token_id(token_id)
+        message = pb.UserToken(user=user, token_id=token_id)
+        before = await self._change(pb.ChangeAccessRequest(revoke_token=message))
         if self._is_strict and token_id and token_id not in _user_in(before, user).token_ids:
             raise InvalidArgument(f"nothing was revoked: {user} has no token {token_id}")
 
@@ -186,39 +186,39 @@ class Users:
     async def _change(self, request: pb.ChangeAccessRequest) -> pb.GetAccessResponse:
         """Changes users or roles, and returns their previous state."""
         while True:
-            before = await self._ask(GET_ACCESS, pb.GetAccessRequest(omit_prefixes=True))
+            before = await self._call(GET_ACCESS, pb.GetAccessRequest(omit_prefixes=True))
             request.seen_epoch = before.epoch
-            done = await self._ask(CHANGE_ACCESS, request)
-            if not done.is_outdated:
+            response = await self._call(CHANGE_ACCESS, request)
+            if not response.is_outdated:
                 break  # otherwise a concurrent change came first
-        await self._wait_until_known(done.epoch)
+        await self._wait_until_propagated(response.epoch)
         return before
 
-    async def _wait_until_known(self, epoch: int) -> None:
+    async def _wait_until_propagated(self, epoch: int) -> None:
         """Waits up to 2 s until responding nodes have version `epoch` of the users and roles."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(_LOOK_S_MAX):
-                while not await self._is_known(epoch):  # noqa: ASYNC110 - must poll
-                    await asyncio.sleep(_LOOK_S)
+            async with asyncio.timeout(_PROPAGATION_S_MAX):
+                while not await self._has_propagated(epoch):  # noqa: ASYNC110 - must poll
+                    await asyncio.sleep(_POLL_S)
 
-    async def _is_known(self, epoch: int) -> bool:
+    async def _has_propagated(self, epoch: int) -> bool:
         """Returns whether all responding nodes have the users and roles as of `epoch`."""
         dispatcher, _ = await self._core.begin(self._timeout_s)
-        answers = await asyncio.gather(
+        responses = await asyncio.gather(
             *(
                 _status_of(dispatcher.connections.to(node.address))
                 for node in dispatcher.routing.map.nodes
             )
         )
-        return all(answer is None or answer.access_epoch >= epoch for answer in answers)
+        return all(response is None or response.access_epoch >= epoch for response in responses)
 
-    async def _ask(self, method: Method[Q, R], request: Q) -> R:
-        dispatcher, deadline_s = await self._core.refreshed(self._timeout_s)
-        run = AccessRun(dispatcher.connections, self._newest_map, deadline_s)
+    async def _call(self, method: Method[Q, R], request: Q) -> R:
+        dispatcher, deadline_s = await self._core.begin_with_fresh_map(self._timeout_s)
+        run = AccessCall(dispatcher.connections, self._newest_map, deadline_s)
         return await run.run(method, request)
 
     async def _newest_map(self) -> ClusterMap:
-        dispatcher, _ = await self._core.refreshed(self._timeout_s)
+        dispatcher, _ = await self._core.begin_with_fresh_map(self._timeout_s)
         return dispatcher.routing.map
 
 
@@ -251,7 +251,7 @@ def _user_in(access: pb.GetAccessResponse, name: str) -> pb.User:
     return next((each for each in access.users if each.name == name), pb.User())
 
 
-async def _status_of(connection: Connection) -> pb.StatusResponse | None:
+async def _status_of(connection: NodeConnection) -> pb.StatusResponse | None:
     try:
         return await connection.call(STATUS, pb.StatusRequest(), _STATUS_TIMEOUT_S)
     except CallFailed:

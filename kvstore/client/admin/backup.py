@@ -15,37 +15,47 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Final
 
-from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.snapshot.taking import take_snapshot
-from kvstore.client.snapshot.views import Views
-from kvstore.client.transport.channel import ANSWER_S, CONNECT_TIMEOUT_S, IDLE_S, STATUS
-from kvstore.client.transport.fallback import ASK_TIMEOUT_S, DIALS_MAX, TRIES_PER_NODE, is_misrouted
-from kvstore.client.transport.retry import Failure, Verdict, backoff_s, judge
+from kvstore.client.snapshot.views import SnapshotViews
+from kvstore.client.transport.channel import (
+    CONNECT_TIMEOUT_S,
+    KEEP_ALIVE_IDLE_S,
+    KEEP_ALIVE_TIMEOUT_S,
+    STATUS,
+)
+from kvstore.client.transport.fallback import (
+    ATTEMPTS_PER_NODE,
+    DIALS_MAX,
+    IDENTIFY_TIMEOUT_S,
+    is_misrouted,
+)
+from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, backoff_s, classify_error
 from kvstore.cluster.ids import Index, PartitionId, Term
 from kvstore.cluster.partition.map import NodeInfo
-from kvstore.codec.backup import SectionEnd, SectionStart, SectionTally
+from kvstore.codec.backup import SectionEnd, SectionStart, SectionVerifier
 from kvstore.codec.byteslist import CodecError, checksum
 from kvstore.errors import InvalidArgument, ScanExpired, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.http2.calls import ClientLink
-from kvstore.net.http2.connecting import FAILURES, connect
+from kvstore.net.http2.connecting import CONNECT_ERRORS, connect
 from kvstore.net.methods import Method
 from kvstore.net.status import NODE_KEY, CallFailed, Code
 from kvstore.security.login import Headers
-from kvstore.security.tls import Credentials
+from kvstore.security.tls import TlsCredentials
 
 BACKUP: Final = Method(admin_pb2.BackupRequest, admin_pb2.BackupChunk)
 RESTARTS_MAX: Final = 5
 """The maximum number of times that a partition's stream, or a whole backup, is restarted."""
 EXTRA_WAIT_S: Final = 30.0
 """How long a backup waits for its turn to pause writes, in addition to its timeout."""
-SILENCE_S_MIN: Final = 10.0
+CHUNK_TIMEOUT_S_MIN: Final = 10.0
 """The minimum timeout for a chunk, which a busy node may need whatever the client's timeout is."""
 
 
 @dataclass(frozen=True, slots=True)
-class BrokenOff:
+class PartitionRestart:
     """The event that a partition's stream broke, and that its rows so far must be discarded.
 
     A new start event for the partition follows.
@@ -54,12 +64,12 @@ class BrokenOff:
     reason: str
 
 
-BackupEvent = SectionStart | bytes | BrokenOff | SectionEnd
+BackupEvent = SectionStart | bytes | PartitionRestart | SectionEnd
 """A partition's start, the rows of one chunk (codec/backup.py), or its end. Already verified."""
 
 
 @dataclass(frozen=True, slots=True)
-class StartOver:
+class BackupRestart:
     """The event that the cluster snapshot was lost, and that all partitions must be discarded.
 
     The backup restarts at partition 0 of a newer snapshot.
@@ -69,8 +79,8 @@ class StartOver:
 
 
 async def snapshot_events(
-    core: Core, timeout_s: float | None = None
-) -> AsyncGenerator[BackupEvent | StartOver, None]:
+    core: ClientCore, timeout_s: float | None = None
+) -> AsyncGenerator[BackupEvent | BackupRestart, None]:
     """Yields the data of all partitions in order, as they were at one moment after the call.
 
     `timeout_s` applies to taking the snapshot, and then as in `partition_events`. Raises
@@ -90,11 +100,14 @@ async def snapshot_events(
             await views.close()
         if attempt > RESTARTS_MAX:
             raise Unavailable(f"the backup lost its snapshot {attempt} times; last error: {reason}")
-        yield StartOver(reason)
+        yield BackupRestart(reason)
 
 
 async def partition_events(
-    core: Core, partition: PartitionId, timeout_s: float | None, views: Views | None = None
+    core: ClientCore,
+    partition: PartitionId,
+    timeout_s: float | None,
+    views: SnapshotViews | None = None,
 ) -> AsyncGenerator[BackupEvent, None]:
     """Yields the partition's data, including every write that was acknowledged before the call.
 
@@ -115,13 +128,19 @@ async def partition_events(
     loop = dispatcher.loop
     deadline_s = loop.time() + timeout_s
     failures = restarts = 0
-    failure: Failure | None = None
+    failure: AttemptFailure | None = None
     while True:
-        node = dispatcher.routing.target(partition) if views is None else views.nodes[partition]
-        way = await dispatcher.connections.to(node.address).way(CONNECT_TIMEOUT_S)
+        node = (
+            dispatcher.routing.presumed_leader(partition)
+            if views is None
+            else views.nodes[partition]
+        )
+        address = await dispatcher.connections.to(node.address).reachable_address(CONNECT_TIMEOUT_S)
         begun = False
         try:
-            chunks = _events_of(core, dispatcher, request, node, way, deadline_s, timeout_s)
+            chunks = _stream_from_node(
+                core, dispatcher, request, node, address, deadline_s, timeout_s
+            )
             async with aclosing(chunks) as events:
                 async for event in events:
                     begun = True
@@ -130,7 +149,7 @@ async def partition_events(
         except (CallFailed, CodecError, TimeoutError) as problem:
             # Keep the previous failure, which says more than a timeout at the deadline.
             if failure is None or begun or not isinstance(problem, TimeoutError):
-                failure = _judge(problem, f"{node.node_id} ({node.address})")
+                failure = _classify_stream_error(problem, f"{node.node_id} ({node.address})")
         if failure.is_final:
             raise failure.error()
         failures += 1
@@ -141,11 +160,11 @@ async def partition_events(
                     f"partition {partition} broke off {restarts} times; "
                     f"last error: {failure.detail}"
                 )
-            yield BrokenOff(failure.detail)
+            yield PartitionRestart(failure.detail)
             failures = 1
             deadline_s = loop.time() + timeout_s
-        if failure.verdict is not Verdict.OVERLOADED:
-            dispatcher.routing.blame(partition, node.replica)
+        if failure.verdict is not RetryVerdict.OVERLOADED:
+            dispatcher.routing.avoid_replica(partition, node.replica)
         pause_s = backoff_s(failures + 3, core.random)
         if loop.time() + pause_s >= deadline_s:
             raise failure.error()
@@ -153,22 +172,22 @@ async def partition_events(
         await dispatcher.refresh(deadline_s)
 
 
-def _judge(problem: Exception, where: str) -> Failure:
+def _classify_stream_error(problem: Exception, where: str) -> AttemptFailure:
     if isinstance(problem, CallFailed):
         if problem.code is Code.NOT_FOUND:
-            return Failure(f"{where}: {problem.details}", Verdict.EXPIRED)
-        return judge(problem, where)
+            return AttemptFailure(f"{where}: {problem.details}", RetryVerdict.EXPIRED)
+        return classify_error(problem, where)
     if isinstance(problem, TimeoutError):
-        return Failure(f"{where}: no answer in time")
-    return Failure(f"{where}: {problem}")
+        return AttemptFailure(f"{where}: no answer in time")
+    return AttemptFailure(f"{where}: {problem}")
 
 
-async def _events_of(
-    core: Core,
+async def _stream_from_node(
+    core: ClientCore,
     dispatcher: Dispatcher,
     request: admin_pb2.BackupRequest,
     node: NodeInfo,
-    way: str,
+    address: str,
     deadline_s: float,
     timeout_s: float,
 ) -> AsyncGenerator[BackupEvent, None]:
@@ -177,17 +196,17 @@ async def _events_of(
     Raises CallFailed, TimeoutError and CodecError.
     """
     partition = PartitionId(request.partition_id)
-    tally = SectionTally(partition, dispatcher.partitions)
+    tally = SectionVerifier(partition, dispatcher.partitions)
     headers = (*core.login.headers, (NODE_KEY, node.node_id))
-    tries = TRIES_PER_NODE * len(dispatcher.routing.nodes)
+    attempts = ATTEMPTS_PER_NODE * len(dispatcher.routing.nodes)
     async with (
-        _connected(node, way, core.tls, headers) as link,
-        aclosing(_chunks(link, request, headers, tries)) as chunks,
+        _connect_to_node(node, address, core.tls, headers) as link,
+        aclosing(_chunks(link, request, headers, attempts)) as chunks,
     ):
         for sequence in count():
             async with asyncio.timeout_at(deadline_s):
                 chunk = await anext(chunks, None)
-            deadline_s = dispatcher.loop.time() + max(timeout_s, SILENCE_S_MIN)
+            deadline_s = dispatcher.loop.time() + max(timeout_s, CHUNK_TIMEOUT_S_MIN)
             if chunk is None:
                 raise CodecError("the stream ended before the partition did")
             rows, at = chunk.rows, chunk.position
@@ -208,48 +227,48 @@ async def _events_of(
 
 
 async def _chunks(
-    link: ClientLink, request: admin_pb2.BackupRequest, headers: Headers, tries: int
+    link: ClientLink, request: admin_pb2.BackupRequest, headers: Headers, attempts: int
 ) -> AsyncGenerator[admin_pb2.BackupChunk, None]:
     """Yields the chunks for `request`. Retries if a gRPC proxy routes it to another node."""
     message = request.SerializeToString()
-    for tries_left in reversed(range(tries)):
+    for attempts_left in reversed(range(attempts)):
         call = link.read_stream(BACKUP.path, message, BACKUP.response.FromString, headers)
         try:
             while (chunk := await call.read()) is not None:
                 yield chunk
             return
         except CallFailed as error:
-            if not (is_misrouted(error) and tries_left and link.is_open):
+            if not (is_misrouted(error) and attempts_left and link.is_open):
                 raise
 
 
 @asynccontextmanager
-async def _connected(
-    node: NodeInfo, way: str, tls: Credentials | None, headers: Headers
+async def _connect_to_node(
+    node: NodeInfo, address: str, tls: TlsCredentials | None, headers: Headers
 ) -> AsyncGenerator[ClientLink, None]:
     """Connects to `node`, and redials if a shared endpoint leads to another node."""
     for _ in range(DIALS_MAX):
         try:
-            link = await connect(way, CONNECT_TIMEOUT_S, is_direct=False, tls=tls)
-        except FAILURES as problem:
+            link = await connect(address, CONNECT_TIMEOUT_S, is_direct=False, tls=tls)
+        except CONNECT_ERRORS as problem:
             raise CallFailed(Code.UNAVAILABLE, f"cannot connect: {problem}") from None
-        link.keep_alive(IDLE_S, ANSWER_S)
+        link.keep_alive(KEEP_ALIVE_IDLE_S, KEEP_ALIVE_TIMEOUT_S)
         try:
-            if way == node.address or await _node_behind(link, headers) == node.node_id:
+            if address == node.address or await _fetch_node_id(link, headers) == node.node_id:
                 yield link
                 return
         finally:
-            link.lose("the backup needs it no more")
+            link.disconnect("the backup needs it no more")
     raise TimeoutError
 
 
-async def _node_behind(link: ClientLink, headers: Headers) -> str:
+async def _fetch_node_id(link: ClientLink, headers: Headers) -> str:
     """Returns the id of the node that `link` reaches, or "" if a proxy misrouted the call."""
-    answer = link.unary(STATUS.path, b"", ASK_TIMEOUT_S, STATUS.response.FromString, headers)
+    pending = link.unary(STATUS.path, b"", IDENTIFY_TIMEOUT_S, STATUS.response.FromString, headers)
     try:
-        said: admin_pb2.StatusResponse = await answer
+        status: admin_pb2.StatusResponse = await pending
     except CallFailed as error:
         if not is_misrouted(error):
             raise
         return ""
-    return said.node_id
+    return status.node_id

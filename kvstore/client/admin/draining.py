@@ -8,17 +8,17 @@ from kvstore.client.admin.status import ClusterStatus, NodeShape
 from kvstore.cluster.ids import NodeId
 
 
-class DrainWatch:
+class DrainProgress:
     """Tracks one drain, and estimates the remaining time from the progress since its creation."""
 
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id
         self._began_s = time.monotonic()
-        self._most = 0
-        self.held = 0
+        self._partitions_max = 0
+        self.partitions_left = 0
         """The number of partitions on the node at the last `describe_remaining`."""
 
-    def left(self, status: ClusterStatus) -> str:
+    def describe_remaining(self, status: ClusterStatus) -> str:
         """Describes how many partitions are left on the node, and how long they will take.
 
         Returns "" once the node has no partitions and no vote in the meta group.
@@ -28,12 +28,14 @@ class DrainWatch:
         own = node_shape(status, self._node_id)
         if own is None or not (own.partitions or own.votes):
             return ""
-        self.held = own.partitions
-        self._most = max(self._most, self.held)
-        text = f"{self._node_id}: {self.held} of {self._most} partitions are left"
-        moved = self._most - self.held
-        if moved and self.held:
-            left_s = (time.monotonic() - self._began_s) / moved * self.held
+        self.partitions_left = own.partitions
+        self._partitions_max = max(self._partitions_max, self.partitions_left)
+        text = (
+            f"{self._node_id}: {self.partitions_left} of {self._partitions_max} partitions are left"
+        )
+        moved = self._partitions_max - self.partitions_left
+        if moved and self.partitions_left:
+            left_s = (time.monotonic() - self._began_s) / moved * self.partitions_left
             about = f"{left_s:.0f} s" if left_s < 100 else f"{left_s / 60:.0f} min"
             text += f", for about {about}"
         return f"{text}; waiting: {own.waiting}" if own.waiting else text

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Literal, Protocol, get_args
 
-from kvstore.client.transport.connection import Connections
-from kvstore.client.transport.retry import Verdict, judge
+from kvstore.client.transport.connection import ConnectionPool
+from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.codec.routing import partition_for
@@ -27,15 +27,15 @@ HotBy = Literal["reads", "writes", "bytes"]
 LIMIT_MAX: Final = 64
 """The number of hot keys that each node tracks."""
 
-_TIMES_ITS_SHARE: Final = 4
+_HOT_FACTOR: Final = 4
 """A partition is hot at this multiple of the average load."""
 _SHARE_MIN: Final = 0.1
 """A partition with a smaller share of all operations never counts as hot."""
 _PER_S_MIN: Final = 100
 """Below this total rate no partition is hot, because a few operations prove nothing."""
-_STANDS_OUT: Final = 0.3
+_DOMINANT_KEY_SHARE: Final = 0.3
 """A key with this share of its partition's load is considered the cause of that load."""
-_KEYS_NAMED: Final = 3
+_KEYS_SHOWN: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,8 +63,8 @@ class HotSpot:
     """A one-sentence suggestion for relieving the partition."""
 
 
-async def ask_hot_keys(
-    connections: Connections, cluster_map: ClusterMap, by: HotBy, limit: int, timeout_s: float
+async def fetch_hot_keys(
+    connections: ConnectionPool, cluster_map: ClusterMap, by: HotBy, limit: int, timeout_s: float
 ) -> tuple[HotKey, ...]:
     """Returns the hottest keys across all responding nodes.
 
@@ -76,25 +76,25 @@ async def ask_hot_keys(
         raise InvalidArgument(f"limit is {limit}; it must be from 1 to {LIMIT_MAX}")
     request = pb.HotKeysRequest(by=f"HOT_BY_{by.upper()}")
 
-    async def ask(node: NodeInfo) -> pb.HotKeysResponse | CallFailed:
+    async def fetch(node: NodeInfo) -> pb.HotKeysResponse | CallFailed:
         try:
             return await connections.to(node.address).call(HOT_KEYS, request, timeout_s)
         except CallFailed as error:
             return error  # the node is down, or runs an older release
 
-    heard = await asyncio.gather(*map(ask, cluster_map.nodes))
-    answers = [each for each in heard if isinstance(each, pb.HotKeysResponse)]
-    if not answers:
-        failures = [judge(each) for each in heard if isinstance(each, CallFailed)]
+    outcomes = await asyncio.gather(*map(fetch, cluster_map.nodes))
+    responses = [each for each in outcomes if isinstance(each, pb.HotKeysResponse)]
+    if not responses:
+        failures = [classify_error(each) for each in outcomes if isinstance(each, CallFailed)]
         for failure in failures:
-            if failure.verdict in (Verdict.DENIED, Verdict.STRANGER):
+            if failure.verdict in (RetryVerdict.DENIED, RetryVerdict.STRANGER):
                 raise failure.error()
         reasons = "; ".join(sorted({failure.detail for failure in failures}))
         raise Unavailable(f"no node reports its hot keys: {reasons}")
-    all_per_s = sum(answer.total_per_s for answer in answers)
+    all_per_s = sum(response.total_per_s for response in responses)
     per_s: dict[bytes, float] = {}
-    for answer in answers:
-        for each in answer.keys:
+    for response in responses:
+        for each in response.keys:
             per_s[each.key] = per_s.get(each.key, 0) + each.per_s
     partitions = len(cluster_map.partitions)
     hottest = sorted(per_s, key=lambda key: (-per_s[key], key))[:limit]
@@ -121,8 +121,8 @@ class PartitionLoad(Protocol):
         """The writes per second."""
 
 
-async def ask_hot_spots(
-    connections: Connections,
+async def find_hot_spots(
+    connections: ConnectionPool,
     cluster_map: ClusterMap,
     groups: Sequence[PartitionLoad],
     timeout_s: float,
@@ -133,8 +133,8 @@ async def ask_hot_spots(
     """
     rates = [group.reads_per_s + group.writes_per_s for group in groups]
     total = sum(rates)
-    hot_from = max(_SHARE_MIN, _TIMES_ITS_SHARE / len(rates)) * total
-    hot = [place for place, rate in enumerate(rates) if rate >= hot_from]
+    threshold = max(_SHARE_MIN, _HOT_FACTOR / len(rates)) * total
+    hot = [partition for partition, rate in enumerate(rates) if rate >= threshold]
     if total < _PER_S_MIN or not hot:
         return ()
     read: Sequence[HotKey] = ()
@@ -142,20 +142,22 @@ async def ask_hot_spots(
     problem = ""
     try:
         read, written = await asyncio.gather(
-            ask_hot_keys(connections, cluster_map, "reads", LIMIT_MAX, timeout_s),
-            ask_hot_keys(connections, cluster_map, "writes", LIMIT_MAX, timeout_s),
+            fetch_hot_keys(connections, cluster_map, "reads", LIMIT_MAX, timeout_s),
+            fetch_hot_keys(connections, cluster_map, "writes", LIMIT_MAX, timeout_s),
         )
     except KVStoreError as error:
         problem = f"its hot keys could not be fetched: {error}"
     spots = []
-    for place in sorted(hot, key=lambda place: -rates[place]):
-        group = groups[place]
+    for partition in sorted(hot, key=lambda partition: -rates[partition]):
+        group = groups[partition]
         is_read = group.reads_per_s >= group.writes_per_s
-        own = [each for each in (read if is_read else written) if each.partition == place]
+        own = [each for each in (read if is_read else written) if each.partition == partition]
         per_s = max(group.reads_per_s, group.writes_per_s)
         advice = problem or advice_on(own, per_s, is_read=is_read)
         spots.append(
-            HotSpot(PartitionId(place), rates[place] / total, tuple(own[:_KEYS_NAMED]), advice)
+            HotSpot(
+                PartitionId(partition), rates[partition] / total, tuple(own[:_KEYS_SHOWN]), advice
+            )
         )
     return tuple(spots)
 
@@ -164,14 +166,14 @@ def advice_on(keys: Sequence[HotKey], per_s: float, *, is_read: bool) -> str:
     """Returns advice for a partition with these hot keys and `per_s` reads or writes a second."""
     if not keys:
         return "none of its keys stands out"
-    if keys[0].per_s >= _STANDS_OUT * per_s:
+    if keys[0].per_s >= _DOMINANT_KEY_SHARE * per_s:
         if is_read:
             return (
                 "let clients cache what they read (near_cache_bytes), or read from any replica"
                 " (consistency session or stale)"
             )
         return "write the key less often, or split it into several keys and read them together"
-    tags = [routing_key(each.key) for each in keys[:_KEYS_NAMED]]
+    tags = [routing_key(each.key) for each in keys[:_KEYS_SHOWN]]
     if len(tags) > 1 and len(set(tags)) == 1:
         tag = to_cell(tags[0])
         return (

@@ -11,9 +11,9 @@ from typing import Final, TypeVar
 
 from google.protobuf.message import Message
 
-from kvstore.client.admin.status import ask_status
-from kvstore.client.transport.connection import Connections
-from kvstore.client.transport.retry import Failure, Verdict, judge
+from kvstore.client.admin.status import fetch_status
+from kvstore.client.transport.connection import ConnectionPool
+from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, classify_error
 from kvstore.cluster.ids import NodeId, PartitionId
 from kvstore.cluster.partition.map import ClusterMap, InvalidMap, NodeInfo
 from kvstore.errors import InvalidArgument, OutcomeUnknown, Unavailable
@@ -52,12 +52,12 @@ class LeaderPlacement:
         )
 
 
-class ChangeRun:
+class AdminCall:
     """The base class of idempotent admin requests, which are retried until a node responds."""
 
     def __init__(
         self,
-        connections: Connections,
+        connections: ConnectionPool,
         newest_map: Callable[[], Awaitable[ClusterMap]],
         deadline_s: float,
     ) -> None:
@@ -68,9 +68,9 @@ class ChangeRun:
         self._loop = asyncio.get_running_loop()
         self._problems: dict[str, None] = {}
         """The distinct failure reasons of the last attempt."""
-        self._may_be_taken = False
+        self._may_have_applied = False
 
-    async def _taken(self, ask: Callable[[ClusterMap], Awaitable[T | None]]) -> T:
+    async def _retry_until_response(self, send: Callable[[ClusterMap], Awaitable[T | None]]) -> T:
         """Calls `send` with the newest cluster map until it returns a response instead of None.
 
         At the deadline, raises OutcomeUnknown if the change may have been applied, or else
@@ -78,38 +78,40 @@ class ChangeRun:
         """
         while True:
             self._problems.clear()
-            answer = await ask(await self._newest_map())
-            if answer is not None:
-                return answer
+            response = await send(await self._newest_map())
+            if response is not None:
+                return response
             if self._left_s() <= POLL_S:
                 problem = "; ".join(islice(self._problems, _REASONS_MAX)) or _NOBODY_LEADS
-                if self._may_be_taken:
+                if self._may_have_applied:
                     raise OutcomeUnknown(
                         f"{problem}. The change may have taken effect; it is safe to retry"
                     )
                 raise Unavailable(f"{problem}; nothing was changed")
             await asyncio.sleep(POLL_S)
 
-    async def _answer(self, method: Method[Q, R], request: Q, cluster_map: ClusterMap) -> R | None:
+    async def _call_any_node(
+        self, method: Method[Q, R], request: Q, cluster_map: ClusterMap
+    ) -> R | None:
         """Returns the first response of any node, or None. Raises InvalidArgument on rejection.
 
         If a node is slow, the next one is asked without cancelling the first, because all may be
         slow. So a request may arrive late; the version (epoch) that it carries keeps it from
         undoing a later change.
         """
-        answers: list[R] = []
+        responses: list[R] = []
 
         async def attempt(node: NodeInfo) -> bool:
-            answer = await self._answer_of(node, method, request, self._left_s())
-            if answer is not None:
-                answers.append(answer)
-            return answer is not None
+            response = await self._call_node(node, method, request, self._left_s())
+            if response is not None:
+                responses.append(response)
+            return response is not None
 
         nodes = cluster_map.nodes
         attempts = [partial(attempt, node) for node in nodes]
-        return answers[0] if await any_succeeds(attempts, self._left_s() / len(nodes)) else None
+        return responses[0] if await any_succeeds(attempts, self._left_s() / len(nodes)) else None
 
-    async def _answer_of(
+    async def _call_node(
         self, node: NodeInfo, method: Method[Q, R], request: Q, timeout_s: float
     ) -> R | None:
         """Returns the response of `node`, or None if the call failed."""
@@ -120,43 +122,45 @@ class ChangeRun:
             if error.code in _REFUSALS:
                 raise InvalidArgument(error.details) from None
             if error.code is Code.UNIMPLEMENTED:
-                self._note(Failure(f"node {node.node_id} runs an older release: upgrade it"))
+                self._record_failure(
+                    AttemptFailure(f"node {node.node_id} runs an older release: upgrade it")
+                )
             else:
-                self._note(judge(error))
+                self._record_failure(classify_error(error))
         return None
 
-    def _note(self, failure: Failure) -> None:
+    def _record_failure(self, failure: AttemptFailure) -> None:
         """Records a failure. Raises if access is denied, since other nodes would deny it too."""
-        if failure.verdict in (Verdict.STRANGER, Verdict.DENIED):
+        if failure.verdict in (RetryVerdict.STRANGER, RetryVerdict.DENIED):
             raise failure.error()
         self._problems[failure.detail] = None
-        self._may_be_taken |= failure.verdict is Verdict.UNKNOWN
+        self._may_have_applied |= failure.verdict is RetryVerdict.UNKNOWN
 
     def _left_s(self) -> float:
         return max(0.001, self._deadline_s - self._loop.time())
 
 
-class LeaderRun(ChangeRun):
+class PreferLeadersCall(AdminCall):
     """One admin call that gathers the partition leaders on a node, or spreads them evenly."""
 
     async def run(self, node_id: str) -> LeaderPlacement:
         """Makes `node_id` lead all its partitions, or spreads the leaders if it is empty."""
         request = admin_pb2.PreferLeadersRequest(node_id=node_id)
-        cluster_map = await self._taken(partial(self._ask, request))
+        cluster_map = await self._retry_until_response(partial(self._call_meta_leader, request))
         while True:
-            placement = await self._look(cluster_map)
+            placement = await self._fetch_placement(cluster_map)
             if not placement.unsettled or self._left_s() <= POLL_S:
                 return placement
             await asyncio.sleep(POLL_S)
 
-    async def _ask(
+    async def _call_meta_leader(
         self, request: admin_pb2.PreferLeadersRequest, cluster_map: ClusterMap
     ) -> ClusterMap | None:
         """Sends `request` to the meta group's leader.
 
         Returns the new cluster map, or None to retry.
         """
-        status = await ask_status(self._connections, cluster_map, self._left_s())
+        status = await fetch_status(self._connections, cluster_map, self._left_s())
         node = None if status.meta.leader is None else cluster_map.node(status.meta.leader)
         if node is None:
             return None
@@ -165,17 +169,19 @@ class LeaderRun(ChangeRun):
             connection = self._connections.to(node.address)
             return map_from_wire((await connection.call(PREFER_LEADERS, request, timeout_s)).map)
         except CallFailed as error:
-            failure = judge(error)
+            failure = classify_error(error)
         except InvalidMap as problem:
-            failure = Failure(f"{node.address} sent an invalid map: {problem}", Verdict.UNKNOWN)
+            failure = AttemptFailure(
+                f"{node.address} sent an invalid map: {problem}", RetryVerdict.UNKNOWN
+            )
         if failure.is_final:
             raise failure.error()
-        self._note(failure)
+        self._record_failure(failure)
         return None
 
-    async def _look(self, cluster_map: ClusterMap) -> LeaderPlacement:
+    async def _fetch_placement(self, cluster_map: ClusterMap) -> LeaderPlacement:
         """Returns the preferred and the current leader of each partition."""
-        status = await ask_status(self._connections, cluster_map, self._left_s())
+        status = await fetch_status(self._connections, cluster_map, self._left_s())
         names = {node.replica: node.node_id for node in cluster_map.nodes}
         return LeaderPlacement(
             tuple(names[info.preferred_leader] for info in cluster_map.partitions),

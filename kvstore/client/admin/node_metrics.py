@@ -8,8 +8,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from kvstore.client.transport.connection import Connections
-from kvstore.client.transport.retry import judge
+from kvstore.client.transport.connection import ConnectionPool
+from kvstore.client.transport.retry import classify_error
 from kvstore.cluster.ids import NodeId
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
@@ -43,57 +43,57 @@ class NodeMetrics:
     def by(self, label: str, name: str, **labels: str) -> dict[str, float]:
         """Returns the sums of the samples of `name` that match `labels`, grouped by `label`."""
         found: dict[str, float] = {}
-        for own, figure in self._matching(name, labels):
-            value = dict(own)[label]
+        for series_labels, figure in self._matching(name, labels):
+            value = dict(series_labels)[label]
             found[value] = found.get(value, 0.0) + figure
         return found
 
     def histogram(self, name: str, **labels: str) -> Histogram:
         """Returns the histogram `name`, merged over all series that match `labels`."""
-        together = Histogram()
+        merged = Histogram()
         up_to = self.by("le", f"{name}_bucket", **labels)
         before = 0.0
-        for place, bound in enumerate((*BOUNDS_S, "+Inf")):
+        for bucket, bound in enumerate((*BOUNDS_S, "+Inf")):
             seen = up_to.get(str(bound), before)
-            together.counts[place] = round(seen - before)
+            merged.counts[bucket] = round(seen - before)
             before = seen
-        together.sum_s = self.total(f"{name}_sum", **labels)
-        return together
+        merged.sum_s = self.total(f"{name}_sum", **labels)
+        return merged
 
     def _matching(self, name: str, labels: Mapping[str, str]) -> Iterator[tuple[Labels, float]]:
         wanted = labels.items()
-        for own, figure in self.figures.get(name, {}).items():
-            if wanted <= own:
-                yield own, figure
+        for series_labels, figure in self.figures.get(name, {}).items():
+            if wanted <= series_labels:
+                yield series_labels, figure
 
 
-async def ask_metrics(
-    connections: Connections, cluster_map: ClusterMap, timeout_s: float
+async def fetch_metrics(
+    connections: ConnectionPool, cluster_map: ClusterMap, timeout_s: float
 ) -> tuple[NodeMetrics, ...]:
     """Collects the metrics of every node. Unreachable nodes are reported, and raise no error."""
 
-    async def ask(node: NodeInfo) -> NodeMetrics:
+    async def fetch(node: NodeInfo) -> NodeMetrics:
         try:
-            answer = await connections.to(node.address).call(
+            response = await connections.to(node.address).call(
                 METRICS, pb.MetricsRequest(), timeout_s
             )
         except CallFailed as error:
-            return NodeMetrics(node.node_id, judge(error).detail, {})
-        return NodeMetrics(node.node_id, None, figures_in(answer.text))
+            return NodeMetrics(node.node_id, classify_error(error).detail, {})
+        return NodeMetrics(node.node_id, None, parse_metrics(response.text))
 
-    return tuple(await asyncio.gather(*map(ask, cluster_map.nodes)))
+    return tuple(await asyncio.gather(*map(fetch, cluster_map.nodes)))
 
 
-def figures_in(text: str) -> dict[str, dict[Labels, float]]:
+def parse_metrics(text: str) -> dict[str, dict[Labels, float]]:
     """Parses the Prometheus text that system/exposition.py writes."""
     figures: dict[str, dict[Labels, float]] = {}
     for line in text.splitlines():
         found = _LINE.fullmatch(line)
         if found is not None:
-            name, within, figure = found.groups()
+            name, label_text, figure = found.groups()
             labels = frozenset(
                 (label, _ESCAPED.sub(_unescaped, value))
-                for label, value in _LABEL.findall(within or "")
+                for label, value in _LABEL.findall(label_text or "")
             )
             figures.setdefault(name, {})[labels] = float(figure)
     return figures

@@ -12,10 +12,10 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kvstore.client.admin.status import ask_status
-from kvstore.client.dispatch.core import Core
-from kvstore.client.transport.connection import Connections
-from kvstore.client.transport.retry import Verdict, judge
+from kvstore.client.admin.status import fetch_status
+from kvstore.client.dispatch.core import ClientCore
+from kvstore.client.transport.connection import ConnectionPool
+from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.recovery import RecoveryPlan, plan_recovery
 from kvstore.cluster.revisions import revision_floor
@@ -40,7 +40,7 @@ _REPEAT: Final = "run the command again"
 
 Reports = dict[str, pb.SurveyResponse]
 """The reports of nodes, by the address at which they responded."""
-Tell = Callable[[str], None]
+ReportProgress = Callable[[str], None]
 """A callback that prints a progress message."""
 
 
@@ -64,11 +64,11 @@ class Survey:
 
 
 @dataclass(frozen=True, slots=True)
-class _Wait:
+class _StepWaiter:
     """Waits for the nodes to finish one step of a disaster recovery, and reports progress."""
 
     verb: str
-    tell: Tell
+    on_progress: ReportProgress
 
     async def until(self, waiting: Callable[[], Awaitable[Sequence[str]]]) -> None:
         """Polls `waiting`, which returns the names of unfinished nodes, until it returns none.
@@ -80,16 +80,16 @@ class _Wait:
         while left := ", ".join(await waiting()):
             if loop.time() >= deadline_s:
                 raise OutcomeUnknown(f"{left} did not {self.verb} in {STEP_S_MAX:g} s: {_REPEAT}")
-            self.tell(f"waiting for {left} to {self.verb}")
+            self.on_progress(f"waiting for {left} to {self.verb}")
             await asyncio.sleep(_POLL_S)
 
 
-class Recovery:
+class ClusterRecovery:
     """One run of `kvstore recover`. Call `survey`, `freeze` and `thaw`, in this order."""
 
     def __init__(
         self,
-        core: Core,
+        core: ClientCore,
         lost: Collection[str],
         now_us: Callable[[], int],
         *,
@@ -100,7 +100,7 @@ class Recovery:
         self._lost = frozenset(lost)
         self._now_us = now_us
         self._is_rolled_back = is_rolled_back
-        self._connections: Connections
+        self._connections: ConnectionPool
         self._problems: dict[str, str] = {}
         """Why the last call to each address failed."""
 
@@ -137,14 +137,14 @@ class Recovery:
         """Returns whether a Raft group needs recovery, or nodes are still frozen."""
         return survey.is_interrupted or self.plan(survey).is_needed
 
-    async def freeze(self, survey: Survey, tell: Tell) -> Survey:
+    async def freeze(self, survey: Survey, on_progress: ReportProgress) -> Survey:
         """Takes all surviving nodes out of their Raft groups, and returns their final reports."""
         earlier = max(
             survey.map.recovery_index, *(each.attempt for each in survey.reports.values())
         )
         attempt = revision_floor(earlier, self._now_us())
-        reports = await self._step(
-            _Wait("freeze", tell),
+        reports = await self._run_step(
+            _StepWaiter("freeze", on_progress),
             survey.reports,
             lambda address, own: self._call(
                 address,
@@ -158,7 +158,7 @@ class Recovery:
         return Survey(reports, _newest_map(reports) or survey.map)
 
     async def thaw(
-        self, frozen: Survey, plan: RecoveryPlan, tell: Tell, *, keep_tokens: bool
+        self, frozen: Survey, plan: RecoveryPlan, on_progress: ReportProgress, *, keep_tokens: bool
     ) -> None:
         """Restarts the frozen nodes according to `plan`, and returns once every group has a leader.
 
@@ -170,7 +170,7 @@ class Recovery:
         )
         access = decode_access(source.access)
         if plan.is_meta_at_risk and not keep_tokens:
-            access = _only_token(access, source.caller_token_id)
+            access = _keep_only_token(access, source.caller_token_id)
         request = pb.ThawRequest(
             attempt=source.attempt,
             term=plan.term,
@@ -179,28 +179,30 @@ class Recovery:
             committed=b"".join(sorted(plan.committed)),
         )
         index = plan.map.recovery_index
-        await self._step(
-            _Wait("restart", tell),
+        await self._run_step(
+            _StepWaiter("restart", on_progress),
             frozen.reports,
             lambda address, _own: self._call(address, THAW, request),
             lambda report: bool(report.map) and decode_map(report.map).recovery_index == index,
         )
-        await self._until_led(_Wait("elect leaders", tell), frozen.reports, plan.map)
+        await self._wait_for_leaders(
+            _StepWaiter("elect leaders", on_progress), frozen.reports, plan.map
+        )
 
     # Finding the survivors
 
     async def _discover(self) -> Reports:
         """Queries the endpoints, and then all nodes in the newest cluster map that they report."""
         reports: Reports = {}
-        asked: set[str] = set()
+        queried: set[str] = set()
         addresses = list(self._core.endpoints)
         while addresses:
-            asked.update(addresses)
-            found = await asyncio.gather(*map(self._report, addresses))
+            queried.update(addresses)
+            found = await asyncio.gather(*map(self._fetch_report, addresses))
             reports |= {at: each for at, each in zip(addresses, found, strict=True) if each}
             newest = _newest_map(reports)
             nodes = () if newest is None else newest.nodes
-            addresses = list(dict.fromkeys(n.address for n in nodes if n.address not in asked))
+            addresses = list(dict.fromkeys(n.address for n in nodes if n.address not in queried))
         return reports
 
     def _survivors(self, reports: Reports) -> Survey:
@@ -231,11 +233,11 @@ class Recovery:
 
     # Freezing and thawing
 
-    async def _step(
+    async def _run_step(
         self,
-        wait: _Wait,
+        wait: _StepWaiter,
         reports: Reports,
-        ask: Callable[[str, pb.SurveyResponse], Awaitable[object]],
+        send: Callable[[str, pb.SurveyResponse], Awaitable[object]],
         is_done: Callable[[pb.SurveyResponse], bool],
     ) -> Reports:
         """Performs one step of the recovery on all nodes, and returns their final reports.
@@ -245,41 +247,41 @@ class Recovery:
         done: Reports = {}
 
         async def advance(address: str) -> None:
-            report = await self._report(address)
+            report = await self._fetch_report(address)
             if report is None or report.incarnation != reports[address].incarnation:
                 return
             if is_done(report):
                 done[address] = report
             else:
-                await ask(address, report)
+                await send(address, report)
 
         async def waiting() -> list[str]:
             left = [address for address in reports if address not in done]
             for outcome in await asyncio.gather(*map(advance, left), return_exceptions=True):
                 if isinstance(outcome, BaseException):
                     raise outcome
-            return [self._named(reports[at].node_id, at) for at in left if at not in done]
+            return [self._describe_node(reports[at].node_id, at) for at in left if at not in done]
 
         await wait.until(waiting)
         return {address: done[address] for address in reports}
 
-    async def _until_led(self, wait: _Wait, reports: Reports, new: ClusterMap) -> None:
+    async def _wait_for_leaders(self, wait: _StepWaiter, reports: Reports, new: ClusterMap) -> None:
         reached = {report.replica_id: address for address, report in reports.items()}
         nodes = tuple(replace(node, address=reached[node.replica]) for node in new.nodes)
 
         async def waiting() -> list[str]:
-            status = await ask_status(self._connections, replace(new, nodes=nodes), STEP_S_MAX)
+            status = await fetch_status(self._connections, replace(new, nodes=nodes), STEP_S_MAX)
             return [] if status.is_healthy else ["the groups"]
 
         await wait.until(waiting)
 
-    def _named(self, node_id: str, address: str) -> str:
+    def _describe_node(self, node_id: str, address: str) -> str:
         problem = self._problems.get(address)
         return node_id if problem is None else f"{node_id} ({problem})"
 
     # Calls
 
-    async def _report(self, address: str) -> pb.SurveyResponse | None:
+    async def _fetch_report(self, address: str) -> pb.SurveyResponse | None:
         return await self._call(address, SURVEY, pb.SurveyRequest())
 
     async def _call(self, address: str, method: Method[Q, R], request: Q) -> R | None:
@@ -288,12 +290,16 @@ class Recovery:
             connection = self._connections.to(address)
             response = await connection.call(method, request, self._core.timeout_s)
         except CallFailed as error:
-            failure = judge(error)
+            failure = classify_error(error)
             if error.code is Code.UNIMPLEMENTED:
                 raise InvalidArgument(
                     f"the node at {address} runs an older release: upgrade it, and {_REPEAT}"
                 ) from None
-            if failure.verdict in (Verdict.INVALID, Verdict.STRANGER, Verdict.DENIED):
+            if failure.verdict in (
+                RetryVerdict.INVALID,
+                RetryVerdict.STRANGER,
+                RetryVerdict.DENIED,
+            ):
                 raise failure.error() from None
             # A repeated Thaw may find that the node has restarted. Its next report shows that.
             if error.code is Code.FAILED_PRECONDITION and method is FREEZE:
@@ -325,7 +331,7 @@ def _members(reports: Reports, newest: ClusterMap) -> Reports:
     return {chosen[name]: reports[chosen[name]] for name in sorted(chosen)}
 
 
-def _only_token(access: Access, token_id: str) -> Access:
+def _keep_only_token(access: Access, token_id: str) -> Access:
     """Returns `access` with all tokens revoked but one, so that the operator is not locked out."""
     users = [
         replace(user, tokens=tuple(token for token in user.tokens if token.id == token_id))

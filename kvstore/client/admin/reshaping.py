@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final, Literal, get_args
 
-from kvstore.client.admin.leaders import ChangeRun
+from kvstore.client.admin.leaders import AdminCall
 from kvstore.cluster.ids import NodeId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import InvalidArgument
@@ -17,7 +17,7 @@ RESHAPE: Final = Method(pb.ReshapeRequest, pb.ReshapeResponse)
 ShapeChange = Literal["drain", "undrain", "remove", "remove-dead", "pause", "resume"]
 
 
-class ReshapeRun(ChangeRun):
+class ReshapeCall(AdminCall):
     """One request to drain or remove a node, or to pause or resume rebalancing."""
 
     async def run(self, change: ShapeChange, node_id: str, *, dry_run: bool) -> bool:
@@ -27,9 +27,9 @@ class ReshapeRun(ChangeRun):
             raise InvalidArgument(f"change is {change!r}; it must be one of {known}")
         name = change.upper().replace("-", "_")
         request = pb.ReshapeRequest(change=f"CHANGE_{name}", node_id=node_id, is_dry_run=dry_run)
-        return await self._taken(partial(self._ask, request))
+        return await self._retry_until_response(partial(self._send, request))
 
-    async def _ask(self, request: pb.ReshapeRequest, cluster_map: ClusterMap) -> bool | None:
+    async def _send(self, request: pb.ReshapeRequest, cluster_map: ClusterMap) -> bool | None:
         """Sends `request` to any node. Returns whether the change is done, or None to retry."""
         node = cluster_map.node(NodeId(request.node_id))
         if node is not None and not request.replica_id:
@@ -37,7 +37,7 @@ class ReshapeRun(ChangeRun):
             request.replica_id = node.replica
         request.seen_epoch = cluster_map.epoch
         while True:
-            answer = await self._answer(RESHAPE, request, cluster_map)
-            if answer is None or not answer.HasField("newest_epoch"):
-                return None if answer is None else answer.is_done
-            request.seen_epoch = answer.newest_epoch  # the map changes whenever a partition moves
+            response = await self._call_any_node(RESHAPE, request, cluster_map)
+            if response is None or not response.HasField("newest_epoch"):
+                return None if response is None else response.is_done
+            request.seen_epoch = response.newest_epoch  # the map changes whenever a partition moves

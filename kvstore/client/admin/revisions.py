@@ -6,8 +6,8 @@ import asyncio
 from functools import partial
 from typing import Final
 
-from kvstore.client.admin.leaders import ChangeRun
-from kvstore.client.transport.retry import Failure
+from kvstore.client.admin.leaders import AdminCall
+from kvstore.client.transport.retry import AttemptFailure
 from kvstore.client.view import ClientView
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
@@ -26,20 +26,20 @@ async def raise_revisions(
     """
 
     async def newest_map() -> ClusterMap:
-        return (await client._core.refreshed(None))[0].routing.map
+        return (await client._core.begin_with_fresh_map(None))[0].routing.map
 
-    dispatcher, deadline_s = await client._core.refreshed(None)
+    dispatcher, deadline_s = await client._core.begin_with_fresh_map(None)
     request = pb.RaiseRevisionsRequest(floor=floor, refuse_older_tokens=refuse_older_tokens)
-    await _RaiseRun(dispatcher.connections, newest_map, deadline_s).run(request)
+    await _RaiseRevisionsCall(dispatcher.connections, newest_map, deadline_s).run(request)
 
 
-class _RaiseRun(ChangeRun):
+class _RaiseRevisionsCall(AdminCall):
     """One admin call that raises revisions, sent to all nodes until every leader has responded."""
 
     async def run(self, request: pb.RaiseRevisionsRequest) -> None:
-        await self._taken(partial(self._ask_all, request, set()))
+        await self._retry_until_response(partial(self._call_all_nodes, request, set()))
 
-    async def _ask_all(
+    async def _call_all_nodes(
         self, request: pb.RaiseRevisionsRequest, raised: set[int], cluster_map: ClusterMap
     ) -> bool | None:
         """Asks all nodes to raise the revisions of the partitions that they lead.
@@ -50,14 +50,14 @@ class _RaiseRun(ChangeRun):
         # Use half the time, so that if a leader hangs, the rest is left to ask the new leader.
         timeout_s = self._left_s() / 2
         calls = [
-            asyncio.ensure_future(self._answer_of(node, RAISE_REVISIONS, request, timeout_s))
+            asyncio.ensure_future(self._call_node(node, RAISE_REVISIONS, request, timeout_s))
             for node in cluster_map.nodes
         ]
         try:
             for call in asyncio.as_completed(calls):
-                if (answer := await call) is not None:
-                    raised.update(answer.partition_ids)
-                    self._may_be_taken |= bool(raised)
+                if (response := await call) is not None:
+                    raised.update(response.partition_ids)
+                    self._may_have_applied |= bool(raised)
                 if len(raised) == len(cluster_map.partitions):
                     return True
         finally:
@@ -65,5 +65,7 @@ class _RaiseRun(ChangeRun):
                 each.cancel()
             await asyncio.gather(*calls, return_exceptions=True)
         missing = min(set(range(len(cluster_map.partitions))) - raised)
-        self._note(Failure(f"no leader of partition {missing} has raised its revision"))
+        self._record_failure(
+            AttemptFailure(f"no leader of partition {missing} has raised its revision")
+        )
         return None

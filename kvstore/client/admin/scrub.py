@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from enum import StrEnum, unique
 from typing import Final
 
-from kvstore.client.admin.status import ask_status
-from kvstore.client.transport.connection import Connections
-from kvstore.client.transport.retry import Verdict, judge
+from kvstore.client.admin.status import fetch_status
+from kvstore.client.transport.connection import ConnectionPool
+from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.cluster.ids import GroupId, NodeId, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import KVStoreError
@@ -97,7 +97,7 @@ class ScrubRun:
 
     def __init__(
         self,
-        connections: Connections,
+        connections: ConnectionPool,
         cluster_map: ClusterMap,
         groups: Iterable[GroupId],
         *,
@@ -110,43 +110,43 @@ class ScrubRun:
         self._timeout_s = timeout_s
         self._progress = progress
         self._names: dict[ReplicaId, NodeId] = {}
-        self._follow(cluster_map)
+        self._use_map(cluster_map)
         self._loop = asyncio.get_running_loop()
         # By group: the result, or None while pending.
-        self._done: dict[GroupId, GroupScrub | None] = dict.fromkeys(groups)
+        self._results: dict[GroupId, GroupScrub | None] = dict.fromkeys(groups)
         # By group: the address of the leader that was asked.
-        self._asked: dict[GroupId, str] = {}
+        self._scrubbing_at: dict[GroupId, str] = {}
         # By group: the commit index before the first request. Any scrub at a later index is recent
         # enough, even if the leader's first response was lost.
         self._committed: dict[GroupId, int] = {}
-        self._unasked_since_s = dict.fromkeys(self._done, self._loop.time())
+        self._idle_since_s = dict.fromkeys(self._results, self._loop.time())
         self._problems: dict[GroupId, str] = {}
 
     async def run(self) -> tuple[GroupScrub, ...]:
         """Returns the results in the order of the groups. Raises only if access is denied."""
         while True:
-            await self._ask_leaders()
+            await self._start_scrubs()
             await self._poll()
-            self._give_up()
-            done = [each for each in self._done.values() if each is not None]
-            self._progress(len(done), len(self._done))
-            if len(done) == len(self._done):
+            self._give_up_on_overdue()
+            done = [each for each in self._results.values() if each is not None]
+            self._progress(len(done), len(self._results))
+            if len(done) == len(self._results):
                 return tuple(done)
             await asyncio.sleep(POLL_S)
 
-    async def _ask_leaders(self) -> None:
+    async def _start_scrubs(self) -> None:
         """Asks the leaders to start a scrub in each unfinished group that has none running."""
-        unasked = [group for group in self._open() if group not in self._asked]
-        if not unasked:
+        idle = [group for group in self._unfinished_groups() if group not in self._scrubbing_at]
+        if not idle:
             return
-        if any(group in self._problems for group in unasked):
+        if any(group in self._problems for group in idle):
             # The leading node may have been rebuilt, which gives it a new replica id.
             with contextlib.suppress(KVStoreError):
-                self._follow(await self._newest_map())
-        status = await ask_status(self._connections, self._map, self._timeout_s)
+                self._use_map(await self._newest_map())
+        status = await fetch_status(self._connections, self._map, self._timeout_s)
         groups = {each.group: each for each in (status.meta, *status.partitions)}
         by_address: dict[str, list[GroupId]] = {}
-        for group in unasked:
+        for group in idle:
             seen = groups[group]
             if seen.leader is None:
                 self._problems[group] = "no node leads it"
@@ -155,16 +155,16 @@ class ScrubRun:
                 by_address.setdefault(self._addresses[seen.leader], []).append(group)
         await self._call_all(by_address, begin=True)
 
-    def _follow(self, cluster_map: ClusterMap) -> None:
+    def _use_map(self, cluster_map: ClusterMap) -> None:
         self._map = cluster_map
         self._names |= {node.replica: node.node_id for node in cluster_map.nodes}
         self._addresses = {node.node_id: node.address for node in cluster_map.nodes}
 
     async def _poll(self) -> None:
         by_address: dict[str, list[GroupId]] = {}
-        for group in self._open():
-            if group in self._asked:
-                by_address.setdefault(self._asked[group], []).append(group)
+        for group in self._unfinished_groups():
+            if group in self._scrubbing_at:
+                by_address.setdefault(self._scrubbing_at[group], []).append(group)
         await self._call_all(by_address, begin=False)
 
     async def _call_all(self, by_address: Mapping[str, list[GroupId]], *, begin: bool) -> None:
@@ -175,45 +175,47 @@ class ScrubRun:
     async def _call(self, address: str, groups: Sequence[GroupId], begin: bool) -> None:
         request = admin_pb2.ScrubRequest(group_ids=groups, begin=begin)
         try:
-            answer = await self._connections.to(address).call(SCRUB, request, CALL_TIMEOUT_S)
+            response = await self._connections.to(address).call(SCRUB, request, CALL_TIMEOUT_S)
         except CallFailed as error:
-            failure = judge(error)
-            if failure.verdict in (Verdict.STRANGER, Verdict.DENIED):
+            failure = classify_error(error)
+            if failure.verdict in (RetryVerdict.STRANGER, RetryVerdict.DENIED):
                 raise failure.error() from None
             for group in groups:
-                self._lose(group, f"{address}: {failure.detail}")
+                self._record_interruption(group, f"{address}: {failure.detail}")
             return
-        for each in answer.groups:
-            self._take(address, each, begin)
+        for each in response.groups:
+            self._record_progress(address, each, begin)
 
-    def _take(self, address: str, answer: admin_pb2.ScrubProgress, begin: bool) -> None:
+    def _record_progress(
+        self, address: str, response: admin_pb2.ScrubProgress, begin: bool
+    ) -> None:
         """Records whether a group's scrub at `address` has finished, started or stopped."""
-        group, result = GroupId(answer.group_id), answer.result
+        group, result = GroupId(response.group_id), response.result
         if result.index > self._committed[group]:
-            self._done[group] = self._scrub_of(group, result)
-        elif begin and answer.is_leader:
-            self._asked[group] = address
-        elif not (answer.is_leader and answer.is_under_way):
-            self._lose(group, f"{address} does not lead it any more")
+            self._results[group] = self._scrub_of(group, result)
+        elif begin and response.is_leader:
+            self._scrubbing_at[group] = address
+        elif not (response.is_leader and response.is_under_way):
+            self._record_interruption(group, f"{address} does not lead it any more")
 
-    def _lose(self, group: GroupId, problem: str) -> None:
+    def _record_interruption(self, group: GroupId, problem: str) -> None:
         """Records that no leader is scrubbing `group`, so that the scrub is started again."""
         self._problems[group] = problem
-        if self._asked.pop(group, None) is not None:
-            self._unasked_since_s[group] = self._loop.time()
+        if self._scrubbing_at.pop(group, None) is not None:
+            self._idle_since_s[group] = self._loop.time()
 
-    def _give_up(self) -> None:
+    def _give_up_on_overdue(self) -> None:
         """Reports as unavailable the groups that no leader has scrubbed within the timeout."""
-        for group in self._open():
-            waited_s = self._loop.time() - self._unasked_since_s[group]
-            if group not in self._asked and waited_s > self._timeout_s:
+        for group in self._unfinished_groups():
+            waited_s = self._loop.time() - self._idle_since_s[group]
+            if group not in self._scrubbing_at and waited_s > self._timeout_s:
                 problem = self._problems.get(group, "no node leads it")
-                self._done[group] = GroupScrub(
+                self._results[group] = GroupScrub(
                     group, ScrubVerdict.UNAVAILABLE, None, problem=problem
                 )
 
-    def _open(self) -> list[GroupId]:
-        return [group for group, done in self._done.items() if done is None]
+    def _unfinished_groups(self) -> list[GroupId]:
+        return [group for group, done in self._results.items() if done is None]
 
     def _scrub_of(self, group: GroupId, result: admin_pb2.ScrubResult) -> GroupScrub:
         verdict = _VERDICTS.get(result.outcome)
@@ -231,11 +233,11 @@ class ScrubRun:
         return GroupScrub(group, verdict, result.index, replicas)
 
 
-def _finding(answer: admin_pb2.ScrubAnswer, verdict: ScrubVerdict) -> Finding:
-    if not answer.has_answered:
+def _finding(response: admin_pb2.ScrubAnswer, verdict: ScrubVerdict) -> Finding:
+    if not response.has_answered:
         return Finding.SILENT
-    if not answer.is_readable:
+    if not response.is_readable:
         return Finding.UNREADABLE
-    if not answer.is_named:
+    if not response.is_named:
         return Finding.SOUND
     return Finding.DAMAGED if verdict is ScrubVerdict.DIVERGED else Finding.DIFFERS

@@ -7,10 +7,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Final
 
-from kvstore.client.admin.hot_keys import HotSpot, ask_hot_spots
+from kvstore.client.admin.hot_keys import HotSpot, find_hot_spots
 from kvstore.client.transport.channel import STATUS
-from kvstore.client.transport.connection import Connections
-from kvstore.client.transport.retry import judge
+from kvstore.client.transport.connection import ConnectionPool
+from kvstore.client.transport.retry import classify_error
 from kvstore.cluster.errors import REJOINING
 from kvstore.cluster.ids import (
     META_GROUP,
@@ -110,7 +110,7 @@ class NodeStatus:
         return self.problem is not None and REJOINING in self.problem
 
 
-_TOLD: Final = [
+_REPORTED_FIELDS: Final = [
     each.name
     for each in fields(NodeStatus)
     if each.name != "node_id" and each.name in admin_pb2.StatusResponse.DESCRIPTOR.fields_by_name
@@ -244,23 +244,27 @@ class ClusterStatus:
         )
 
 
-async def ask_status(
-    connections: Connections, cluster_map: ClusterMap, timeout_s: float
+async def fetch_status(
+    connections: ConnectionPool, cluster_map: ClusterMap, timeout_s: float
 ) -> ClusterStatus:
     """Collects the status of every node. Unreachable nodes are reported, and raise no error."""
-    answers = await asyncio.gather(
-        *(_ask(connections, node, min(timeout_s, STATUS_TIMEOUT_S)) for node in cluster_map.nodes)
+    responses = await asyncio.gather(
+        *(
+            _fetch_node_status(connections, node, min(timeout_s, STATUS_TIMEOUT_S))
+            for node in cluster_map.nodes
+        )
     )
     nodes = tuple(
-        _node_status(node, answer) for node, answer in zip(cluster_map.nodes, answers, strict=True)
+        _node_status(node, response)
+        for node, response in zip(cluster_map.nodes, responses, strict=True)
     )
-    heard = [answer for answer in answers if not isinstance(answer, str)]
+    received = [response for response in responses if not isinstance(response, str)]
     members = {META_GROUP: tuple(node.replica for node in cluster_map.nodes)}
     members |= {group_of(info.partition): info.replicas for info in cluster_map.partitions}
-    leaders = leaders_in(heard)
-    meta, *partitions = _group_statuses(cluster_map, members, leaders, heard)
-    hot_spots = await ask_hot_spots(connections, cluster_map, partitions, STATUS_TIMEOUT_S)
-    level = max((answer.cluster_level for answer in heard), default=0)
+    leaders = leaders_in(received)
+    meta, *partitions = _group_statuses(cluster_map, members, leaders, received)
+    hot_spots = await find_hot_spots(connections, cluster_map, partitions, STATUS_TIMEOUT_S)
+    level = max((response.cluster_level for response in received), default=0)
     return ClusterStatus(
         cluster_map.cluster_id,
         cluster_map.epoch,
@@ -268,15 +272,15 @@ async def ask_status(
         meta,
         tuple(partitions),
         level,
-        _shape(cluster_map, leaders, heard),
+        _shape(cluster_map, leaders, received),
         hot_spots,
-        _slow_nodes(nodes, heard),
+        _slow_nodes(nodes, received),
         is_recovered=cluster_map.recovery_index > 0,
     )
 
 
 def _slow_nodes(
-    nodes: Sequence[NodeStatus], answers: Sequence[admin_pb2.StatusResponse]
+    nodes: Sequence[NodeStatus], responses: Sequence[admin_pb2.StatusResponse]
 ) -> tuple[NodeId, ...]:
     """Returns the nodes that did not respond to the status request, but are probably alive.
 
@@ -285,9 +289,9 @@ def _slow_nodes(
     """
     followed = {
         replica.leader_replica_id
-        for answer in answers
-        for replica in answer.replicas
-        if answer.replica_id in replica.voter_ids
+        for response in responses
+        for replica in response.replicas
+        if response.replica_id in replica.voter_ids
     }
     return tuple(
         node.node_id for node in nodes if not node.is_reachable and node.replica in followed
@@ -295,17 +299,19 @@ def _slow_nodes(
 
 
 def _shape(
-    cluster_map: ClusterMap, leaders: Leaders, answers: Sequence[admin_pb2.StatusResponse]
+    cluster_map: ClusterMap, leaders: Leaders, responses: Sequence[admin_pb2.StatusResponse]
 ) -> Shape | None:
     """Returns the placement that the meta group's leader reports, or None.
 
     That leader may know nodes that `cluster_map` lacks, and vice versa.
     """
     leader = leaders[META_GROUP][0] if META_GROUP in leaders else None
-    told = [each.shape for each in answers if each.replica_id == leader and each.HasField("shape")]
-    if not told:
+    reported = [
+        each.shape for each in responses if each.replica_id == leader and each.HasField("shape")
+    ]
+    if not reported:
         return None
-    found = told[0]
+    found = reported[0]
     names = {node.replica: node.node_id for node in cluster_map.nodes}
     return Shape(
         {
@@ -319,54 +325,54 @@ def _shape(
     )
 
 
-async def _ask(
-    connections: Connections, node: NodeInfo, timeout_s: float
+async def _fetch_node_status(
+    connections: ConnectionPool, node: NodeInfo, timeout_s: float
 ) -> admin_pb2.StatusResponse | str:
     """Returns the status response of `node`, or the reason why there is none."""
     connection = connections.to(node.address)
     try:
-        answer = await connection.call(STATUS, admin_pb2.StatusRequest(), timeout_s)
+        response = await connection.call(STATUS, admin_pb2.StatusRequest(), timeout_s)
     except CallFailed as error:
-        return judge(error).detail
-    if answer.replica_id != node.replica:
-        return f"the node at {node.address} is replica {answer.replica_id}, not {node.replica}"
-    return answer
+        return classify_error(error).detail
+    if response.replica_id != node.replica:
+        return f"the node at {node.address} is replica {response.replica_id}, not {node.replica}"
+    return response
 
 
-def _node_status(node: NodeInfo, answer: admin_pb2.StatusResponse | str) -> NodeStatus:
-    if isinstance(answer, str):
-        return NodeStatus(node.node_id, node.replica, node.address, answer)
-    told = {name: getattr(answer, name) for name in _TOLD}
-    told["warnings"] = tuple(answer.warnings)
-    if not answer.scrubs:
-        told["scrub_age_s"] = None
-    leads = sum(replica.role == "leader" for replica in answer.replicas)
-    return NodeStatus(node.node_id, node.replica, node.address, leads=leads, **told)
+def _node_status(node: NodeInfo, response: admin_pb2.StatusResponse | str) -> NodeStatus:
+    if isinstance(response, str):
+        return NodeStatus(node.node_id, node.replica, node.address, response)
+    reported = {name: getattr(response, name) for name in _REPORTED_FIELDS}
+    reported["warnings"] = tuple(response.warnings)
+    if not response.scrubs:
+        reported["scrub_age_s"] = None
+    leads = sum(replica.role == "leader" for replica in response.replicas)
+    return NodeStatus(node.node_id, node.replica, node.address, leads=leads, **reported)
 
 
 Leaders = dict[GroupId, tuple[ReplicaId, admin_pb2.ReplicaStatus]]
 
 
-def leaders_in(answers: Sequence[admin_pb2.StatusResponse]) -> Leaders:
+def leaders_in(responses: Sequence[admin_pb2.StatusResponse]) -> Leaders:
     """Returns each group's leader. If several nodes claim to lead, the highest term wins."""
     leaders: Leaders = {}
-    for answer in answers:
-        for replica in answer.replicas:
+    for response in responses:
+        for replica in response.replicas:
             group = GroupId(replica.group_id)
             if replica.role == "leader" and (
                 group not in leaders or leaders[group][1].term < replica.term
             ):
-                leaders[group] = (ReplicaId(answer.replica_id), replica)
+                leaders[group] = (ReplicaId(response.replica_id), replica)
     return leaders
 
 
 def _rates(
-    answers: Sequence[admin_pb2.StatusResponse],
+    responses: Sequence[admin_pb2.StatusResponse],
 ) -> dict[GroupId, tuple[float, float, float]]:
     """Returns each group's reads, writes and bytes per second, summed over its members."""
     rates: dict[GroupId, tuple[float, float, float]] = {}
-    for answer in answers:
-        for replica in answer.replicas:
+    for response in responses:
+        for replica in response.replicas:
             group = GroupId(replica.group_id)
             reads, writes, size = rates.get(group, (0.0, 0.0, 0.0))
             rates[group] = (
@@ -381,28 +387,32 @@ def _group_statuses(
     cluster_map: ClusterMap,
     members: Mapping[GroupId, Sequence[ReplicaId]],
     leaders: Leaders,
-    answers: Sequence[admin_pb2.StatusResponse],
+    responses: Sequence[admin_pb2.StatusResponse],
 ) -> Iterator[GroupStatus]:
     names = {node.replica: node.node_id for node in cluster_map.nodes}
     applied = {
-        (replica.group_id, answer.replica_id): replica.applied_index
-        for answer in answers
-        for replica in answer.replicas
+        (replica.group_id, response.replica_id): replica.applied_index
+        for response in responses
+        for replica in response.replicas
     }
-    known_rates = _rates(answers)
+    known_rates = _rates(responses)
     for group, replicas in members.items():
         nodes = tuple(names[replica] for replica in replicas)
-        heard = {names[each]: applied[group, each] for each in replicas if (group, each) in applied}
+        member_indexes = {
+            names[each]: applied[group, each] for each in replicas if (group, each) in applied
+        }
         rates = known_rates.get(group, (0.0, 0.0, 0.0))
         if group not in leaders:
-            yield GroupStatus(group, nodes, None, None, None, None, None, heard, *rates)
+            yield GroupStatus(group, nodes, None, None, None, None, None, member_indexes, *rates)
             continue
         leader, seen = leaders[group]
         behind = {ReplicaId(each.replica_id): each.entries for each in seen.lags}
         lag = {names[replica]: entries for replica, entries in behind.items() if replica in names}
         indexes = (seen.term, seen.commit_index, seen.applied_index)
         pending = tuple(names[each] for each in pending_voters(cluster_map, group, seen))
-        yield GroupStatus(group, nodes, names[leader], *indexes, lag, heard, *rates, pending)
+        yield GroupStatus(
+            group, nodes, names[leader], *indexes, lag, member_indexes, *rates, pending
+        )
 
 
 def pending_voters(

@@ -21,22 +21,22 @@ from collections.abc import Awaitable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from kvstore.client.cache.near_stream import NearPartition, NearStream
+from kvstore.client.cache.near_stream import InvalidationStream, NearPartition
 from kvstore.client.consistency import Consistency, Level, Receipt, Stale
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.transport.fork import tell_in_child
+from kvstore.client.transport.fork import register_fork_handler
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.record import HEADER_BYTES, record_expiry_ms
 from kvstore.errors import InvalidArgument
-from kvstore.operations.arguments import checked_whole
+from kvstore.operations.arguments import checked_int
 
 if TYPE_CHECKING:
     from moka_py import Moka
 
-    from kvstore.client.dispatch.core import Core
+    from kvstore.client.dispatch.core import ClientCore
 
 NEAR_CACHE_BYTES_MAX: Final = 1 << 40
-SILENT_S: Final = 8.0
+STREAM_SILENCE_S_MAX: Final = 8.0
 """If the stream is silent on a partition for this long, its reads go to replicas. Nodes report
 their progress at least every four seconds."""
 ENTRY_COST_BYTES: Final = 600
@@ -48,7 +48,7 @@ keys would starve the change stream."""
 _LINEARIZABLE: Final = Consistency.LINEARIZABLE
 _SESSION: Final = Consistency.SESSION
 
-Entry = tuple[bytes | None, bytes, int, NearPartition]
+CacheEntry = tuple[bytes | None, bytes, int, NearPartition]
 """A cached value (None for an absent key), its record header, the log index at which it was read,
 and its partition.
 """
@@ -75,20 +75,20 @@ class NearCache:
     Clients made by `prefixed` or `with_codec` share their parent's cache.
     """
 
-    def __init__(self, core: Core, size_bytes: int) -> None:
+    def __init__(self, core: ClientCore, size_bytes: int) -> None:
         """Creates a cache that holds about `size_bytes`."""
-        self.size_bytes = checked_whole("near_cache_bytes", size_bytes, 1, NEAR_CACHE_BYTES_MAX)
+        self.size_bytes = checked_int("near_cache_bytes", size_bytes, 1, NEAR_CACHE_BYTES_MAX)
         self._core = core
         self._clock_s = core.boot_time
         self._reset()
-        tell_in_child(self, NearCache._reset)  # the stream belongs to the parent
+        register_fork_handler(self, NearCache._reset)  # the stream belongs to the parent
 
     def _reset(self) -> None:
         self._entries = _new_entries(self.size_bytes)
-        self.stream = NearStream(self._core, self._entries.remove)
+        self.stream = InvalidationStream(self._core, self._entries.remove)
         self.hits = 0
         self.misses = 0
-        self.pause_at = HITS_IN_A_ROW_MAX
+        self.yield_at_hits = HITS_IN_A_ROW_MAX
         """The value of `hits` at which the caller should call `yield_to_loop`."""
 
     @property
@@ -98,7 +98,7 @@ class NearCache:
         keys, size_bytes = self._entries.count(), self._entries.weighted_size()
         return NearCacheStatus(self.hits, self.misses, keys, size_bytes, self.stream.problem)
 
-    def find(self, key: bytes, level: Level) -> Entry | None:
+    def find(self, key: bytes, level: Level) -> CacheEntry | None:
         """Returns the entry of `key` if it is fresh enough for a read at `level`, or else None."""
         entry = self._entries.get(key)
         if entry is not None:
@@ -111,21 +111,22 @@ class NearCache:
                 )
             else:
                 is_new_enough = (
-                    isinstance(level, Stale) and now_s - partition.known_s <= level.max_staleness_s
+                    isinstance(level, Stale)
+                    and now_s - partition.fresh_as_of_s <= level.max_staleness_s
                 )
-            if is_new_enough and now_s - partition.heard_s <= SILENT_S:
+            if is_new_enough and now_s - partition.last_update_s <= STREAM_SILENCE_S_MAX:
                 self.hits += 1
                 return entry
         return None
 
-    def find_from_thread(self, key: bytes, level: Level) -> Entry | None:
+    def find_from_thread(self, key: bytes, level: Level) -> CacheEntry | None:
         """Returns a fresh enough entry, like `find`, but is safe off the event loop's thread."""
-        turn = self.stream.turns
+        updates = self.stream.update_count
         entry = self.find(key, level)
         # The entry may look fresh only because of an update that arrived during the lookup.
-        return entry if turn == self.stream.turns else None
+        return entry if updates == self.stream.update_count else None
 
-    def answer(self, key: bytes, level: Level) -> tuple[bytes | None, Receipt] | None:
+    def find_with_receipt(self, key: bytes, level: Level) -> tuple[bytes | None, Receipt] | None:
         """Returns the cached record of `key` with a receipt, or None if it is too old for `level`.
 
         The receipt gives the log index and revision of the partition at which the record is valid.
@@ -137,61 +138,61 @@ class NearCache:
         if read_at > partition.index:
             return None  # the stream has not reached that state yet
         # Later reads of the session must not be older than this receipt.
-        partition.note_index(PartitionId(partition.number), partition.index)
+        partition.raise_floor(PartitionId(partition.number), partition.index)
         seen = (partition.number, 0, partition.index_revision, partition.index)
         if isinstance(level, Stale):
-            age_s = max(0.0, self._clock_s() - partition.known_s)
+            age_s = max(0.0, self._clock_s() - partition.fresh_as_of_s)
             return self.record(entry), Receipt("", *seen, Consistency.STALE, age_s)
         return self.record(entry), Receipt("", *seen, Consistency.SESSION)
 
     async def records(self, keys: Iterable[bytes], level: Level) -> dict[bytes, bytes | None]:
         """Returns the stored records of the `keys` whose entries are fresh enough for `level`."""
         entries = {key: self.find(key, level) for key in keys}
-        if self.hits >= self.pause_at:
-            await self.pause()
+        if self.hits >= self.yield_at_hits:
+            await self.yield_to_loop()
         return {key: self.record(entry) for key, entry in entries.items() if entry is not None}
 
     @staticmethod
-    def record(entry: Entry) -> bytes | None:
+    def record(entry: CacheEntry) -> bytes | None:
         """Rebuilds the encoded record of a cache entry. Returns None if the key was absent."""
         value, head = entry[:2]
         return None if value is None else head + value
 
-    async def pause(self) -> None:
+    async def yield_to_loop(self) -> None:
         """Yields to the other tasks on the event loop."""
-        self.pause_at = self.hits + HITS_IN_A_ROW_MAX
+        self.yield_at_hits = self.hits + HITS_IN_A_ROW_MAX
         await asyncio.sleep(0)
 
     async def read(
-        self, key: bytes, asked: Awaitable[tuple[bytes | None, Receipt]]
+        self, key: bytes, pending: Awaitable[tuple[bytes | None, Receipt]]
     ) -> tuple[bytes | None, Receipt]:
         """Awaits the result of a read that has just been sent, caches it and returns it."""
         began_s = self._clock_s()
-        answer = await asked
+        result = await pending
         if (dispatcher := self._core.dispatcher) is not None:
-            self.keep(dispatcher, key, answer, began_s)
-        return answer
+            self.store(dispatcher, key, result, began_s)
+        return result
 
-    def keep(
+    def store(
         self,
         dispatcher: Dispatcher,
         key: bytes,
-        answer: tuple[bytes | None, Receipt],
+        result: tuple[bytes | None, Receipt],
         began_s: float,
     ) -> None:
         """Caches the result of a read that began at `began_s`, unless it may be outdated."""
-        record, receipt = answer
+        record, receipt = result
         self.misses += receipt.level != _LINEARIZABLE
-        if not self.stream.follows(dispatcher, key):
+        if not self.stream.ensure_watched(dispatcher, key):
             return
         partition = self.stream.partitions[receipt.partition]
         if receipt.index > partition.index:
             # Only the stream knows up to which index the changes are complete: the state that was
             # read may lack the writes of a cross-partition transaction.
-            self.stream.hurry()
+            self.stream.request_progress()
         if receipt.level != _SESSION:
             # A linearizable read has no age: it sees every write acknowledged before it.
-            partition.know(receipt.index, began_s - (receipt.age_s or 0.0))
+            partition.record_freshness(receipt.index, began_s - (receipt.age_s or 0.0))
         if self.stream.has_changed(key, partition, receipt.revision):
             return
         if record is None:
@@ -206,7 +207,7 @@ class NearCache:
         await self.stream.close()
 
 
-def _new_entries(size_bytes: int) -> Moka[bytes, Entry]:
+def _new_entries(size_bytes: int) -> Moka[bytes, CacheEntry]:
     try:
         from moka_py import Moka  # noqa: PLC0415 - only for clients with a cache
     except ImportError as problem:
@@ -216,5 +217,5 @@ def _new_entries(size_bytes: int) -> Moka[bytes, Entry]:
     return Moka(size_bytes, weigher=_cost_bytes)
 
 
-def _cost_bytes(key: bytes, entry: Entry) -> int:
+def _cost_bytes(key: bytes, entry: CacheEntry) -> int:
     return ENTRY_COST_BYTES + len(key) + len(entry[0] or b"")

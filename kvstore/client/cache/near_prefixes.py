@@ -7,13 +7,13 @@ from itertools import takewhile
 from typing import Final
 
 from kvstore.codec.key_ranges import KeyRange
-from kvstore.codec.scan import after_prefix
+from kvstore.codec.scan import prefix_end
 
 PREFIXES_MAX: Final = 32
 """With more prefixes than this, the two most similar are replaced by their common prefix."""
 
 
-class Prefixes:
+class PrefixSet:
     """A bounded set of prefixes that covers the added keys. No prefix begins with another."""
 
     def __init__(self) -> None:
@@ -22,20 +22,20 @@ class Prefixes:
     @property
     def ranges(self) -> list[KeyRange]:
         """The key range of each prefix."""
-        return [(each, after_prefix(each)) for each in self._sorted]
+        return [(each, prefix_end(each)) for each in self._sorted]
 
-    def cover(self, key: bytes) -> bool:
+    def covers(self, key: bytes) -> bool:
         """Returns whether `key` begins with one of the prefixes."""
-        place = bisect_right(self._sorted, key) - 1
-        return place >= 0 and key.startswith(self._sorted[place])
+        position = bisect_right(self._sorted, key) - 1
+        return position >= 0 and key.startswith(self._sorted[position])
 
     def add(self, key: bytes) -> None:
         """Extends the set to cover `key`, merging prefixes if there are too many."""
-        if self.cover(key):
+        if self.covers(key):
             return
         self._put(key)
         while len(self._sorted) > PREFIXES_MAX:
-            self._put(max(map(_common, self._sorted, self._sorted[1:]), key=len))
+            self._put(max(map(_common_prefix, self._sorted, self._sorted[1:]), key=len))
 
     def _put(self, prefix: bytes) -> None:
         """Inserts `prefix`, replacing the longer prefixes that begin with it."""
@@ -45,7 +45,7 @@ class Prefixes:
         self._sorted[first:last] = [prefix]
 
 
-def _common(one: bytes, other: bytes) -> bytes:
+def _common_prefix(one: bytes, other: bytes) -> bytes:
     """Returns the longest common prefix."""
     pairs = zip(one, other, strict=False)
     return one[: sum(1 for _ in takewhile(lambda pair: pair[0] == pair[1], pairs))]

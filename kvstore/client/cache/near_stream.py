@@ -12,22 +12,22 @@ from asyncio import Future, Task
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from kvstore.client.cache.near_prefixes import Prefixes
+from kvstore.client.cache.near_prefixes import PrefixSet
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.transport.retry import backoff_s
-from kvstore.client.watch.feed import Feed, Following
+from kvstore.client.watch.feed import Feed, FeedSubscription
 from kvstore.client.watch.feeds import feeds_of
 from kvstore.errors import ClientClosed, KVStoreError
 
 if TYPE_CHECKING:
-    from kvstore.client.dispatch.core import Core
+    from kvstore.client.dispatch.core import ClientCore
     from kvstore.client.dispatch.routing import Routing
     from kvstore.client.watch.subscribers import PartitionProgress
 
 CHANGES_MAX: Final = 8192
 """At least this many recent changes are remembered, to check reads that were in flight."""
-OTHERS_MAX: Final = 1024
-HURRY_S: Final = 0.1
+UNWATCHED_KEYS_MAX: Final = 1024
+PROGRESS_REQUEST_S_MIN: Final = 0.1
 WIDEN_S_MIN: Final = 0.02
 WIDEN_S_MAX: Final = 5.0
 """Bounds on the delay before the watch is widened to new keys. The delay starts short and grows, so
@@ -40,14 +40,14 @@ class NearPartition:
     __slots__ = (
         "complete_from",
         "floors",
-        "heard_s",
+        "fresh_as_of_s",
         "index",
         "index_revision",
-        "known_s",
+        "last_update_s",
         "next_complete_from",
-        "next_known",
-        "note_index",
+        "next_fresh_as_of",
         "number",
+        "raise_floor",
         "revision",
         "write_floors",
     )
@@ -57,45 +57,45 @@ class NearPartition:
         self.floors = routing.floors
         """`Routing.floors`: the highest log index that the client has seen in each partition."""
         self.write_floors = routing.write_floors
-        self.note_index = routing.note_index
+        self.raise_floor = routing.raise_floor
         self.revision = revision
         """All changes up to this revision have been processed."""
         self.index = 0
         """The log index up to which the processed changes are complete."""
         self.index_revision = 0
         """The partition's revision at `index`."""
-        self.heard_s = -math.inf
+        self.last_update_s = -math.inf
         """When the stream last reported; minus infinity while it is interrupted."""
-        self.known_s = -math.inf
+        self.fresh_as_of_s = -math.inf
         """All changes acknowledged before this time have been processed."""
-        self.next_known = (0, -math.inf)
+        self.next_fresh_as_of = (0, -math.inf)
         """A log index, and the value that `fresh_as_of_s` gets when the stream reaches it."""
         self.complete_from = self.next_complete_from = revision
         """`has_changed` of the stream remembers every key that changed after this revision."""
 
-    def reach(self, index: int, revision: int) -> None:
+    def advance_to(self, index: int, revision: int) -> None:
         """Records that the stream has processed all changes up to log `index` and `revision`."""
         if index > self.index:
             self.index, self.index_revision = index, revision
-            if self.next_known[0] <= index:
-                self.known_s = max(self.known_s, self.next_known[1])
+            if self.next_fresh_as_of[0] <= index:
+                self.fresh_as_of_s = max(self.fresh_as_of_s, self.next_fresh_as_of[1])
 
-    def know(self, index: int, as_of_s: float) -> None:
+    def record_freshness(self, index: int, as_of_s: float) -> None:
         """Records that the log up to `index` has all writes acknowledged before `as_of_s`."""
         if index <= self.index:
-            self.known_s = max(self.known_s, as_of_s)
-        elif self.next_known[0] <= self.index:
-            self.next_known = (index, as_of_s)
+            self.fresh_as_of_s = max(self.fresh_as_of_s, as_of_s)
+        elif self.next_fresh_as_of[0] <= self.index:
+            self.next_fresh_as_of = (index, as_of_s)
 
 
-class NearStream:
+class InvalidationStream:
     """Watches the keys that a near cache has read, and invalidates those that change."""
 
-    def __init__(self, core: Core, drop: Callable[[bytes], object]) -> None:
+    def __init__(self, core: ClientCore, drop: Callable[[bytes], object]) -> None:
         """`drop` is called for each key that changes."""
         self.partitions: list[NearPartition] = []
         """Empty while the stream is not running."""
-        self.turns = 0
+        self.update_count = 0
         """The number of updates received. Other threads use it to detect a concurrent update."""
         self._core = core
         self._clock_s = core.boot_time
@@ -104,49 +104,52 @@ class NearStream:
         """The hashes of recently changed keys, with the revision of their last change."""
         self._changed_before: dict[int, int] = {}
         """The previous generation of `_changed`."""
-        self._prefixes = Prefixes()
+        self._prefixes = PrefixSet()
         """The prefixes that are watched."""
-        self._others: dict[bytes, None] = {}
+        self._unwatched: dict[bytes, None] = {}
         """Keys that were read but are not watched yet."""
-        self._following: Following | None = None
+        self._subscription: FeedSubscription | None = None
         self._feed: Feed | None = None
         self._problem = "nothing was read yet"
         """Why the stream is not running."""
-        self._hurried_s = -math.inf
+        self._progress_requested_s = -math.inf
         self._task: Task[None] | None = None
 
     @property
     def problem(self) -> str:
         """Why the stream receives no changes; empty if it hears from at least one partition."""
-        if self._feed is None or any(each.heard_s > 0 for each in self.partitions):
+        if self._feed is None or any(each.last_update_s > 0 for each in self.partitions):
             return self._problem
         return self._problem or self._feed.problem
 
-    def follows(self, dispatcher: Dispatcher, key: bytes) -> bool:
+    def ensure_watched(self, dispatcher: Dispatcher, key: bytes) -> bool:
         """Returns whether `key` is watched. If not, arranges for it to be watched soon."""
         if self._task is None:
             self._task = dispatcher.loop.create_task(self._run(dispatcher))
-        if self._prefixes.cover(key):
+        if self._prefixes.covers(key):
             return bool(self.partitions)
-        if len(self._others) < OTHERS_MAX:
-            self._others[key] = None
+        if len(self._unwatched) < UNWATCHED_KEYS_MAX:
+            self._unwatched[key] = None
         return False
 
-    def hurry(self) -> None:
+    def request_progress(self) -> None:
         """Asks the nodes soon how far their partitions have advanced.
 
         Changes to unwatched keys also advance a partition, and nodes do not report such changes
         immediately.
         """
         now_s = self._clock_s()
-        if self._following is not None and now_s - self._hurried_s > HURRY_S:
-            self._hurried_s = now_s
-            self._following.hurry()
+        if (
+            self._subscription is not None
+            and now_s - self._progress_requested_s > PROGRESS_REQUEST_S_MIN
+        ):
+            self._progress_requested_s = now_s
+            self._subscription.request_progress()
 
     def has_changed(self, key: bytes, partition: NearPartition, revision: int) -> bool:
         """Returns whether `key` may have changed after `revision`, given the changes so far."""
-        name = hash(key)
-        last = max(self._changed.get(name, 0), self._changed_before.get(name, 0))
+        hashed = hash(key)
+        last = max(self._changed.get(hashed, 0), self._changed_before.get(hashed, 0))
         return revision < max(last, partition.complete_from)
 
     async def close(self) -> None:
@@ -154,25 +157,25 @@ class NearStream:
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait((self._task,))
-        self._end("the client is closed")
+        self._mark_stopped("the client is closed")
 
     async def _run(self, dispatcher: Dispatcher) -> None:
         failures = 0
         while True:
             try:
-                await self._follow(dispatcher)
+                await self._watch_partitions(dispatcher)
             except ClientClosed:
                 return
             except KVStoreError as problem:
-                self._end(str(problem))
+                self._mark_stopped(str(problem))
             failures += 1
             await asyncio.sleep(backoff_s(failures, self._core.random))
 
-    async def _follow(self, dispatcher: Dispatcher) -> None:
+    async def _watch_partitions(self, dispatcher: Dispatcher) -> None:
         """Watches all partitions from their current revisions, until an error is raised."""
         feeds = feeds_of(self._core, dispatcher)
         deadline_s = dispatcher.loop.time() + self._core.timeout_s
-        positions = await feeds.now(range(dispatcher.partitions), deadline_s)
+        positions = await feeds.current_revisions(range(dispatcher.partitions), deadline_s)
         routing = dispatcher.routing
         self.partitions = [NearPartition(each, positions[each], routing) for each in positions]
         self._problem = ""
@@ -181,54 +184,54 @@ class NearStream:
         began_s = dispatcher.loop.time()
         try:
             while not failed.done():
-                if self._others or self._following is None:
+                if self._unwatched or self._subscription is None:
                     self._widen(feed, failed)
                 pause_s = (dispatcher.loop.time() - began_s) / 10
                 pause_s = min(max(pause_s, WIDEN_S_MIN), WIDEN_S_MAX)
                 await asyncio.wait((failed,), timeout=pause_s)
             failed.result()
         finally:
-            if self._following is not None:
-                self._following.close()
-                self._following = None
+            if self._subscription is not None:
+                self._subscription.close()
+                self._subscription = None
 
     def _widen(self, feed: Feed, failed: Future[None]) -> None:
         """Resubscribes at the current positions, adding the keys that are not watched yet."""
-        for key in self._others:
+        for key in self._unwatched:
             self._prefixes.add(key)
-        self._others.clear()
+        self._unwatched.clear()
         for each in self.partitions:
             # Earlier changes to the new keys are unknown.
             each.complete_from = each.next_complete_from = each.revision
         positions = {each.number: each.revision for each in self.partitions}
-        if self._following is not None:
-            self._following.close()
-        self._following = feed.follow(
-            self._prefixes.ranges, positions, self._take, failed.set_exception
+        if self._subscription is not None:
+            self._subscription.close()
+        self._subscription = feed.subscribe(
+            self._prefixes.ranges, positions, self._on_update, failed.set_exception
         )
 
-    def _end(self, problem: str) -> None:
+    def _mark_stopped(self, problem: str) -> None:
         """Marks the stream as stopped, so that no cached entry counts as fresh."""
         self._problem = problem
         for partition in self.partitions:
-            partition.heard_s = -math.inf
+            partition.last_update_s = -math.inf
         self.partitions = []
 
-    def _take(self, news: PartitionProgress) -> bool:
+    def _on_update(self, update: PartitionProgress) -> bool:
         """Invalidates the changed keys, and advances the position. Returns True to get more."""
-        partition = self.partitions[news.partition]
-        if news.is_lost:
-            partition.heard_s = -math.inf
+        partition = self.partitions[update.partition]
+        if update.is_lost:
+            partition.last_update_s = -math.inf
             return True
-        for change in news.events:
+        for change in update.events:
             self._drop(change.key)
             self._changed[hash(change.key)] = change.revision
         # `find_from_thread` relies on this order: drop the keys, count the update, and only then
         # advance the position.
-        self.turns += 1
-        partition.revision = news.through_revision
-        partition.reach(news.through_index, news.through_revision)
-        partition.heard_s = self._clock_s()
+        self.update_count += 1
+        partition.revision = update.through_revision
+        partition.advance_to(update.through_index, update.through_revision)
+        partition.last_update_s = self._clock_s()
         if len(self._changed) > CHANGES_MAX:
             self._forget_changes()
         return True

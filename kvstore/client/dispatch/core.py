@@ -14,14 +14,14 @@ from weakref import WeakValueDictionary
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.lane import Schedule
-from kvstore.client.dispatch.responses import AnsweredLane
+from kvstore.client.dispatch.responses import RetryingLane
 from kvstore.client.transport.channel import DirectChannel, OpenChannel
-from kvstore.client.transport.connection import Suspects, suspects_nobody
-from kvstore.client.transport.fork import tell_in_child
+from kvstore.client.transport.connection import IsSuspected, never_suspected
+from kvstore.client.transport.fork import register_fork_handler
 from kvstore.errors import ClientClosed, ConfigurationError, InvalidArgument
 from kvstore.operations.arguments import checked_timeout_s
 from kvstore.security.login import NO_LOGIN, with_token
-from kvstore.security.tls import Credentials, Tls
+from kvstore.security.tls import Tls, TlsCredentials
 from kvstore.spelling.values import checked_address, split_list
 from kvstore.system.boot_time import boot_time
 
@@ -31,11 +31,11 @@ if TYPE_CHECKING:
 ENDPOINTS_DEFAULT: Final = "127.0.0.1:7001"
 ENDPOINTS_MAX: Final = 64
 TIMEOUT_S_DEFAULT: Final = 5.0
-ENDINGS_S_MAX: Final = 1.0
+TXN_CLEANUP_S_MAX: Final = 1.0
 """How long `close` waits for decided transactions to finish in their other partitions. The nodes
 resolve whatever is left."""
 
-Begun = tuple[Dispatcher, float]
+DispatcherAndDeadline = tuple[Dispatcher, float]
 """A dispatcher that has the cluster map, and a call's deadline on the event loop's clock."""
 
 
@@ -53,12 +53,12 @@ class Tracing(Protocol):
     """The interface that the client's shared state needs from ClientTraces."""
 
     def _connecting(
-        self, endpoints: Sequence[str], suspects: Suspects, open_channel: OpenChannel
+        self, endpoints: Sequence[str], suspects: IsSuspected, open_channel: OpenChannel
     ) -> Callable[..., Dispatcher]:
         """Returns a factory of dispatchers that send the trace context to nodes."""
 
 
-class Core:
+class ClientCore:
     """The state that a client shares with its derived clients: options, dispatcher and features.
 
     It connects on first use, and raises ClientClosed after `close`.
@@ -70,14 +70,14 @@ class Core:
         timeout_s: float,
         random: Random | None,
         *,
-        suspects: Suspects = suspects_nobody,
+        suspects: IsSuspected = never_suspected,
         open_channel: OpenChannel = DirectChannel,
         boot_time: Callable[[], float] = boot_time,
         tls: Tls | None = None,
         metrics: ClientMetrics | None = None,
         token: str | Path | None = None,
         traces: Tracing | None = None,
-        behind_callers: Schedule | None = None,
+        after_callers: Schedule | None = None,
         survives_forks: bool = False,
     ) -> None:
         """Validates and stores the options of AsyncClient, without connecting.
@@ -102,30 +102,30 @@ class Core:
             open_channel = partial(cast("Any", open_channel), login=login)
         if metrics is not None:
             open_channel = metrics.measuring(open_channel)
-        self._connect: Callable[..., Dispatcher] = partial(
-            Dispatcher, self.endpoints, suspects, open_channel, make_lane=AnsweredLane
+        self._make_dispatcher: Callable[..., Dispatcher] = partial(
+            Dispatcher, self.endpoints, suspects, open_channel, make_lane=RetryingLane
         )
         if traces is not None:
-            self._connect = traces._connecting(self.endpoints, suspects, open_channel)
+            self._make_dispatcher = traces._connecting(self.endpoints, suspects, open_channel)
         self.dispatcher: Dispatcher | None = None
         """None until the first call."""
         self._shared: dict[type, Any] = {}
-        self.endings: set[Task[None]] = set()
+        self.txn_cleanups: set[Task[None]] = set()
         """The tasks that finish decided transactions in their remaining partitions."""
-        self.lines: dict[bytes, deque[Any]] = {}
+        self.txn_queues: dict[bytes, deque[Any]] = {}
         """The queues of this client's transactions that contend for the same keys."""
-        self.lock_rooms: WeakValueDictionary[bytes, Semaphore] = WeakValueDictionary()
+        self.lock_slots: WeakValueDictionary[bytes, Semaphore] = WeakValueDictionary()
         """For each lock being waited for, limits this client's entries in the lock's queue."""
-        self._behind_callers = behind_callers
+        self._after_callers = after_callers
         self._survives_forks = survives_forks
         self._is_inherited = False
         """True in a forked child whose connections belong to the parent."""
-        self._seen: tuple[str, list[int]] | None = None
+        self._inherited_session: tuple[str, list[int]] | None = None
         """The parent process's cluster id and highest seen log indexes at the time of the fork."""
         self._thread = 0
         """The thread on which the dispatcher's event loop was last seen."""
         self._is_closed = False
-        tell_in_child(self, Core._on_fork)
+        register_fork_handler(self, ClientCore._on_fork)
 
     def __repr__(self) -> str:
         state = "open"
@@ -135,7 +135,7 @@ class Core:
             state = "not connected yet"
         return f"{','.join(self.endpoints)}, {state}"
 
-    def begun(self, timeout_s: float | None) -> Begun | None:
+    def begin_nowait(self, timeout_s: float | None) -> DispatcherAndDeadline | None:
         """Returns the dispatcher and the deadline of a call, without awaiting.
 
         This is the fast path of `begin` for a client that is already connected. Returns None if the
@@ -152,7 +152,7 @@ class Core:
             return dispatcher, loop.time() + self.timeout_s
         return dispatcher, loop.time() + checked_timeout_s(timeout_s)
 
-    async def begin(self, timeout_s: float | None) -> Begun:
+    async def begin(self, timeout_s: float | None) -> DispatcherAndDeadline:
         """Connects if necessary, and returns the dispatcher and the deadline of the call.
 
         `timeout_s` covers the whole call; None means the client's default.
@@ -167,15 +167,17 @@ class Core:
         loop = get_running_loop()
         deadline_s = loop.time() + self.checked_timeout_s(timeout_s)
         if self.dispatcher is None:
-            self.dispatcher = self._connect(
-                random=self.random, seen=self._seen, behind_callers=self._behind_callers
+            self.dispatcher = self._make_dispatcher(
+                random=self.random,
+                inherited_session=self._inherited_session,
+                after_callers=self._after_callers,
             )
         _check_loop(self.dispatcher, loop)
         self._thread = get_ident()
         await self.dispatcher.start(deadline_s)
         return self.dispatcher, deadline_s
 
-    async def refreshed(self, timeout_s: float | None) -> Begun:
+    async def begin_with_fresh_map(self, timeout_s: float | None) -> DispatcherAndDeadline:
         """Connects if needed, refreshes the cluster map; returns the dispatcher and deadline."""
         dispatcher, deadline_s = await self.begin(timeout_s)
         await dispatcher.refresh(deadline_s)
@@ -207,37 +209,37 @@ class Core:
                 await first.close()
             for part in list(self._shared.values()):
                 await part.close()
-            await self._await_endings()
+            await self._await_txn_cleanups()
             await self.dispatcher.close()
-            await self._await_endings()  # their steps have failed, so they end at once
+            await self._await_txn_cleanups()  # their steps have failed, so they end at once
         self._is_closed = True
 
-    async def _await_endings(self) -> None:
-        if self.endings:
-            await wait(self.endings, timeout=ENDINGS_S_MAX)
+    async def _await_txn_cleanups(self) -> None:
+        if self.txn_cleanups:
+            await wait(self.txn_cleanups, timeout=TXN_CLEANUP_S_MAX)
 
     def _on_fork(self) -> None:
         # Otherwise parent and child would write under the same client ids.
         self.random = SystemRandom()
         self._shared = {}
-        self.endings = set()
-        self.lines = {}
-        self.lock_rooms = WeakValueDictionary()
+        self.txn_cleanups = set()
+        self.txn_queues = {}
+        self.lock_slots = WeakValueDictionary()
         if self.dispatcher is None:
             return
         self.dispatcher.is_started = False
         if self._survives_forks:
-            self._seen, self.dispatcher = self.dispatcher.seen, None
+            self._inherited_session, self.dispatcher = self.dispatcher.session_state, None
         else:
             self._is_inherited = True
 
 
-def _credentials(tls: Tls | None) -> Credentials | None:
+def _credentials(tls: Tls | None) -> TlsCredentials | None:
     """Loads the certificate files that `tls` names. Raises InvalidArgument if they are unusable."""
     if tls is not None and not isinstance(tls, Tls):
         raise InvalidArgument(f"tls must be a Tls, not {type(tls).__name__}")
     try:
-        return None if tls is None else Credentials(tls)
+        return None if tls is None else TlsCredentials(tls)
     except ConfigurationError as problem:
         raise InvalidArgument(str(problem)) from None
 

@@ -17,11 +17,11 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 RESOLUTION_S: Final = 0.01
-CATCH_UP_S_MAX: Final = 1.0
+GRACE_S_MAX: Final = 1.0
 """The grace period is as long as the program delayed the event loop, up to this limit."""
 
 
-class Deadlines:
+class DeadlineTimer:
     """One timer for the deadlines of all pending operations.
 
     When it fires, it calls `sweep(now_s)`, which fails the overdue operations and returns the
@@ -36,7 +36,7 @@ class Deadlines:
         self.next_s = math.inf
         """When the timer fires, on the loop's clock. Only earlier deadlines need `schedule`."""
 
-    def note(self, deadline_s: float) -> None:
+    def schedule(self, deadline_s: float) -> None:
         """Ensures that a sweep happens once `deadline_s` has passed."""
         when_s = max(deadline_s, self._not_before_s)
         if when_s >= self.next_s:
@@ -44,7 +44,7 @@ class Deadlines:
         if self._timer is not None:
             self._timer.cancel()
         self.next_s = when_s
-        self._timer = self._loop.call_at(when_s, self._run)
+        self._timer = self._loop.call_at(when_s, self._start_grace_period)
 
     def close(self) -> None:
         """Cancels the next sweep."""
@@ -52,23 +52,23 @@ class Deadlines:
             self._timer.cancel()
             self._timer = None
 
-    def _run(self) -> None:
+    def _start_grace_period(self) -> None:
         """Delays the sweep by as long as the timer was late, so that responses are read first."""
         # A timer may fire slightly early; its deadline still counts as passed.
         now_s = max(self._loop.time(), self.next_s)
         late_s = now_s - self.next_s
-        self._timer = self._loop.call_later(min(late_s, CATCH_UP_S_MAX), self._end_overdue, now_s)
+        self._timer = self._loop.call_later(min(late_s, GRACE_S_MAX), self._run_sweep, now_s)
 
-    def _end_overdue(self, now_s: float) -> None:
+    def _run_sweep(self, now_s: float) -> None:
         self._timer = None
         self.next_s = math.inf
         self._not_before_s = now_s + RESOLUTION_S
         earliest_s = self._sweep(now_s)
         if earliest_s < math.inf:
-            self.note(earliest_s)
+            self.schedule(earliest_s)
 
 
-def time_left(loop: AbstractEventLoop, deadline_s: float) -> Iterator[float]:
+def timeouts_until(loop: AbstractEventLoop, deadline_s: float) -> Iterator[float]:
     """Yields timeouts for repeated waits until `deadline_s`.
 
     Each is the time that is left. Once the deadline has passed, yields one short grace period, in
@@ -76,6 +76,6 @@ def time_left(loop: AbstractEventLoop, deadline_s: float) -> Iterator[float]:
     """
     while (left_s := deadline_s - loop.time()) > 0:
         yield left_s
-    yield min(-left_s, CATCH_UP_S_MAX)
+    yield min(-left_s, GRACE_S_MAX)
     while True:
         yield 0.0

@@ -19,27 +19,32 @@ from random import Random
 from typing import Any, Final
 
 from kvstore.client.consistency import Receipt, ReceiptFuture
-from kvstore.client.dispatch.deadlines import Deadlines, time_left
+from kvstore.client.dispatch.deadlines import DeadlineTimer, timeouts_until
 from kvstore.client.dispatch.lane import Lane, Queue, Schedule
 from kvstore.client.dispatch.last_results import releasing_write
 from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX, Outbox, PartitionQueue, QueueState
-from kvstore.client.dispatch.read_sections import AHEAD, Bound, ReadSection, ScanSection
+from kvstore.client.dispatch.read_sections import (
+    AHEAD_VARIANTS,
+    FreshnessBound,
+    ReadSection,
+    ScanSection,
+)
 from kvstore.client.dispatch.routing import Routing
 from kvstore.client.dispatch.sections import (
     OPERATION_COST_BYTES,
-    LateSection,
+    BackgroundWrites,
     Section,
     WriteSection,
 )
-from kvstore.client.dispatch.write_queue import Session, WriteQueue
+from kvstore.client.dispatch.write_queue import WriteQueue, WriteSession
 from kvstore.client.transport.channel import OpenChannel
-from kvstore.client.transport.connection import Connections, Suspects
-from kvstore.client.transport.map_refresh import Refresher
+from kvstore.client.transport.connection import ConnectionPool, IsSuspected
+from kvstore.client.transport.map_refresh import MapRefresher
 from kvstore.client.transport.retry import (
     backoff_s,
-    closed,
-    expired_under_way,
-    expired_while_held,
+    closed_error,
+    expired_in_flight,
+    expired_while_locked,
 )
 from kvstore.cluster import levels
 from kvstore.cluster.ids import PartitionId, ReplicaId
@@ -49,8 +54,8 @@ from kvstore.errors import ClientClosed, Unavailable
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.wire.map import leaders_from_wire
 
-HELD_S_MIN: Final = 0.002
-HELD_S_MAX: Final = 0.03
+LOCKED_RETRY_S_MIN: Final = 0.002
+LOCKED_RETRY_S_MAX: Final = 0.03
 """Bounds on the retry delay of a write whose key is locked by an intent, before 50% jitter. A
 leader keeps new readers away from such a key only briefly, so the write must be retried soon."""
 _IDLE: Final = QueueState.IDLE
@@ -69,37 +74,37 @@ class Dispatcher:
     def __init__(
         self,
         endpoints: Sequence[str],
-        suspects: Suspects,
+        suspects: IsSuspected,
         open_channel: OpenChannel,
         make_lane: Callable[[Dispatcher, type[Section], NodeInfo], Lane],
         random: Random,
-        seen: tuple[str, list[int]] | None,
-        behind_callers: Schedule | None,
+        inherited_session: tuple[str, list[int]] | None,
+        after_callers: Schedule | None,
     ) -> None:
         """`inherited_session` is a cluster id and the log indexes seen there before a fork."""
         self.loop = asyncio.get_running_loop()
-        self.behind_callers: Schedule = behind_callers or self.loop.call_soon
+        self.after_callers: Schedule = after_callers or self.loop.call_soon
         """Schedules a function to run after the just-woken callers have queued more work."""
-        self.connections = Connections(suspects, open_channel)
+        self.connections = ConnectionPool(suspects, open_channel)
         self.routing = Routing(random, self.loop.time, self.connections.is_down)
-        self.refresher = Refresher(self.connections, self._addresses, self.adopt, random)
+        self.refresher = MapRefresher(self.connections, self._addresses, self.adopt_map, random)
         self.partitions = 0
         """The number of partitions; 0 until a map is known."""
         self.is_started = False
         """A map is known and the client is open, so operations may be queued."""
         self.closed = False
-        self.other_sessions: list[tuple[PartitionId, Session]] = []
+        self.thread_sessions: list[tuple[PartitionId, WriteSession]] = []
         """Sessions that threads used without the dispatcher, to be released on close."""
         self._endpoints = endpoints
         self._random = random
         self._make_lane = make_lane
-        self._seen = seen
+        self._inherited_session = inherited_session
         self._outboxes: dict[type[Section], Outbox[Any]] = {}
         self._lanes: dict[tuple[ReplicaId, type[Section]], Lane] = {}
         self._retiring: dict[Lane, asyncio.Task[None]] = {}
         """The lanes to nodes that were removed from the cluster map."""
-        self._deadlines = Deadlines(self.loop, self._sweep)
-        self._held: dict[asyncio.Future[Any], int] = {}
+        self._deadlines = DeadlineTimer(self.loop, self._sweep)
+        self._locked_counts: dict[asyncio.Future[Any], int] = {}
         """How often each write, identified by its future, has found its key locked by an intent."""
         self._paused: dict[WriteSection, asyncio.TimerHandle] = {}
         """Writes that wait for their keys to be unlocked, each with its retry timer."""
@@ -115,8 +120,8 @@ class Dispatcher:
 
     def is_busy(self) -> bool:
         """Returns whether any operation is queued, paused or in flight."""
-        is_sending = any(lane.under_way for lane in self.lanes)
-        return is_sending or bool(self._paused) or any(queue.waits for queue in self._queues)
+        is_sending = any(lane.in_flight for lane in self.lanes)
+        return is_sending or bool(self._paused) or any(queue.has_pending for queue in self._queues)
 
     # --- queueing operations
 
@@ -135,19 +140,19 @@ class Dispatcher:
         which log index, is appended to it.
         """
         queue = self.writes.queues[partition_for(key, self.partitions)]
-        future = self._add(queue, key, len(argument), deadline_s, receipts)
+        future = self._enqueue(queue, key, len(argument), deadline_s, receipts)
         section = queue.section
         section.codes.append(code)
         section.arguments.append(argument)
         return future
 
-    def write_late(
+    def write_in_background(
         self,
         code: int,
         key: bytes,
         argument: bytes,
         deadline_s: float,
-        beat_s: float,
+        interval_s: float,
         receipts: list[Receipt] | None = None,
     ) -> asyncio.Future[Any]:
         """Queues a background write, which no caller waits for.
@@ -155,23 +160,23 @@ class Dispatcher:
         Such writes are sent together at the next multiple of `interval_s`, or at once if it is 0.
         The other arguments are as for `write`.
         """
-        queue = self._outbox(LateSection).queues[self.partition_of(key)]
-        if beat_s:
-            self._send_by(queue, self.loop.time() // beat_s * beat_s + beat_s)
+        queue = self._outbox(BackgroundWrites).queues[self.partition_of(key)]
+        if interval_s:
+            self._send_by(queue, self.loop.time() // interval_s * interval_s + interval_s)
         elif queue.state is QueueState.PARKED and not queue.failures:
             self.resubmit(queue)
-        future = self._add(queue, key, len(argument), deadline_s, receipts)
+        future = self._enqueue(queue, key, len(argument), deadline_s, receipts)
         queue.section.codes.append(code)
         queue.section.arguments.append(argument)
         return future
 
-    def take_over(self, partition: PartitionId, section: WriteSection) -> None:
+    def resend_write(self, partition: PartitionId, section: WriteSection) -> None:
         """Resends a write that may have been applied, under its original request id."""
         queue = self.writes.queues[partition]
-        queue.give_back(section)
-        self._deadlines.note(min(section.deadlines))
+        queue.requeue(section)
+        self._deadlines.schedule(min(section.deadlines))
         if queue.state is _IDLE:
-            self._lane_for(queue).enlist(queue)
+            self._lane_for(queue).add_queue(queue)
 
     def _send_by(self, queue: Queue, due_s: float) -> None:
         """Schedules `queue` to be sent at `due_s`, unless it is due sooner or is backing off."""
@@ -183,15 +188,15 @@ class Dispatcher:
     def read(self, key: bytes, deadline_s: float) -> asyncio.Future[bytes | None]:
         """Queues a linearizable read. The future yields the stored record, or None."""
         queue = self.reads.queues[partition_for(key, self.partitions)]
-        return self._add(queue, key, 0, deadline_s)
+        return self._enqueue(queue, key, 0, deadline_s)
 
-    def ask(
+    def query(
         self,
         kind: type[Section],
         partition: PartitionId,
-        query: bytes,
+        body: bytes,
         deadline_s: float,
-        bound: Bound = 0,
+        bound: FreshnessBound = 0,
         receipts: list[Receipt] | None = None,
     ) -> asyncio.Future[Any]:
         """Queues a read or scan of `partition`. `body` is the key, or the encoded scan.
@@ -204,9 +209,9 @@ class Dispatcher:
             bound = floor
         elif not isinstance(bound, int):
             bound = bound.get(partition, 0)
-        outbox = self._outbox(AHEAD.get(kind, kind) if bound > floor else kind)
+        outbox = self._outbox(AHEAD_VARIANTS.get(kind, kind) if bound > floor else kind)
         queue = outbox.queues[partition]
-        future = self._add(queue, query, 0, deadline_s, receipts)
+        future = self._enqueue(queue, body, 0, deadline_s, receipts)
         queue.section.bounds.append(bound)
         return future
 
@@ -214,7 +219,7 @@ class Dispatcher:
         """Returns the partition of `key`."""
         return partition_for(key, self.partitions)
 
-    def _add(
+    def _enqueue(
         self,
         queue: Queue,
         key: bytes,
@@ -229,7 +234,7 @@ class Dispatcher:
         outbox = queue.outbox
         cost = len(key) + argument_bytes + OPERATION_COST_BYTES
         if outbox.cost_bytes + cost > OUTBOX_BYTES_MAX:
-            outbox.make_room(cost, self.loop.time())
+            outbox.ensure_capacity(cost, self.loop.time())
         outbox.cost_bytes += cost
         section = queue.section
         future: asyncio.Future[Any]
@@ -242,9 +247,9 @@ class Dispatcher:
         section.deadlines.append(deadline_s)
         section.futures.append(future)
         if queue.state is _IDLE:
-            self._lane_for(queue).enlist(queue)
+            self._lane_for(queue).add_queue(queue)
         if deadline_s < self._deadlines.next_s:
-            self._deadlines.note(deadline_s)
+            self._deadlines.schedule(deadline_s)
         return future
 
     def _outbox(self, kind: type[Section]) -> Outbox[Any]:
@@ -269,7 +274,9 @@ class Dispatcher:
     def _lane_for(self, queue: Queue) -> Lane:
         """Returns the lane (send queue) to the node that should serve `queue` now."""
         kind, routing = queue.outbox.kind, self.routing
-        node = (routing.reader if kind.is_anywhere else routing.target)(queue.partition)
+        node = (routing.next_reader if kind.allows_any_replica else routing.presumed_leader)(
+            queue.partition
+        )
         lane = self._lanes.get((node.replica, kind))
         if lane is None:
             lane = self._lanes[node.replica, kind] = self._make_lane(self, kind, node)
@@ -282,9 +289,9 @@ class Dispatcher:
         """
         queue.unpark()
         if queue.lane is not None and queue.lane is not self._lane_for(queue):
-            queue.lane.unlist(queue)
-        if queue.state is _IDLE and queue.waits:
-            self._lane_for(queue).enlist(queue)
+            queue.lane.remove_queue(queue)
+        if queue.state is _IDLE and queue.has_pending:
+            self._lane_for(queue).add_queue(queue)
 
     def park(self, queue: Queue, at_least_s: float = 0.0) -> None:
         """Delays a queue after a failure, for `at_least_s` plus a random backoff.
@@ -292,39 +299,43 @@ class Dispatcher:
         The randomness keeps clients from all retrying together.
         """
         if queue.lane is not None:
-            queue.lane.unlist(queue)
-        if queue.state is _IDLE and queue.waits:
+            queue.lane.remove_queue(queue)
+        if queue.state is _IDLE and queue.has_pending:
             delay_s = at_least_s + backoff_s(max(1, queue.failures), self._random)
             queue.park(self.loop.call_later(delay_s, self.resubmit, queue))
 
-    def pause(self, queue: Queue, section: WriteSection, usual_s: float) -> None:
+    def delay_locked_writes(self, queue: Queue, section: WriteSection, usual_s: float) -> None:
         """Delays the retry of writes that found their keys locked by a transaction.
 
         The delay should last about as long as a transaction takes to finish. It starts at
         `usual_s`, the usual RPC latency, and doubles with each retry.
         """
-        held = self._held
+        locked_counts = self._locked_counts
         for future in section.futures:
-            if future not in held:
-                future.add_done_callback(held.pop)
-            held[future] = held.get(future, 0) + 1
-        tries = max([held[future] for future in section.futures])
-        delay_s = min(HELD_S_MAX, max(HELD_S_MIN, usual_s) * 2.0 ** min(tries - 1, 8))
+            if future not in locked_counts:
+                future.add_done_callback(locked_counts.pop)
+            locked_counts[future] = locked_counts.get(future, 0) + 1
+        attempts = max([locked_counts[future] for future in section.futures])
+        delay_s = min(
+            LOCKED_RETRY_S_MAX, max(LOCKED_RETRY_S_MIN, usual_s) * 2.0 ** min(attempts - 1, 8)
+        )
         delay_s *= self._random.uniform(0.5, 1.5)
-        self._paused[section] = self.loop.call_later(delay_s, self._go_on, queue, section)
+        self._paused[section] = self.loop.call_later(
+            delay_s, self._retry_locked_writes, queue, section
+        )
 
-    def _go_on(self, queue: Queue, section: WriteSection) -> None:
+    def _retry_locked_writes(self, queue: Queue, section: WriteSection) -> None:
         del self._paused[section]
-        section.was_held = False
-        queue.give_back(section)
+        section.was_key_locked = False
+        queue.requeue(section)
         self.resubmit(queue)
 
-    def learn(self, leaders: Mapping[PartitionId, ReplicaId]) -> None:
+    def learn_leaders(self, leaders: Mapping[PartitionId, ReplicaId]) -> None:
         """Records leader hints and reroutes the affected queues, including parked ones."""
-        for partition in self.routing.learn(leaders):
+        for partition in self.routing.learn_leaders(leaders):
             for kind, outbox in self._outboxes.items():
                 queue = outbox.queues[partition]
-                if queue.state is not _IDLE and not kind.is_anywhere:
+                if queue.state is not _IDLE and not kind.allows_any_replica:
                     self.resubmit(queue)
 
     # --- the map
@@ -333,21 +344,21 @@ class Dispatcher:
         """Waits for the first cluster map; raises Unavailable when `deadline_s` is past."""
         self._check_open()
         if not self.partitions:
-            await self._ask_for_map(
+            await self._wait_for_map(
                 "no cluster map before the deadline, nothing was done", deadline_s
             )
 
     async def refresh(self, deadline_s: float) -> None:
         """Refreshes the cluster map. Raises Unavailable if no node responds before `deadline_s`."""
         await self.start(deadline_s)
-        await self._ask_for_map("no answer before the deadline", deadline_s)
+        await self._wait_for_map("no answer before the deadline", deadline_s)
 
-    async def _ask_for_map(self, problem: str, deadline_s: float) -> None:
+    async def _wait_for_map(self, problem: str, deadline_s: float) -> None:
         """Refreshes the cluster map until a node supplies a usable one.
 
         Raises Unavailable at the deadline, with a message that begins with `problem`.
         """
-        left = time_left(self.loop, deadline_s)
+        left = timeouts_until(self.loop, deadline_s)
         while True:
             remaining_s = next(left)
             if remaining_s <= 0:
@@ -369,36 +380,39 @@ class Dispatcher:
         nodes = (node.address for node in self.routing.nodes.values())
         return list(dict.fromkeys((*self._endpoints, *nodes)))
 
-    def adopt(self, message: map_pb2.ClusterMap) -> str | None:
+    def adopt_map(self, message: map_pb2.ClusterMap) -> str | None:
         """Switches to the cluster map in `message` if it is newer, and records its leader hints.
 
         Returns why the map is unusable, or None.
         """
         before = self.routing.header
-        problem = self.routing.adopt(message)
+        problem = self.routing.adopt_map(message)
         if problem is None:
             if not self.partitions:
-                self._begin()
+                self._on_first_map()
             if self.routing.header != before:
-                self._follow()
-            self.learn(leaders_from_wire(message))
+                self._on_map_changed()
+            self.learn_leaders(leaders_from_wire(message))
         return problem
 
-    def _begin(self) -> None:
+    def _on_first_map(self) -> None:
         """Creates the queues and restores any inherited session, once the partitions are known."""
         floors = self.routing.floors
-        if self._seen is not None and self._seen[0] == self.routing.header[0]:
-            floors[:] = self._seen[1]
+        if (
+            self._inherited_session is not None
+            and self._inherited_session[0] == self.routing.header[0]
+        ):
+            floors[:] = self._inherited_session[1]
         self.partitions = len(floors)
         self.writes = self._outbox(WriteSection)
         self.reads = self._outbox(ReadSection)
         self._outbox(ScanSection)
         self.is_started = not self.closed
 
-    def _follow(self) -> None:
+    def _on_map_changed(self) -> None:
         """Adapts to a new cluster map: updates the routes to nodes, and reassigns the queues."""
         routing = self.routing
-        self.connections.fallback_routes.follow(self._endpoints, routing.map)
+        self.connections.fallback_routes.update_map(self._endpoints, routing.map)
         for (replica, kind), lane in list(self._lanes.items()):
             node = routing.nodes.get(replica)
             if node is None or node.address != lane.connection.address:
@@ -417,9 +431,13 @@ class Dispatcher:
         await self.connections.keep_only({*self._addresses(), *in_use})
 
     @property
-    def seen(self) -> tuple[str, list[int]] | None:
+    def session_state(self) -> tuple[str, list[int]] | None:
         """The cluster id and highest seen log indexes, from which a new dispatcher can continue."""
-        return (self.routing.header[0], self.routing.floors) if self.partitions else self._seen
+        return (
+            (self.routing.header[0], self.routing.floors)
+            if self.partitions
+            else self._inherited_session
+        )
 
     # --- deadlines and closing
 
@@ -428,13 +446,13 @@ class Dispatcher:
         earliest_s = math.inf
         for lane in self.lanes:
             is_write = lane.kind.is_write
-            for queue, section in lane.under_way:
-                error = partial(expired_under_way, lane.name, is_write, queue.failure)
+            for queue, section in lane.in_flight:
+                error = partial(expired_in_flight, lane.name, is_write, queue.failure)
                 earliest_s = min(earliest_s, section.expire(now_s, error))
         for queue in self._queues:
             earliest_s = min(earliest_s, queue.expire(now_s))
         for paused in self._paused:
-            earliest_s = min(earliest_s, paused.expire(now_s, expired_while_held))
+            earliest_s = min(earliest_s, paused.expire(now_s, expired_while_locked))
         return earliest_s
 
     async def _release_results(self) -> None:
@@ -442,7 +460,7 @@ class Dispatcher:
 
         Waits briefly for their responses.
         """
-        sessions, self.other_sessions = self.other_sessions, []
+        sessions, self.thread_sessions = self.thread_sessions, []
         sessions += [
             (each.partition, each.session) for each in self._queues if isinstance(each, WriteQueue)
         ]
@@ -451,7 +469,7 @@ class Dispatcher:
             section = releasing_write(session, self.loop)
             if section is not None:
                 releases += section.futures
-                self.take_over(partition, section)
+                self.resend_write(partition, section)
         if releases:
             await asyncio.gather(*releases, return_exceptions=True)
 
@@ -468,12 +486,12 @@ class Dispatcher:
             queue.close()
         for paused, timer in self._paused.items():
             timer.cancel()
-            paused.fail(closed)
+            paused.fail(closed_error)
         self._paused.clear()
         for lane in self.lanes:
             doubt = f"{lane.name} had the write" if lane.kind.is_write else None
-            for _, section in lane.under_way:
-                section.fail(partial(closed, doubt))
+            for _, section in lane.in_flight:
+                section.fail(partial(closed_error, doubt))
         lanes = asyncio.gather(*(lane.close() for lane in self.lanes))
         await asyncio.gather(lanes, self.refresher.close())
         await asyncio.gather(*self._retiring.values())

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Iterable
 from typing import Any, Protocol
 
 from kvstore.client.consistency import Level, Receipt
-from kvstore.client.dispatch.read_sections import Bound
+from kvstore.client.dispatch.read_sections import FreshnessBound
 from kvstore.client.dispatch.routing import Routing
 from kvstore.client.dispatch.sections import Section
 from kvstore.cluster.ids import PartitionId
@@ -26,13 +26,13 @@ class KeyDispatcher(Protocol):
     def partition_of(self, key: bytes) -> PartitionId:
         """Returns the partition of `key`."""
 
-    def ask(
+    def query(
         self,
         kind: type[Section],
         partition: PartitionId,
-        query: bytes,
+        body: bytes,
         deadline_s: float,
-        bound: Bound,
+        bound: FreshnessBound,
     ) -> Awaitable[Any]:
         """Reads the key `body` from a replica that is at least as fresh as `bound`.
 
@@ -56,10 +56,10 @@ class KeyDispatcher(Protocol):
         """
 
 
-class KeyCalls(Protocol):
+class KeyCallStarter(Protocol):
     """Starts a single-key call: `ClientCore` on an event loop, `BlockingCalls` in a thread."""
 
-    def begun(self, timeout_s: float | None) -> tuple[KeyDispatcher, float] | None:
+    def begin_nowait(self, timeout_s: float | None) -> tuple[KeyDispatcher, float] | None:
         """Returns the dispatcher and the call's deadline, or None if `begin` must be awaited."""
 
     async def begin(self, timeout_s: float | None) -> tuple[KeyDispatcher, float]:
@@ -73,6 +73,6 @@ class ReadCache(Protocol):
         """Returns the stored records of the `keys` whose entries are fresh enough for `level`."""
 
     async def read(
-        self, key: bytes, asked: Awaitable[tuple[bytes | None, Receipt]]
+        self, key: bytes, pending: Awaitable[tuple[bytes | None, Receipt]]
     ) -> tuple[bytes | None, Receipt]:
         """Awaits the result of a read that has just been sent, caches it and returns it."""

@@ -17,12 +17,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from kvstore.client.dispatch.deadlines import CATCH_UP_S_MAX
+from kvstore.client.dispatch.deadlines import GRACE_S_MAX
 from kvstore.client.dispatch.outbox import PartitionQueue, QueueState
 from kvstore.client.dispatch.routing import Routing
 from kvstore.client.dispatch.sections import PAGE_BYTES_MAX, Section, WriteSection
 from kvstore.client.transport.channel import BATCH, CONNECT_TIMEOUT_S
-from kvstore.client.transport.connection import Connection
+from kvstore.client.transport.connection import NodeConnection
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
@@ -35,16 +35,16 @@ SMALL_CALLS_S: Final = 60.0
 """After a proxy has refused a large call, calls stay smaller for this long."""
 CALL_OPERATIONS_MAX: Final = 16_384
 """The most operations in one call."""
-READ_ANSWER_BYTES_AIM: Final = 8 << 20
+READ_RESPONSE_BYTES_TARGET: Final = 8 << 20
 OVERDUE_S_MIN: Final = 0.02
 OVERDUE_S_MAX: Final = 0.5
 OVERDUE_FACTOR: Final = 4
 """A call is overdue at this multiple of the usual latency, so a busy node does not seem stuck."""
-LAST_TRY_S: Final = 0.1
+RETRY_MARGIN_S: Final = 0.1
 """A write that was definitely refused is not retried with less time left than this, or than a call
 may take: timing out in flight would turn a definite outcome into an unknown one. A write whose
 outcome is already unknown is always retried."""
-OUTLIVES_S: Final = 0.1
+CALL_TIMEOUT_MARGIN_S: Final = 0.1
 """A call times out this much later than its callers, so that their errors can name the node."""
 SLOW_S: Final = 0.5
 """After a call has been in flight this long, the client refreshes the map and resends the call's
@@ -58,7 +58,7 @@ WRITE_BYTES_PER_S: Final = 1 << 20
 Schedule = Callable[[Callable[[], object]], object]
 """Schedules a function on the event loop."""
 Queue = PartitionQueue[Any]
-Parts = list[tuple[Queue, Section]]
+CallSections = list[tuple[Queue, Section]]
 """The contents of a call: per-partition batches (sections), each with its queue."""
 
 
@@ -76,15 +76,15 @@ def batch_request(
     )
 
 
-class Call:
+class BatchRpc:
     """One Batch RPC in flight."""
 
-    __slots__ = ("answer", "parts", "started_s")
+    __slots__ = ("parts", "response", "started_s")
 
-    def __init__(self, parts: Parts, started_s: float) -> None:
+    def __init__(self, parts: CallSections, started_s: float) -> None:
         self.parts = parts
         self.started_s = started_s
-        self.answer: asyncio.Future[kv_pb2.BatchResponse] | None = None
+        self.response: asyncio.Future[kv_pb2.BatchResponse] | None = None
 
 
 class Lane(ABC):
@@ -93,10 +93,10 @@ class Lane(ABC):
     def __init__(
         self,
         routing: Routing,
-        connection: Connection,
+        connection: NodeConnection,
         kind: type[Section],
         node: NodeInfo,
-        behind_callers: Schedule,
+        after_callers: Schedule,
     ) -> None:
         """`after_callers` defers a send until the tasks that just woke have queued more work."""
         self._routing = routing
@@ -112,47 +112,47 @@ class Lane(ABC):
         """The size limit of a call. A single section that cannot be split may exceed it."""
         self._small_until_s = 0.0
         self._queues: dict[PartitionId, Queue] = {}
-        self._calls: dict[Call, None] = {}
-        self._main: Call | None = None
-        self._suspects: dict[PartitionId, Call | None] = {}
+        self._calls: dict[BatchRpc, None] = {}
+        self._main: BatchRpc | None = None
+        self._suspects: dict[PartitionId, BatchRpc | None] = {}
         """The partitions that may be stuck, each with its separate call in flight, if any."""
-        self._usual_s = 0.0
+        self._latency_s = 0.0
         """A moving average of the duration of calls."""
-        self._watch: asyncio.TimerHandle | None = None
+        self._overdue_timer: asyncio.TimerHandle | None = None
         self._connecting: asyncio.Task[None] | None = None
         self._flush_scheduled = False
-        self._behind_callers = behind_callers
+        self._after_callers = after_callers
 
     @property
-    def under_way(self) -> Parts:
+    def in_flight(self) -> CallSections:
         """The sections (per-partition batches) in flight, in the order in which they were sent."""
         return [part for call in self._calls for part in call.parts]
 
-    def enlist(self, queue: Queue) -> None:
+    def add_queue(self, queue: Queue) -> None:
         """Adds a partition's `queue`, to be sent at the end of this event loop turn if possible."""
         queue.join(self)
         self._queues[queue.partition] = queue
         self._schedule_flush()
 
-    def unlist(self, queue: Queue) -> None:
+    def remove_queue(self, queue: Queue) -> None:
         """Removes a partition's `queue`, so that it is no longer sent to this node."""
         del self._queues[queue.partition]
         queue.leave()
 
     @abstractmethod
-    def _answered(self, parts: Parts, response: kv_pb2.BatchResponse) -> None:
+    def _on_response(self, parts: CallSections, response: kv_pb2.BatchResponse) -> None:
         """Completes or retries the operations in `parts`, according to the node's `response`."""
 
     @abstractmethod
-    def _failed(self, parts: Parts, error: BaseException) -> None:
+    def _on_call_failed(self, parts: CallSections, error: BaseException) -> None:
         """Fails or retries the operations in `parts`, whose call raised `error`."""
 
     @abstractmethod
-    def _unreachable(self, queues: list[Queue]) -> None:
+    def _on_unreachable(self, queues: list[Queue]) -> None:
         """Reroutes `queues`, which were not sent because the node could not be reached."""
 
     @abstractmethod
-    def _slow(self, parts: Parts) -> None:
+    def _on_slow_call(self, parts: CallSections) -> None:
         """Reacts to the RPC that carries `parts` having been in flight for SLOW_S.
 
         Called repeatedly until the RPC completes.
@@ -160,8 +160,8 @@ class Lane(ABC):
 
     async def close(self) -> None:
         """Cancels the calls in flight. Their callers must already have been notified."""
-        if self._watch is not None:
-            self._watch.cancel()
+        if self._overdue_timer is not None:
+            self._overdue_timer.cancel()
         self._queues.clear()
         for task in self._tasks():
             task.cancel()
@@ -173,8 +173,8 @@ class Lane(ABC):
             await asyncio.wait(tasks)
 
     def _tasks(self) -> list[asyncio.Future[Any]]:
-        answers = [call.answer for call in self._calls]
-        return [each for each in (*answers, self._connecting) if each and not each.done()]
+        responses = [call.response for call in self._calls]
+        return [each for each in (*responses, self._connecting) if each and not each.done()]
 
     # --- sending
 
@@ -196,30 +196,30 @@ class Lane(ABC):
         if self._bytes_max < CALL_BYTES_MAX and self._loop.time() >= self._small_until_s:
             self._bytes_max = CALL_BYTES_MAX
         if self._main is None and len(self._calls) < CALLS_MAX:
-            self._main = self._send(self._gather())
+            self._main = self._send(self._dequeue_batch())
         if self._suspects:
-            self._probe()
-        if self._calls and self._watch is None:
-            self._watch = self._loop.call_later(self._overdue_s, self._check_overdue)
+            self._send_probes()
+        if self._calls and self._overdue_timer is None:
+            self._overdue_timer = self._loop.call_later(self._overdue_s, self._check_overdue)
 
-    def _gather(self) -> Parts:
+    def _dequeue_batch(self) -> CallSections:
         """Dequeues the operations for the next RPC, by partition and within the size limits.
 
         Skips the partitions that may be stuck, because those are sent separately.
         """
-        parts: Parts = []
-        room = self._bytes_max
+        parts: CallSections = []
+        bytes_left = self._bytes_max
         is_single = self.kind.is_single
         count = min(self.operations_max, self._pages_max()) if is_single else self.operations_max
         for queue in list(self._queues.values()):
             if queue.partition in self._suspects:
                 continue
-            while count > 0 and (not parts or queue.least_cost_bytes() < room):
-                section = self._take(queue, room, 1 if is_single else count)
+            while count > 0 and (not parts or queue.min_cost_bytes() < bytes_left):
+                section = self._dequeue_section(queue, bytes_left, 1 if is_single else count)
                 if section is None:
                     break
                 parts.append((queue, section))
-                room -= section.cost_bytes()
+                bytes_left -= section.cost_bytes()
                 count -= len(section)
                 if not is_single:
                     break  # one log entry for each partition and call
@@ -231,78 +231,80 @@ class Lane(ABC):
         record_bytes_max = limits.value_bytes_max + limits.key_bytes_max
         return max(1, MESSAGE_BYTES_MAX // 2 // max(PAGE_BYTES_MAX, record_bytes_max))
 
-    def _take(self, queue: Queue, room: int, count: int) -> Section | None:
+    def _dequeue_section(self, queue: Queue, bytes_left: int, count: int) -> Section | None:
         """Dequeues a partition's next batch: up to `count` operations and `bytes_left` bytes."""
         if queue.failures and self.kind.is_write:
             # Writes in doubt are left to the deadline sweep, since a retry can only help them.
-            now_s = self._loop.time() - CATCH_UP_S_MAX
-            queue.expire(now_s, CATCH_UP_S_MAX + max(LAST_TRY_S, self._overdue_s))
-            if not queue.waits:
+            now_s = self._loop.time() - GRACE_S_MAX
+            queue.expire(now_s, GRACE_S_MAX + max(RETRY_MARGIN_S, self._overdue_s))
+            if not queue.has_pending:
                 # All have expired. Reset the count, or writes with short timeouts would never be
                 # sent again.
                 queue.failures = 0
-        room = min(room, self._routing.limits.batch_bytes_max)
+        bytes_left = min(bytes_left, self._routing.limits.batch_bytes_max)
         if queue.operations_max:
             count = min(count, queue.operations_max)
-        section: Section | None = queue.take(room, count)
-        if queue.waits:
+        section: Section | None = queue.dequeue(bytes_left, count)
+        if queue.has_pending:
             # Serve the other queues first next time.
             self._queues[queue.partition] = self._queues.pop(queue.partition)
         elif queue.state is QueueState.ON_LANE:
-            self.unlist(queue)
+            self.remove_queue(queue)
         return section
 
-    def _send(self, parts: Parts) -> Call | None:
+    def _send(self, parts: CallSections) -> BatchRpc | None:
         """Starts one RPC that carries `parts`. Returns None if `parts` is empty."""
         if not parts:
             return None
         now = self._loop.time()
-        call = Call(parts, now)
+        call = BatchRpc(parts, now)
         latest = max([max(section.deadlines) for _, section in parts])
         self._calls[call] = None
         # Operations that are overdue but still pending were delayed by the program itself.
-        left_s = latest - now + OUTLIVES_S if latest > now else CATCH_UP_S_MAX
+        left_s = latest - now + CALL_TIMEOUT_MARGIN_S if latest > now else GRACE_S_MAX
         try:
-            request = self._request(parts)
+            request = self._build_request(parts)
             timeout_s = min(left_s, self._timeout_s(parts, request))
-            answer = self.connection.call(BATCH, request, timeout_s)
-            call.answer = asyncio.ensure_future(answer, loop=self._loop)
+            pending = self.connection.call(BATCH, request, timeout_s)
+            call.response = asyncio.ensure_future(pending, loop=self._loop)
         except Exception as error:  # reported like any failed call
-            call.answer = self._loop.create_future()
-            call.answer.set_exception(error)
-        call.answer.add_done_callback(partial(self._settle, call))
+            call.response = self._loop.create_future()
+            call.response.set_exception(error)
+        call.response.add_done_callback(partial(self._on_call_done, call))
         return call
 
-    def _settle(self, call: Call, answer: asyncio.Future[kv_pb2.BatchResponse]) -> None:
-        if answer.cancelled():
+    def _on_call_done(self, call: BatchRpc, pending: asyncio.Future[kv_pb2.BatchResponse]) -> None:
+        if pending.cancelled():
             return  # the client is closed, or the event loop ends: `close` tells the callers
         try:
-            error = answer.exception()
+            error = pending.exception()
             if error is None:
-                self._answered(call.parts, answer.result())
+                self._on_response(call.parts, pending.result())
             else:  # any failure becomes an outcome for the callers
-                self._failed(call.parts, error)
+                self._on_call_failed(call.parts, error)
         finally:
-            self._ended(call)
+            self._remove_call(call)
 
-    def _request(self, parts: Parts) -> kv_pb2.BatchRequest:
+    def _build_request(self, parts: CallSections) -> kv_pb2.BatchRequest:
         partitions = [queue.partition for queue, _ in parts]
         bodies = [section.body() for _, section in parts]
-        return batch_request(self._routing, self.kind.wire, partitions, bodies)
+        return batch_request(self._routing, self.kind.wire_kind, partitions, bodies)
 
-    def _timeout_s(self, parts: Parts, request: kv_pb2.BatchRequest) -> float:
+    def _timeout_s(self, parts: CallSections, request: kv_pb2.BatchRequest) -> float:
         """Returns how long to wait for a response before the operations are retried."""
         if not self.kind.is_write:
             return self.kind.timeout_s
         first_s = WRITE_TIMEOUT_S + sum(map(len, request.bodies)) / WRITE_BYTES_PER_S
-        tries = max(section.tries for _, section in parts if isinstance(section, WriteSection))
-        return min(self.kind.timeout_s, first_s * 2.0 ** min(tries - 1, 8))
+        attempts = max(
+            section.attempts for _, section in parts if isinstance(section, WriteSection)
+        )
+        return min(self.kind.timeout_s, first_s * 2.0 ** min(attempts - 1, 8))
 
-    def _ended(self, call: Call) -> None:
+    def _remove_call(self, call: BatchRpc) -> None:
         """Forgets a finished RPC, updates the latency estimate, and schedules the next send."""
         del self._calls[call]
         took_s = min(self._loop.time() - call.started_s, OVERDUE_S_MAX)
-        self._usual_s += (took_s - self._usual_s) / 8
+        self._latency_s += (took_s - self._latency_s) / 8
         if call is self._main:
             self._main = None
         if self._suspects:
@@ -312,7 +314,7 @@ class Lane(ABC):
         if not self._flush_scheduled:
             # Flush after the callers just woken have run, to include their next operations.
             self._flush_scheduled = True
-            self._behind_callers(self._flush)
+            self._after_callers(self._flush)
 
     # --- connecting
 
@@ -326,18 +328,18 @@ class Lane(ABC):
             return
         queues = list(self._queues.values())
         for queue in queues:
-            self.unlist(queue)
-        self._unreachable(queues)
+            self.remove_queue(queue)
+        self._on_unreachable(queues)
 
     # --- slow calls
 
     @property
     def _overdue_s(self) -> float:
-        return min(OVERDUE_S_MAX, max(OVERDUE_S_MIN, OVERDUE_FACTOR * self._usual_s))
+        return min(OVERDUE_S_MAX, max(OVERDUE_S_MIN, OVERDUE_FACTOR * self._latency_s))
 
     def _check_overdue(self) -> None:
         """Periodically stops an overdue RPC from blocking the next one, and reports slow RPCs."""
-        self._watch = None
+        self._overdue_timer = None
         if not self._calls:
             return
         now = self._loop.time()
@@ -352,10 +354,10 @@ class Lane(ABC):
             self._schedule_flush()
         slow = [each for each in self._calls if now - each.started_s >= SLOW_S]
         if slow:
-            self._slow([part for call in slow for part in call.parts])
-        self._watch = self._loop.call_later(max(due_s, 0.001), self._check_overdue)
+            self._on_slow_call([part for call in slow for part in call.parts])
+        self._overdue_timer = self._loop.call_later(max(due_s, 0.001), self._check_overdue)
 
-    def _probe(self) -> None:
+    def _send_probes(self) -> None:
         """Sends each partition that may be stuck in its own RPC, so that it delays no other."""
         for partition, queue in list(self._queues.items()):
             if len(self._calls) >= CALLS_MAX - 1:
@@ -363,13 +365,13 @@ class Lane(ABC):
             if partition not in self._suspects or self._suspects[partition] is not None:
                 continue
             count = 1 if self.kind.is_single else self.operations_max
-            section = self._take(queue, self._bytes_max, count)
+            section = self._dequeue_section(queue, self._bytes_max, count)
             if section is not None:
                 self._suspects[partition] = self._send([(queue, section)])
 
     # --- call sizes
 
-    def _learn_request_too_large(self, parts: Parts) -> bool:
+    def _shrink_requests(self, parts: CallSections) -> bool:
         """Lowers the RPC size limit after a proxy has refused a request as too large.
 
         Returns whether that request can be split and retried.
@@ -382,14 +384,14 @@ class Lane(ABC):
         self._small_until_s = self._loop.time() + SMALL_CALLS_S
         return True
 
-    def _learn_answer_size(self, operations: int, answer_bytes: int) -> None:
+    def _adapt_to_response_size(self, operations: int, response_bytes: int) -> None:
         """Halves or doubles the read batch size to aim at READ_RESPONSE_BYTES_TARGET."""
-        if answer_bytes > READ_ANSWER_BYTES_AIM:
+        if response_bytes > READ_RESPONSE_BYTES_TARGET:
             self.operations_max = max(1, operations // 2)
-        elif operations >= self.operations_max and answer_bytes < READ_ANSWER_BYTES_AIM // 4:
+        elif operations >= self.operations_max and response_bytes < READ_RESPONSE_BYTES_TARGET // 4:
             self.operations_max = min(CALL_OPERATIONS_MAX, self.operations_max * 2)
 
-    def _learn_too_large(self, operations: int) -> bool:
+    def _halve_read_batch(self, operations: int) -> bool:
         """Halves the number of reads per RPC after an RPC with `operations` reads has failed.
 
         Returns whether that RPC can be split.

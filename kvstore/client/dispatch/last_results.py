@@ -10,7 +10,7 @@ from asyncio import AbstractEventLoop
 from typing import Final
 
 from kvstore.client.dispatch.sections import WriteSection
-from kvstore.client.dispatch.write_queue import Session
+from kvstore.client.dispatch.write_queue import WriteSession
 from kvstore.codec.command import OperationKind
 from kvstore.codec.transaction import (
     Comparison,
@@ -26,15 +26,15 @@ RELEASE_TIMEOUT_S: Final = 1.0
 """The timeout for releasing results. If that fails, the leader drops them minutes later."""
 
 
-def releasing_write(session: Session, loop: AbstractEventLoop) -> WriteSection | None:
+def releasing_write(session: WriteSession, loop: AbstractEventLoop) -> WriteSection | None:
     """Returns a no-op write that lets the partition free a large result kept for `session`.
 
     The write is ready to send. Returns None if there is no such result, or if the session still has
     unfinished writes.
     """
-    if session.large is None or session.open:
+    if session.large_result is None or session.open:
         return None
-    _, key = session.large
+    _, key = session.large_result
     comparison = Comparison(key, Subject.VERSION, Relation.EQUAL, number_operand(0))
     section = WriteSection()
     section.keys.append(key)
@@ -45,5 +45,7 @@ def releasing_write(session: Session, loop: AbstractEventLoop) -> WriteSection |
     section.deadlines.append(loop.time() + RELEASE_TIMEOUT_S)
     section.futures.append(loop.create_future())
     session.seal(section, 0)
-    section.lost = "the client is closing"  # only a section in doubt never changes its session
+    section.doubt_reason = (
+        "the client is closing"  # only a section in doubt never changes its session
+    )
     return section

@@ -12,20 +12,20 @@ from itertools import islice
 from typing import Any, Final
 
 from kvstore.client.consistency import Receipt, checked_receipts
-from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.key_calls import ReadCache
 from kvstore.client.dispatch.levels import require_versioned_rules
 from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX
-from kvstore.client.dispatch.read_sections import ReceiptReads, kind_of_reads
+from kvstore.client.dispatch.read_sections import ReceiptReads, read_section_for
 from kvstore.client.dispatch.sections import OPERATION_COST_BYTES
 from kvstore.codec.change import Action, Mutation
 from kvstore.codec.command import OperationKind
 from kvstore.errors import BatchFailed, InvalidArgument, KVStoreError, Outcome
 from kvstore.operations import Put
 from kvstore.operations.arguments import as_bytes, checked_flag, checked_ttl_ms
-from kvstore.operations.operation import encoded, result_of
+from kvstore.operations.operation import encode_mutation, result_of
 
-AT_ONCE_BYTES: Final = OUTBOX_BYTES_MAX // 8
+QUEUED_BYTES_MAX: Final = OUTBOX_BYTES_MAX // 8
 """The most bytes of keys and values that one call queues at a time, to leave room for others."""
 
 _PUT: Final = int(OperationKind.PUT)
@@ -33,7 +33,7 @@ _DELETE: Final = int(OperationKind.DELETE)
 
 
 async def get_each(
-    core: Core,
+    core: ClientCore,
     near_cache: ReadCache | None,
     prefix: bytes,
     keys: Any,
@@ -45,34 +45,34 @@ async def get_each(
 
     `prefix` is added to each key, and stripped from the result.
     """
-    kind, bound = kind_of_reads(consistency)
+    kind, bound = read_section_for(consistency)
     receipts = checked_receipts(receipts)
     is_plain = kind is ReceiptReads and receipts is None
-    wanted = _full_keys(prefix, keys)
+    full_keys = _full_keys(prefix, keys)
     dispatcher, deadline_s = await core.begin(timeout_s)
-    for key in wanted:
+    for key in full_keys:
         dispatcher.routing.limits.check_key(key)
     near = None if is_plain or receipts is not None else near_cache
-    records: dict[bytes, Any] = {} if near is None else await near.records(wanted, consistency)
+    records: dict[bytes, Any] = {} if near is None else await near.records(full_keys, consistency)
 
-    def ask(key: bytes, _argument: bytes) -> Future[Any]:
+    def submit(key: bytes, _argument: bytes) -> Future[Any]:
         if is_plain:
             return dispatcher.read(key, deadline_s)
-        asked = dispatcher.ask(kind, dispatcher.partition_of(key), key, deadline_s, bound)
-        return asked if near is None else ensure_future(near.read(key, asked))
+        pending = dispatcher.query(kind, dispatcher.partition_of(key), key, deadline_s, bound)
+        return pending if near is None else ensure_future(near.read(key, pending))
 
-    given: dict[Receipt, None] = {}
-    unknown = {key: b"" for key in wanted if key not in records}
-    for key, answer in (await for_each(unknown, ask)).items():
-        if isinstance(answer, KVStoreError):
-            raise answer
-        records[key] = answer
+    distinct_receipts: dict[Receipt, None] = {}
+    uncached = {key: b"" for key in full_keys if key not in records}
+    for key, result in (await submit_each(uncached, submit)).items():
+        if isinstance(result, KVStoreError):
+            raise result
+        records[key] = result
         if not is_plain:
-            records[key], receipt = answer
-            given[receipt] = None
+            records[key], receipt = result
+            distinct_receipts[receipt] = None
     if receipts is not None:
-        receipts.extend(given)
-    found = {key[len(prefix) :]: records[key] for key in wanted}
+        receipts.extend(distinct_receipts)
+    found = {key[len(prefix) :]: records[key] for key in full_keys}
     return {key: record for key, record in found.items() if record is not None}
 
 
@@ -83,25 +83,33 @@ def _full_keys(prefix: bytes, keys: Any) -> dict[bytes, bytes]:
     return dict.fromkeys([prefix + as_bytes("key", key) for key in keys], b"")
 
 
-async def delete_each(core: Core, prefix: bytes, keys: Any, receipts: Any, timeout_s: Any) -> int:
+async def delete_each(
+    core: ClientCore, prefix: bytes, keys: Any, receipts: Any, timeout_s: Any
+) -> int:
     """Implements `AsyncClient.delete_many`: returns how many keys existed, or raises
     BatchFailed."""
-    wanted = _full_keys(prefix, keys)
+    full_keys = _full_keys(prefix, keys)
     receipts = checked_receipts(receipts)
     dispatcher, deadline_s = await core.begin(timeout_s)
-    for key in wanted:
+    for key in full_keys:
         dispatcher.routing.limits.check_key(key)
 
-    def ask(key: bytes, argument: bytes) -> Future[Any]:
+    def submit(key: bytes, argument: bytes) -> Future[Any]:
         return dispatcher.write(_DELETE, key, argument, deadline_s, receipts)
 
-    answers = await for_each(wanted, ask)
-    revisions = _revisions({key[len(prefix) :]: answer for key, answer in answers.items()})
+    results = await submit_each(full_keys, submit)
+    revisions = _revisions({key[len(prefix) :]: result for key, result in results.items()})
     return sum([revision != 0 for revision in revisions.values()])
 
 
 async def put_each(
-    core: Core, prefix: bytes, items: Any, ttl: Any, keep_ttl: Any, receipts: Any, timeout_s: Any
+    core: ClientCore,
+    prefix: bytes,
+    items: Any,
+    ttl: Any,
+    keep_ttl: Any,
+    receipts: Any,
+    timeout_s: Any,
 ) -> dict[bytes, int]:
     """Implements `AsyncClient.put_many`: returns each key's revision, or raises BatchFailed."""
     if not isinstance(items, Mapping):
@@ -122,17 +130,17 @@ async def put_each(
     if keeps_ttl:
         await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
 
-    def ask(key: bytes, value: bytes) -> Future[Any]:
+    def submit(key: bytes, value: bytes) -> Future[Any]:
         if is_plain:
             return dispatcher.write(_PUT, key, value, deadline_s, receipts)
         change = Mutation(Action.PUT, value, ttl_ms=ttl_ms, keeps_ttl=keeps_ttl)
-        kind, argument = encoded(key, change, limits)
+        kind, argument = encode_mutation(key, change, limits)
         return dispatcher.write(kind, key, argument, deadline_s, receipts)
 
     outcomes: dict[bytes, Any] = {}
-    for full, answer in (await for_each(pairs, ask)).items():
+    for full, result in (await submit_each(pairs, submit)).items():
         key = full[len(prefix) :]
-        outcomes[key] = answer if is_plain else _settled(key, answer)
+        outcomes[key] = result if is_plain else _put_outcome(key, result)
     return _revisions(outcomes)
 
 
@@ -157,19 +165,19 @@ def _revisions(outcomes: dict[bytes, Any]) -> dict[bytes, int]:
     ) from first
 
 
-def _settled(key: bytes, answer: Any) -> int | KVStoreError:
+def _put_outcome(key: bytes, result: Any) -> int | KVStoreError:
     """Returns the revision of a put with a TTL, or the error if the put failed or was refused."""
-    if isinstance(answer, KVStoreError):
-        return answer
+    if isinstance(result, KVStoreError):
+        return result
     try:
-        result_of(Put(key, b""), *answer)
+        result_of(Put(key, b""), *result)
     except KVStoreError as problem:
         return problem
-    return int(answer[0])
+    return int(result[0])
 
 
-async def for_each(
-    pairs: dict[bytes, bytes], ask: Callable[[bytes, bytes], Future[Any]]
+async def submit_each(
+    pairs: dict[bytes, bytes], submit: Callable[[bytes, bytes], Future[Any]]
 ) -> dict[bytes, Any]:
     """Calls `submit` for each key and its argument, and waits for the futures that it returns.
 
@@ -179,35 +187,35 @@ async def for_each(
     outcomes: dict[bytes, Any] = {}
     refused: KVStoreError | None = None
     while len(outcomes) < len(pairs) and refused is None:
-        asked: dict[bytes, Future[Any]] = {}
-        room = AT_ONCE_BYTES
+        pending: dict[bytes, Future[Any]] = {}
+        bytes_left = QUEUED_BYTES_MAX
         for key, argument in islice(pairs.items(), len(outcomes), None):
-            if room <= 0:
+            if bytes_left <= 0:
                 break
-            room -= len(key) + len(argument) + OPERATION_COST_BYTES
+            bytes_left -= len(key) + len(argument) + OPERATION_COST_BYTES
             try:
-                asked[key] = ask(key, argument)
+                pending[key] = submit(key, argument)
             except KVStoreError as problem:
                 # Other callers have filled the queue, so the remaining keys would fail too.
                 refused = problem
                 break
-        await _collect(asked, outcomes)
+        await _collect(pending, outcomes)
     return outcomes if refused is None else dict.fromkeys(pairs, refused) | outcomes
 
 
-async def _collect(asked: dict[bytes, Future[Any]], outcomes: dict[bytes, Any]) -> None:
+async def _collect(pending: dict[bytes, Future[Any]], outcomes: dict[bytes, Any]) -> None:
     """Waits for each `pending` future, and adds its result or KVStoreError to `outcomes`.
 
     One response settles many futures, so this wakes about once for each node. `asyncio.gather`
     would cost a callback of the event loop for every key.
     """
     try:
-        for key, future in asked.items():
+        for key, future in pending.items():
             try:
                 outcomes[key] = await future
             except KVStoreError as problem:
                 outcomes[key] = problem
     except (Exception, CancelledError):
-        for future in asked.values():
+        for future in pending.values():
             future.cancel()  # also keeps asyncio from logging an error that nobody has read
         raise

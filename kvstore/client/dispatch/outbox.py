@@ -9,7 +9,7 @@ from enum import Enum, auto
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from kvstore.client.dispatch.sections import OPERATION_COST_BYTES, Section
-from kvstore.client.transport.retry import Failure, closed, expired_in_queue
+from kvstore.client.transport.retry import AttemptFailure, closed_error, expired_in_queue
 from kvstore.cluster.ids import PartitionId
 from kvstore.errors import ResourceExhausted
 
@@ -21,13 +21,13 @@ COMPACT_INTERVAL_S: Final = 0.05
 """Compacting a full outbox takes milliseconds, so it is done at most once in this interval."""
 
 
-class Carrier(Protocol):
+class QueueSender(Protocol):
     """The interface that a partition's queue needs from its lane (the send queue to a node)."""
 
-    def enlist(self, queue: PartitionQueue[Any]) -> None:
+    def add_queue(self, queue: PartitionQueue[Any]) -> None:
         """Schedules `queue` to be sent to this node soon."""
 
-    def unlist(self, queue: PartitionQueue[Any]) -> None:
+    def remove_queue(self, queue: PartitionQueue[Any]) -> None:
         """Withdraws `queue`, so that it is not sent to this node."""
 
 
@@ -70,24 +70,24 @@ class PartitionQueue(Generic[S]):
         self.outbox = outbox
         self.section: S = outbox.kind()
         self.state = QueueState.IDLE
-        self.lane: Carrier | None = None
+        self.lane: QueueSender | None = None
         """None unless the queue is on a lane."""
         self._timer: TimerHandle | None = None
         self.due_s = 0.0
         """For parked background writes, when the timer fires."""
         self.failures = 0
         """The number of consecutive failures since this queue's last success."""
-        self.failure: Failure | None = None
+        self.failure: AttemptFailure | None = None
         """The most recent failure."""
         self.operations_max = 0
         """Limits a section's length, to isolate an operation that nodes refuse; 0: no limit."""
 
     @property
-    def waits(self) -> bool:
+    def has_pending(self) -> bool:
         """Whether any operation is waiting to be sent."""
         return bool(self.section.futures)
 
-    def join(self, lane: Carrier) -> None:
+    def join(self, lane: QueueSender) -> None:
         """Records that this queue is scheduled to be sent by `lane`, the send queue to one node."""
         self.state, self.lane = QueueState.ON_LANE, lane
 
@@ -105,11 +105,11 @@ class PartitionQueue(Generic[S]):
             self._timer.cancel()
             self.state, self._timer = QueueState.IDLE, None
 
-    def least_cost_bytes(self) -> int:
+    def min_cost_bytes(self) -> int:
         """Returns the minimum size, as counted against limits, of the next batch to send."""
         return self.section.first_cost_bytes()
 
-    def take(self, cost_bytes_max: int, count_max: int) -> S | None:
+    def dequeue(self, cost_bytes_max: int, count_max: int) -> S | None:
         """Removes and returns a batch within the limits, with at least one operation.
 
         Returns None if no caller is waiting.
@@ -128,20 +128,20 @@ class PartitionQueue(Generic[S]):
         self.outbox.cost_bytes -= cost
         return section
 
-    def give_back(self, section: S) -> None:
+    def requeue(self, section: S) -> None:
         """Requeues operations that were dequeued but not applied, ahead of newer operations."""
         section.drop_done()
         if section.futures:
             self.outbox.cost_bytes += section.cost_bytes()
-            section.put_before(self.section)
+            section.extend_with(self.section)
             self.section = section
 
-    def failed(self, failure: Failure) -> None:
+    def record_failure(self, failure: AttemptFailure) -> None:
         """Records a failed attempt."""
         self.failures += 1
         self.failure = failure
 
-    def succeeded(self) -> None:
+    def record_success(self) -> None:
         """Records a successful attempt: resets the backoff, and raises any batch size limit."""
         self.failures = 0
         self.failure = None
@@ -149,7 +149,7 @@ class PartitionQueue(Generic[S]):
             doubled = 2 * self.operations_max
             self.operations_max = doubled if doubled < len(self.section) else 0
 
-    def returned(self, section: S, doubt: str | None) -> bool:
+    def on_attempt_failed(self, section: S, doubt: str | None) -> bool:
         """Records that an attempt to send the batch `section` has failed.
 
         Returns True if the batch now has to be retried or failed. `doubt` is the reason why the
@@ -183,7 +183,7 @@ class PartitionQueue(Generic[S]):
     def close(self) -> None:
         """Fails all queued operations with ClientClosed."""
         self.unpark()
-        self.section.fail(closed)
+        self.section.fail(closed_error)
 
 
 class Outbox(Generic[S]):
@@ -206,7 +206,7 @@ class Outbox(Generic[S]):
         self._compacted_s = -math.inf
         self.queues = [make_queue(PartitionId(i), self) for i in range(partitions)]
 
-    def make_room(self, cost_bytes: int, now_s: float) -> None:
+    def ensure_capacity(self, cost_bytes: int, now_s: float) -> None:
         """Drops abandoned operations. Raises ResourceExhausted if `cost_bytes` still do not fit."""
         if now_s - self._compacted_s >= COMPACT_INTERVAL_S:
             self._compacted_s = now_s

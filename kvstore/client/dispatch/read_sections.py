@@ -11,15 +11,15 @@ from dataclasses import replace
 from typing import Any, ClassVar, Final
 
 from kvstore.client.consistency import Consistency, Receipt, Seen, Stale
-from kvstore.client.dispatch.sections import Section, settle
+from kvstore.client.dispatch.sections import Section, complete_futures
 from kvstore.codec.byteslist import CodecError, decode_optional_list, encode_list
 from kvstore.codec.read_level import U64_MAX, encode_level_read, split_bound, with_bound
 from kvstore.codec.scan import decode_page
 from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import kv_pb2
-from kvstore.operations.arguments import checked_whole
+from kvstore.operations.arguments import checked_int
 
-Bound = int | Mapping[int, int] | None
+FreshnessBound = int | Mapping[int, int] | None
 """The freshness that a read requires: a log index, an age in milliseconds, or indexes by partition.
 
 None means the highest index that the client has seen.
@@ -29,14 +29,14 @@ None means the highest index that the client has seen.
 class ReadSection(Section):
     """Linearizable reads. Each caller gets the stored record of its key, or None."""
 
-    wire: ClassVar[int] = kv_pb2.SECTION_KIND_READ
+    wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_READ
     timeout_s: ClassVar[float] = 2.0
 
     def body(self) -> bytes:
         """Returns the encoded list of keys."""
         return encode_list(self.keys)
 
-    def answer(self, result: bytes) -> Section | None:
+    def complete(self, result: bytes) -> Section | None:
         """Completes the callers' futures with the records in `result`.
 
         Returns the reads that did not fit in the response, if any.
@@ -44,12 +44,14 @@ class ReadSection(Section):
         records, end = decode_optional_list(result)
         if end != len(result):
             raise CodecError("a list of records is followed by more bytes")
-        answers = self._answers(records)
+        results = self._results_for(records)
         has_rest = 0 < len(records) < len(self.futures)
-        settle(self.split_off(len(records)).futures if has_rest else self.futures, answers)
+        complete_futures(
+            self.split_off(len(records)).futures if has_rest else self.futures, results
+        )
         return self if has_rest else None
 
-    def _answers(self, records: list[bytes | None]) -> Sequence[Any]:
+    def _results_for(self, records: list[bytes | None]) -> Sequence[Any]:
         return records
 
 
@@ -63,7 +65,7 @@ class ReceiptReads(ReadSection):
         super().__init__()
         self.wants_receipt = True
 
-    def _answers(self, records: list[bytes | None]) -> Sequence[Any]:
+    def _results_for(self, records: list[bytes | None]) -> Sequence[Any]:
         if self.receipt is None:
             raise CodecError("the response has no log position: its node runs an older release")
         return [(record, self.receipt) for record in records]
@@ -72,15 +74,15 @@ class ReceiptReads(ReadSection):
 class TtlReads(ReceiptReads):
     """A batch of TTL reads. Returned records lack the value, and their expiry is the TTL left."""
 
-    wire: ClassVar[int] = kv_pb2.SECTION_KIND_LIFETIMES
+    wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_LIFETIMES
 
 
 class SessionReads(ReceiptReads):
     """A batch of session reads. `bounds` are minimum log indexes; the request has the highest."""
 
-    wire: ClassVar[int] = kv_pb2.SECTION_KIND_READ_SESSION
+    wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_READ_SESSION
     timeout_s: ClassVar[float] = 1.0
-    is_anywhere: ClassVar[bool] = True
+    allows_any_replica: ClassVar[bool] = True
     level: ClassVar[Consistency] = Consistency.SESSION
 
     def body(self) -> bytes:
@@ -92,7 +94,7 @@ class ProvisionalReads(SessionReads):
     """Reads of the leader's applied state, without confirming its leadership. Transactions use
     them, and validate the reads at commit."""
 
-    is_anywhere: ClassVar[bool] = False
+    allows_any_replica: ClassVar[bool] = False
 
 
 class AheadReads(SessionReads):
@@ -108,31 +110,31 @@ class AheadReads(SessionReads):
 class StaleReads(SessionReads):
     """Stale reads. `bounds` are maximum ages in milliseconds; the request carries the lowest."""
 
-    wire: ClassVar[int] = kv_pb2.SECTION_KIND_READ_STALE
+    wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_READ_STALE
     level: ClassVar[Consistency] = Consistency.STALE
 
     def body(self) -> bytes:
         """Returns the encoded maximum age and keys."""
         return encode_level_read(min(self.bounds), self.keys)
 
-    def answer(self, result: bytes) -> Section | None:
+    def complete(self, result: bytes) -> Section | None:
         """Completes the callers' futures with the records; their receipt gets the data's age."""
         self.receipt, records = _with_age(self.receipt, result)
-        return super().answer(records)
+        return super().complete(records)
 
     def put_lenient_first(self, age_ms: int) -> int:
         """Moves reads that accept an age above `age_ms` to the front; returns their count."""
-        lenient = [place for place, bound in enumerate(self.bounds) if bound > age_ms]
-        strict = [place for place, bound in enumerate(self.bounds) if bound <= age_ms]
+        lenient = [position for position, bound in enumerate(self.bounds) if bound > age_ms]
+        strict = [position for position, bound in enumerate(self.bounds) if bound <= age_ms]
         for column in self.columns():
-            column[:] = [column[place] for place in lenient + strict]
+            column[:] = [column[position] for position in lenient + strict]
         return len(lenient)
 
 
 class ScanSection(Section):
     """A scan of one page of one partition. `keys` holds the encoded request."""
 
-    wire: ClassVar[int] = kv_pb2.SECTION_KIND_SCAN
+    wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_SCAN
     timeout_s: ClassVar[float] = 5.0
     is_single: ClassVar[bool] = True
 
@@ -141,9 +143,9 @@ class ScanSection(Section):
         (query,) = self.keys
         return query
 
-    def answer(self, result: bytes) -> Section | None:
+    def complete(self, result: bytes) -> Section | None:
         """Completes the caller's future with the page in `result`."""
-        settle(self.futures, [decode_page(result)], self.receipt)
+        complete_futures(self.futures, [decode_page(result)], self.receipt)
         return None
 
 
@@ -159,9 +161,9 @@ class IndexScans(ScanSection):
 class SessionScans(ScanSection):
     """A request for one page of a scan, from any replica that has applied the index in `bounds`."""
 
-    wire: ClassVar[int] = kv_pb2.SECTION_KIND_SCAN_SESSION
+    wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_SCAN_SESSION
     timeout_s: ClassVar[float] = 3.0
-    is_anywhere: ClassVar[bool] = True
+    allows_any_replica: ClassVar[bool] = True
     level: ClassVar[Consistency] = Consistency.SESSION
 
     def body(self) -> bytes:
@@ -172,7 +174,7 @@ class SessionScans(ScanSection):
 class ProvisionalScans(SessionScans):
     """Scans of the leader's applied state for transactions, which validate them at commit."""
 
-    is_anywhere: ClassVar[bool] = False
+    allows_any_replica: ClassVar[bool] = False
 
 
 class AheadScans(SessionScans):
@@ -185,13 +187,13 @@ class StaleScans(SessionScans):
     `bounds` holds the maximum age in milliseconds.
     """
 
-    wire: ClassVar[int] = kv_pb2.SECTION_KIND_SCAN_STALE
+    wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_SCAN_STALE
     level: ClassVar[Consistency] = Consistency.STALE
 
-    def answer(self, result: bytes) -> Section | None:
+    def complete(self, result: bytes) -> Section | None:
         """Completes the caller's future with the page; its receipt gets the data's age."""
         self.receipt, page = _with_age(self.receipt, result)
-        return super().answer(page)
+        return super().complete(page)
 
 
 def _with_age(receipt: Receipt | None, result: bytes) -> tuple[Receipt | None, bytes]:
@@ -204,7 +206,7 @@ def _with_age(receipt: Receipt | None, result: bytes) -> tuple[Receipt | None, b
     return receipt and replace(receipt, age_s=age_ms / 1000), rest
 
 
-AHEAD: Final[dict[type[Section], type[Section]]] = {
+AHEAD_VARIANTS: Final[dict[type[Section], type[Section]]] = {
     SessionReads: AheadReads,
     SessionScans: AheadScans,
 }
@@ -218,14 +220,16 @@ _SCANS: Final[dict[type[Section], type[Section]]] = {
 """For each kind of read, the kind of scan with the same consistency level."""
 
 
-def kind_of_reads(consistency: object, min_index: object = None) -> tuple[type[Section], Bound]:
+def read_section_for(
+    consistency: object, min_index: object = None
+) -> tuple[type[Section], FreshnessBound]:
     """Returns how to read at a consistency level: the batch class, and the freshness bound.
 
     The bound is a minimum log index or a maximum age. Raises InvalidArgument if an argument is
     invalid, or if `min_index` conflicts with `consistency`.
     """
     kind: type[Section] = SessionReads
-    bound: Bound = None
+    bound: FreshnessBound = None
     if isinstance(consistency, Seen):
         bound = consistency.indexes
     elif isinstance(consistency, Stale):
@@ -241,16 +245,18 @@ def kind_of_reads(consistency: object, min_index: object = None) -> tuple[type[S
         return kind, bound
     if bound is not None:
         raise InvalidArgument(f"min_index is {min_index}; it is for session reads only")
-    return kind, checked_whole("min_index", min_index, 0, U64_MAX)
+    return kind, checked_int("min_index", min_index, 0, U64_MAX)
 
 
-def kind_of_scans(consistency: object, *, consistent: bool) -> tuple[type[Section], Bound]:
+def scan_section_for(
+    consistency: object, *, consistent: bool
+) -> tuple[type[Section], FreshnessBound]:
     """Returns how to scan at a consistency level: the batch class, and the freshness bound.
 
     Raises InvalidArgument if a `consistent` scan is not linearizable: only a leader can open a
     snapshot.
     """
-    kind, bound = kind_of_reads(consistency)
+    kind, bound = read_section_for(consistency)
     if consistent and kind is not ReceiptReads:
         raise InvalidArgument(
             f"consistent is given together with consistency={consistency!r}; a consistent scan is"

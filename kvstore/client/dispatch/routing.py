@@ -14,9 +14,9 @@ from kvstore.errors import ClusterReplaced, InvariantViolation
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.wire.map import map_from_wire
 
-BEHIND_S: Final = 0.25
+SKIP_LAGGING_S: Final = 0.25
 """How long a lagging replica is skipped for reads of its partition."""
-SILENT_S: Final = 2.0
+SKIP_UNRESPONSIVE_S: Final = 2.0
 """How long a node that failed to serve is skipped for reads of all partitions."""
 REPLACED_S: Final = 3.0
 """The cluster counts as replaced once only nodes of another cluster have responded for this long.
@@ -25,24 +25,24 @@ A single such response proves nothing: an address may have been reused.
 """
 
 
-class Route:
+class PartitionRoute:
     """One partition's replicas, its last known leader, and which replica to try next."""
 
-    __slots__ = ("behind_until_s", "leader", "reader_turn", "replicas", "turn")
+    __slots__ = ("behind_until_s", "leader", "next_position", "next_reader_position", "replicas")
 
     def __init__(self) -> None:
         self.replicas: tuple[ReplicaId, ...] = ()
         self.leader: ReplicaId | None = None
-        self.turn = 0
+        self.next_position = 0
         """The position of the replica to try next while no leader is known."""
-        self.reader_turn: int | None = None
+        self.next_reader_position: int | None = None
         """The position of the replica for the next session or stale read; None before the first."""
         self.behind_until_s: dict[ReplicaId, float] = {}
         """For each lagging replica, the time until which reads skip it."""
 
-    def in_turn(self, turn: int) -> list[ReplicaId]:
-        """Returns all replicas, rotated to begin at position `turn`."""
-        first = turn % len(self.replicas)
+    def rotated(self, position: int) -> list[ReplicaId]:
+        """Returns all replicas, rotated to begin at position `position`."""
+        first = position % len(self.replicas)
         return [*self.replicas[first:], *self.replicas[:first]]
 
 
@@ -62,7 +62,7 @@ class Routing:
         self._map: ClusterMap | None = None
         self.nodes: dict[ReplicaId, NodeInfo] = {}
         self._silent_until_s: dict[ReplicaId, float] = {}
-        self.routes: list[Route] = []
+        self.routes: list[PartitionRoute] = []
         """The route to each partition."""
         self.floors: list[int] = []
         """By partition, the highest log index in any response. Session reads see at least this."""
@@ -72,7 +72,7 @@ class Routing:
         A transaction that was prepared at or before this index may have committed in another
         partition, without raising this partition's entry in `floors`.
         """
-        self._noting = Lock()
+        self._floors_lock = Lock()
         """Guards `floors`, which other threads update too (client/sync/direct.py)."""
         self.limits = Limits()
         self.header = ("", 0)
@@ -88,28 +88,28 @@ class Routing:
             raise InvariantViolation("operations are queued although no map is known")
         return self._map
 
-    def adopt(self, message: map_pb2.ClusterMap) -> str | None:
+    def adopt_map(self, message: map_pb2.ClusterMap) -> str | None:
         """Switches to the map in `message` if it is newer. Returns why it is unusable, or None."""
         cluster_id, epoch = self.header
         if not message.partitions:
             return "the cluster is still starting: its map has no partitions yet"
         if self._map is not None:
             if message.cluster_id != cluster_id:
-                self._note_foreign(message.cluster_id)
+                self._record_foreign_cluster(message.cluster_id)
                 return f"belongs to cluster {message.cluster_id}, not {cluster_id}"
-            self.note_own_cluster()
+            self.record_own_cluster()
             if message.epoch < epoch:
                 return f"knows an older map, epoch {message.epoch}"
             if len(message.partitions) != len(self.routes):
                 return f"has {len(message.partitions)} partitions, not {len(self.routes)}"
         if self._map is None or message.epoch > epoch:
             try:
-                self._replace(map_from_wire(message))
+                self._set_map(map_from_wire(message))
             except InvalidMap as problem:
                 return f"its map is not valid: {problem}"
         return None
 
-    def _note_foreign(self, cluster_id: str) -> None:
+    def _record_foreign_cluster(self, cluster_id: str) -> None:
         """Records a response from another cluster. After REPLACED_S, ours counts as replaced."""
         now_s = self._now_s()
         if self._foreign_since_s is None:
@@ -117,7 +117,7 @@ class Routing:
         elif now_s - self._foreign_since_s >= REPLACED_S:
             self._replaced_by = cluster_id
 
-    def note_own_cluster(self) -> None:
+    def record_own_cluster(self) -> None:
         """Records that a node of the client's cluster responded, so the cluster still exists."""
         self._foreign_since_s, self._replaced_by = None, ""
 
@@ -129,53 +129,53 @@ class Routing:
                 "client's addresses: make a new client, and begin again without old cursors"
             )
 
-    def _replace(self, cluster_map: ClusterMap) -> None:
+    def _set_map(self, cluster_map: ClusterMap) -> None:
         if self._map is None:
-            self.routes = [Route() for _ in cluster_map.partitions]
+            self.routes = [PartitionRoute() for _ in cluster_map.partitions]
             self.floors = [0] * len(cluster_map.partitions)
             self.write_floors = [0] * len(cluster_map.partitions)
         self._map = cluster_map
         for info in cluster_map.partitions:  # session reads must see the recovered state
-            self.note_index(info.partition, cluster_map.recovery_index)
+            self.raise_floor(info.partition, cluster_map.recovery_index)
         self.nodes = {node.replica: node for node in cluster_map.nodes}
         self.header = (cluster_map.cluster_id, cluster_map.epoch)
         settings = cluster_map.settings
         self.limits = Limits(settings.value_bytes_max, settings.key_bytes_max)
         for route, info in zip(self.routes, cluster_map.partitions, strict=True):
-            route.replicas, route.turn = info.replicas, 0
+            route.replicas, route.next_position = info.replicas, 0
             if route.leader not in info.replicas:
                 route.leader = None
 
-    def note_index(self, partition: PartitionId, index: int) -> None:
+    def raise_floor(self, partition: PartitionId, index: int) -> None:
         """Raises the highest seen log index of `partition`; session reads see nothing older."""
         if index > self.floors[partition]:
-            with self._noting:
+            with self._floors_lock:
                 self.floors[partition] = max(self.floors[partition], index)
 
-    def note_write(self, partition: int, index: int) -> None:
+    def raise_write_floor(self, partition: int, index: int) -> None:
         """Records a write at log `index` of `partition`. Only the event loop calls this."""
         self.write_floors[partition] = max(self.write_floors[partition], index)
 
-    def learn(self, leaders: Mapping[PartitionId, ReplicaId]) -> list[PartitionId]:
+    def learn_leaders(self, leaders: Mapping[PartitionId, ReplicaId]) -> list[PartitionId]:
         """Records leader hints, and returns the partitions whose leader changed.
 
         Outdated hints are ignored: a hint that names no replica of the partition is from another
         version of the cluster map, and a hint that names an unreachable replica is from a node that
         has not noticed yet.
         """
-        news = []
+        changed = []
         for partition, leader in leaders.items():
             if partition >= len(self.routes):
                 continue
             route = self.routes[partition]
             if route.leader != leader and leader in route.replicas and not self._is_down(leader):
                 route.leader = leader
-                news.append(partition)
-        return news
+                changed.append(partition)
+        return changed
 
     # --- requests for the leader
 
-    def target(self, partition: PartitionId) -> NodeInfo:
+    def presumed_leader(self, partition: PartitionId) -> NodeInfo:
         """Returns the node to which requests for the leader of `partition` should go.
 
         That is the leader if known. Otherwise it is each replica in turn, since one of them is the
@@ -184,54 +184,55 @@ class Routing:
         route = self.routes[partition]
         if route.leader is not None:
             return self.nodes[route.leader]
-        in_turn = route.in_turn(route.turn)
-        return self.nodes[next((each for each in in_turn if not self._is_down(each)), in_turn[0])]
+        candidates = route.rotated(route.next_position)
+        return self.nodes[
+            next((each for each in candidates if not self._is_down(each)), candidates[0])
+        ]
 
-    def blame(self, partition: PartitionId, replica: ReplicaId) -> None:
+    def avoid_replica(self, partition: PartitionId, replica: ReplicaId) -> None:
         """Records that `replica` did not serve the partition, so that others are tried first."""
         route = self.routes[partition]
         if route.leader == replica:
             route.leader = None
         if replica in route.replicas:
-            route.turn = route.replicas.index(replica) + 1
+            route.next_position = route.replicas.index(replica) + 1
 
     # --- requests for any replica
 
-    def reader(self, partition: PartitionId) -> NodeInfo:
+    def next_reader(self, partition: PartitionId) -> NodeInfo:
         """Returns the next replica for a read: round-robin from a random start, skipping replicas
         that failed recently. If none is left, returns the leader, which is the most up to date.
         """
         route = self.routes[partition]
-        if route.reader_turn is None:
-            route.reader_turn = self._random.randrange(len(route.replicas))
-        in_turn = route.in_turn(route.reader_turn)
-        route.reader_turn = (route.reader_turn + 1) % len(route.replicas)
-        up = [each for each in in_turn if not self._is_down(each)]
-        fit = [each for each in up if not self._is_passed_over(route, each)]
+        if route.next_reader_position is None:
+            route.next_reader_position = self._random.randrange(len(route.replicas))
+        candidates = route.rotated(route.next_reader_position)
+        route.next_reader_position = (route.next_reader_position + 1) % len(route.replicas)
+        up = [each for each in candidates if not self._is_down(each)]
+        usable = [each for each in up if not self._is_skipped(route, each)]
         leader = [each for each in up if each == route.leader]
-        return self.nodes[(fit or leader or up or in_turn)[0]]
+        return self.nodes[(usable or leader or up or candidates)[0]]
 
     def has_readers(self, partition: PartitionId) -> bool:
         """Returns whether some replica is reachable and has not failed recently."""
         route = self.routes[partition]
         return any(
-            not self._is_down(each) and not self._is_passed_over(route, each)
-            for each in route.replicas
+            not self._is_down(each) and not self._is_skipped(route, each) for each in route.replicas
         )
 
-    def behind(self, partition: PartitionId, replica: ReplicaId) -> None:
+    def mark_lagging(self, partition: PartitionId, replica: ReplicaId) -> None:
         """Records that `replica` lags too far to serve a read of `partition`."""
-        self.routes[partition].behind_until_s[replica] = self._now_s() + BEHIND_S
+        self.routes[partition].behind_until_s[replica] = self._now_s() + SKIP_LAGGING_S
 
-    def silent(self, replica: ReplicaId) -> None:
+    def mark_unresponsive(self, replica: ReplicaId) -> None:
         """Records that the node of `replica` did not respond, or cannot serve."""
-        self._silent_until_s[replica] = self._now_s() + SILENT_S
+        self._silent_until_s[replica] = self._now_s() + SKIP_UNRESPONSIVE_S
 
-    def answered(self, replica: ReplicaId) -> None:
+    def mark_responsive(self, replica: ReplicaId) -> None:
         """Records that the node of `replica` has served a read."""
         self._silent_until_s.pop(replica, None)
 
-    def _is_passed_over(self, route: Route, replica: ReplicaId) -> bool:
+    def _is_skipped(self, route: PartitionRoute, replica: ReplicaId) -> bool:
         """Returns whether reads avoid `replica`, because it recently lagged or did not respond."""
         silent_until_s = self._silent_until_s.get(replica, 0.0)
         return max(silent_until_s, route.behind_until_s.get(replica, 0.0)) > self._now_s()

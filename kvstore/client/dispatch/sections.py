@@ -19,7 +19,7 @@ from itertools import accumulate, compress
 from operator import not_
 from typing import Any, ClassVar, Final, Self, TypeVar
 
-from kvstore.client.consistency import Consistency, Receipt, hand_out
+from kvstore.client.consistency import Consistency, Receipt, append_receipt
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import ChangeStatus
 from kvstore.codec.command import (
@@ -29,8 +29,8 @@ from kvstore.codec.command import (
     encode_command,
 )
 from kvstore.codec.results import Refusal, decode_results, is_large
-from kvstore.codec.steps import StepStatus, decode_step_answer, is_timed_operation
-from kvstore.codec.transaction import MAY_REPEAT, why_repeat
+from kvstore.codec.steps import StepStatus, decode_step_result, is_timed_operation
+from kvstore.codec.transaction import RETRY_FIRST_BYTES, retry_reason
 from kvstore.codec.weight import count_that_fits
 from kvstore.generated.kvstore.v1 import kv_pb2
 
@@ -54,14 +54,14 @@ class Section(ABC):
     The subclass defines the result with which each future is resolved.
     """
 
-    wire: ClassVar[int]
+    wire_kind: ClassVar[int]
     """The section kind in the protobuf request."""
     timeout_s: ClassVar[float]
     """The timeout of one attempt. Every kind can be retried, so a hung node need not use up the
     caller's whole timeout."""
     is_single: ClassVar[bool] = False
     """Whether a section holds only one operation: a page, or a read that may get no response."""
-    is_anywhere: ClassVar[bool] = False
+    allows_any_replica: ClassVar[bool] = False
     """Whether any replica may serve this kind. A replica that cannot serve it refuses quickly."""
     is_write: ClassVar[bool] = False
     """The section becomes a log entry, and may be resent only under its request id."""
@@ -90,7 +90,7 @@ class Section(ABC):
         """Returns this batch of operations, encoded for the wire."""
 
     @abstractmethod
-    def answer(self, result: bytes) -> Section | Refusal | None:
+    def complete(self, result: bytes) -> Section | Refusal | None:
         """Completes the futures of this batch from the node's encoded `result`.
 
         Returns the operations that the response left out and that must be retried, if any. If the
@@ -130,7 +130,7 @@ class Section(ABC):
             column[:] = compress(column, wanted)
         return before - self.cost_bytes()
 
-    def put_before(self, newer: Section) -> None:
+    def extend_with(self, newer: Section) -> None:
         """Appends the operations of the batch `newer` to this batch. `newer` is unchanged."""
         for mine, theirs in zip(self.columns(), newer.columns(), strict=True):
             mine.extend(theirs)
@@ -192,7 +192,7 @@ class WriteSection(Section):
     callers give up, so that every attempt sends the same command, byte for byte.
     """
 
-    wire: ClassVar[int] = kv_pb2.SECTION_KIND_WRITE
+    wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_WRITE
     timeout_s: ClassVar[float] = 30.0
     is_write: ClassVar[bool] = True
 
@@ -206,19 +206,19 @@ class WriteSection(Section):
         self._body: bytes | None = None
         self.order = 0
         """The section's position in its queue, in the order of first attempts."""
-        self.tries = 0
+        self.attempts = 0
         """The number of attempts so far."""
-        self.under_way = 0
+        self.attempts_in_flight = 0
         """The number of attempts in flight."""
-        self.lost: str | None = None
+        self.doubt_reason: str | None = None
         """Why a finished attempt may have been applied; None if all attempts were refused."""
-        self.resent: str | None = None
+        self.resend_reason: str | None = None
         """Why the section was resent while another attempt was in flight."""
         self.is_settled = False
         """The callers have been notified or are gone, so the section is not sent again."""
         self.knows_intents = False
         """Allows the partition to report that an intent locks a key (codec/command.py)."""
-        self.was_held = False
+        self.was_key_locked = False
         """An intent locked the key of one of the operations. Such a lock is short-lived."""
         self.has_large_result = False
         """Whether the partition stores a large result that the client should release on closing."""
@@ -226,7 +226,11 @@ class WriteSection(Section):
     @property
     def doubt(self) -> str | None:
         """Why an earlier attempt of this batch may have been applied, or None if none was."""
-        return self.resent if self.lost is None and self.under_way else self.lost
+        return (
+            self.resend_reason
+            if self.doubt_reason is None and self.attempts_in_flight
+            else self.doubt_reason
+        )
 
     def unseal(self) -> None:
         """Drops the batch's request id, so that its operations may be changed again.
@@ -257,7 +261,7 @@ class WriteSection(Section):
             self._body = body
         return body
 
-    def answer(self, result: bytes) -> Section | Refusal | None:
+    def complete(self, result: bytes) -> Section | Refusal | None:
         """Completes the callers' futures from the write results in `result`.
 
         If the state machine refused the whole batch, returns the refusal. Otherwise returns the
@@ -273,27 +277,29 @@ class WriteSection(Section):
             return None
         revisions, extras = results.revisions, results.extras
         if extras is None:
-            settle(self.futures, revisions, self.receipt)
+            complete_futures(self.futures, revisions, self.receipt)
             return None
         self.has_large_result = is_large(result)
         if not len(revisions) == len(extras) == len(self.futures):
             raise CodecError(f"{len(extras)} results answer {len(self.futures)} operations")
         reasons = [
-            None if extra is None else _why_repeat(self.codes[position], extra)
+            None if extra is None else _retry_reason(self.codes[position], extra)
             for position, extra in enumerate(extras)
         ]
         if reasons[0] is ChangeStatus.BUSY:
             reasons[0] = None
         done = [reason is None for reason in reasons]
-        answers = [
+        outcomes = [
             revision if extra is None else (revision, extra)
             for revision, extra in zip(revisions, extras, strict=True)
         ]
-        settle(list(compress(self.futures, done)), list(compress(answers, done)), self.receipt)
+        complete_futures(
+            list(compress(self.futures, done)), list(compress(outcomes, done)), self.receipt
+        )
         if all(done):
             return None
         rest = self.without(done)
-        rest.was_held = ChangeStatus.HELD in reasons
+        rest.was_key_locked = ChangeStatus.HELD in reasons
         return rest
 
     def columns(self) -> tuple[list[Any], ...]:
@@ -317,33 +323,35 @@ class WriteSection(Section):
         return super()._cost_of(position) + len(self.arguments[position])
 
 
-class LateSection(WriteSection):
+class BackgroundWrites(WriteSection):
     """Background writes. They are sent in calls of their own, so that they delay no other write."""
 
 
-def _why_repeat(code: int, extra: bytes) -> ChangeStatus | None:
+def _retry_reason(code: int, extra: bytes) -> ChangeStatus | None:
     """Returns why a write must be retried, given its kind and encoded result, or else None.
 
     A step of a two-phase commit is retried only if other operations in the same log entry used up
     the entry's capacity.
     """
     if code not in STEP_KINDS:
-        return why_repeat(code, extra) if extra[:1] in MAY_REPEAT else None
-    is_busy = extra[:1] == _STEP_FAILED and decode_step_answer(extra).rest[:1] == _BUSY
+        return retry_reason(code, extra) if extra[:1] in RETRY_FIRST_BYTES else None
+    is_busy = extra[:1] == _STEP_FAILED and decode_step_result(extra).rest[:1] == _BUSY
     return ChangeStatus.BUSY if is_busy else None
 
 
-def settle(futures: list[Future[T]], results: Iterable[T], receipt: Receipt | None = None) -> None:
+def complete_futures(
+    futures: list[Future[T]], results: Iterable[T], receipt: Receipt | None = None
+) -> None:
     """Completes each pending future with its result.
 
     Callers that asked for it first get the `receipt`: which node answered, from which state. Raises
     CodecError, and resolves nothing, if the numbers of results and callers differ.
     """
-    given = list(results)
-    if len(given) != len(futures):
-        raise CodecError(f"{len(given)} results answer {len(futures)} operations")
+    values = list(results)
+    if len(values) != len(futures):
+        raise CodecError(f"{len(values)} results answer {len(futures)} operations")
     if receipt is not None:
-        hand_out(futures, receipt)
-    for place, future in enumerate(futures):
+        append_receipt(futures, receipt)
+    for position, future in enumerate(futures):
         if not future.done():
-            future.set_result(given[place])
+            future.set_result(values[position])

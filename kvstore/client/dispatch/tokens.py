@@ -22,11 +22,11 @@ from kvstore.codec.scan import Scan, encode_scan
 from kvstore.codec.tokens import decode_session_token, encode_session_token
 from kvstore.errors import InvalidArgument, Unavailable
 
-LEADERS_S_MAX: Final = 1.0
+LEADERS_ONLY_S_MAX: Final = 1.0
 """For this long only leaders are asked to confirm a token, because they can reject a false index
 immediately. After that all replicas are asked, because any replica may confirm a true index.
 """
-NOTHING: Final = encode_scan(Scan(b"", b"\0", 1, 1, keys_only=True))
+EMPTY_SCAN: Final = encode_scan(Scan(b"", b"\0", 1, 1, keys_only=True))
 """A scan that matches no key. Its response reports only the partition's position."""
 
 
@@ -46,9 +46,9 @@ async def merge_token(dispatcher: Dispatcher, deadline_s: float, token: object) 
     that does not exist. Raises Unavailable if no replica can confirm it in time.
     """
     routing = dispatcher.routing
-    seen = _indexes(routing, token)
+    seen = _indexes_in_token(routing, token)
     if claims := {each: index for each, index in seen.items() if index > routing.floors[each]}:
-        await confirm(dispatcher, claims, deadline_s)
+        await confirm_indexes(dispatcher, claims, deadline_s)
     # Only now: the responses may have brought the map that tells of a recovery.
     if any(index < routing.map.recovery_index for index in seen.values()):
         raise InvalidArgument(
@@ -56,19 +56,19 @@ async def merge_token(dispatcher: Dispatcher, deadline_s: float, token: object) 
             " stands for may be lost: continue without it"
         )
     for partition, index in seen.items():
-        routing.note_write(partition, index)
+        routing.raise_write_floor(partition, index)
 
 
-async def confirm(
+async def confirm_indexes(
     dispatcher: Dispatcher, claims: Mapping[PartitionId, int], deadline_s: float
 ) -> None:
     """Adds the log indexes in `claims` to the session, once the partitions confirm them."""
     now_s = dispatcher.loop.time()
-    soon_s = min(now_s + LEADERS_S_MAX, (now_s + deadline_s) / 2)
-    found = await _ask(dispatcher, claims, IndexScans, soon_s)
+    leaders_deadline_s = min(now_s + LEADERS_ONLY_S_MAX, (now_s + deadline_s) / 2)
+    found = await _fetch_indexes(dispatcher, claims, IndexScans, leaders_deadline_s)
     silent = {each: claims[each] for each in claims if isinstance(found[each], Unavailable)}
     if silent:
-        found |= await _ask(dispatcher, silent, SessionScans, deadline_s)
+        found |= await _fetch_indexes(dispatcher, silent, SessionScans, deadline_s)
     for partition, index in found.items():
         if isinstance(index, BaseException):
             raise index
@@ -78,10 +78,10 @@ async def confirm(
                 f"which is at {index}: the token is forged, or the data were rolled back"
             )
     for partition, claim in claims.items():
-        dispatcher.routing.note_index(partition, claim)
+        dispatcher.routing.raise_floor(partition, claim)
 
 
-def _indexes(routing: Routing, token: object) -> dict[PartitionId, int]:
+def _indexes_in_token(routing: Routing, token: object) -> dict[PartitionId, int]:
     """Returns the log indexes in `token`, by partition.
 
     Raises InvalidArgument if it is not a valid token of this cluster.
@@ -105,7 +105,7 @@ def _indexes(routing: Routing, token: object) -> dict[PartitionId, int]:
     return {PartitionId(each): index for each, index in seen.items()}
 
 
-async def _ask(
+async def _fetch_indexes(
     dispatcher: Dispatcher,
     claims: Mapping[PartitionId, int],
     kind: type[Section],
@@ -116,12 +116,12 @@ async def _ask(
     Returns each partition's index, or the error that its request raised.
     """
     receipts: dict[PartitionId, list[Receipt]] = {partition: [] for partition in claims}
-    asked = [
-        dispatcher.ask(kind, partition, NOTHING, deadline_s, claim, receipt)
+    pending = [
+        dispatcher.query(kind, partition, EMPTY_SCAN, deadline_s, claim, receipt)
         for (partition, claim), receipt in zip(claims.items(), receipts.values(), strict=True)
     ]
-    answers = await asyncio.gather(*asked, return_exceptions=True)
+    results = await asyncio.gather(*pending, return_exceptions=True)
     return {
-        partition: answer if isinstance(answer, BaseException) else receipts[partition][0].index
-        for partition, answer in zip(claims, answers, strict=True)
+        partition: result if isinstance(result, BaseException) else receipts[partition][0].index
+        for partition, result in zip(claims, results, strict=True)
     }

@@ -12,8 +12,8 @@ from typing import Any, Final, Protocol
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.lane import Parts, Queue
-from kvstore.client.dispatch.responses import AnsweredLane
+from kvstore.client.dispatch.lane import CallSections, Queue
+from kvstore.client.dispatch.responses import RetryingLane
 from kvstore.client.dispatch.sections import Section
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.generated.kvstore.v1 import kv_pb2
@@ -22,7 +22,7 @@ SPAN_BYTES: Final = 24
 """The size of a trace id plus a span id."""
 TRACED_MAX: Final = 64
 """The most spans that one request identifies."""
-FOLLOWED_MAX: Final = 4096
+PENDING_TRACED_MAX: Final = 4096
 """The most pending traced operations. Nodes are not told about traces beyond this limit."""
 
 
@@ -32,26 +32,26 @@ class CallerSpan(Protocol):
     context: bytes
     """The trace id and the span id, SPAN_BYTES in total."""
 
-    def sent(self, address: str) -> None:
+    def record_send(self, address: str) -> None:
         """Records that an operation of this span is being sent to the node at `address`."""
 
-    def sent_again(self, address: str, reason: str) -> None:
+    def record_retry(self, address: str, reason: str) -> None:
         """Records a retry to the node at `address`. `reason` is a short label."""
 
 
-class Followed:
+class TracedOperations:
     """The pending traced operations of a client."""
 
-    def __init__(self, current: Callable[[], CallerSpan | None]) -> None:
+    def __init__(self, current_span: Callable[[], CallerSpan | None]) -> None:
         """`current_span` returns the caller's span, or None if the caller is not traced."""
-        self.current: Final = current
+        self.current_span: Final = current_span
         self.spans: Final[dict[Future[Any], CallerSpan]] = {}
         self.sent: Final[set[Future[Any]]] = set()
         self.dropped = 0
 
     def add(self, future: Future[Any], span: CallerSpan) -> None:
         """Tracks an operation until `future` is done."""
-        if len(self.spans) >= FOLLOWED_MAX:
+        if len(self.spans) >= PENDING_TRACED_MAX:
             self.dropped += 1
             return
         self.spans[future] = span
@@ -61,32 +61,34 @@ class Followed:
         del self.spans[future]
         self.sent.discard(future)
 
-    def name_in(self, request: kv_pb2.BatchRequest, parts: Parts, address: str) -> None:
+    def annotate_request(
+        self, request: kv_pb2.BatchRequest, parts: CallSections, address: str
+    ) -> None:
         """Adds the span ids of the traced operations in `parts` to the request that carries them.
 
         Also records in each span that its operation is being sent to `address`.
         """
-        for place, (queue, section) in enumerate(parts):
-            named: dict[bytes, None] = {}
+        for position, (queue, section) in enumerate(parts):
+            contexts: dict[bytes, None] = {}
             for future in section.futures:
                 span = self.spans.get(future)
                 if span is None:
                     continue
-                if span.context not in named:
-                    named[span.context] = None
+                if span.context not in contexts:
+                    contexts[span.context] = None
                     if future in self.sent:
-                        span.sent_again(address, _reason(queue))
+                        span.record_retry(address, _retry_label(queue))
                     else:
-                        span.sent(address)
+                        span.record_send(address)
                 self.sent.add(future)
-            for context in named:
+            for context in contexts:
                 if len(request.traced) < TRACED_MAX:
-                    request.traced.add(section=place, span=context)
+                    request.traced.add(section=position, span=context)
                 else:
                     self.dropped += 1
 
 
-def _reason(queue: Queue) -> str:
+def _retry_label(queue: Queue) -> str:
     """Returns the label that a span shows for why `queue` is being retried."""
     return "no answer" if queue.failure is None else queue.failure.verdict.name.lower()
 
@@ -94,12 +96,12 @@ def _reason(queue: Queue) -> str:
 class TracedDispatcher(Dispatcher):
     """A dispatcher that records the span under which each operation was queued."""
 
-    def __init__(self, followed: Followed, *arguments: Any, **options: Any) -> None:
+    def __init__(self, operations: TracedOperations, *arguments: Any, **options: Any) -> None:
         """`arguments` and `options` are the same as for Dispatcher."""
         super().__init__(*arguments, **options)
-        self._followed = followed
+        self._operations = operations
 
-    def _add(
+    def _enqueue(
         self,
         queue: Queue,
         key: bytes,
@@ -107,24 +109,28 @@ class TracedDispatcher(Dispatcher):
         deadline_s: float,
         receipts: list[Receipt] | None = None,
     ) -> Future[Any]:
-        future = super()._add(queue, key, argument_bytes, deadline_s, receipts)
-        span = self._followed.current()
+        future = super()._enqueue(queue, key, argument_bytes, deadline_s, receipts)
+        span = self._operations.current_span()
         if span is not None:
-            self._followed.add(future, span)
+            self._operations.add(future, span)
         return future
 
 
-class TracedLane(AnsweredLane):
+class TracedLane(RetryingLane):
     """A send queue to one node (lane) that marks the traced operations in each request."""
 
     def __init__(
-        self, followed: Followed, dispatcher: Dispatcher, kind: type[Section], node: NodeInfo
+        self,
+        operations: TracedOperations,
+        dispatcher: Dispatcher,
+        kind: type[Section],
+        node: NodeInfo,
     ) -> None:
         super().__init__(dispatcher, kind, node)
-        self._followed = followed
+        self._operations = operations
 
-    def _request(self, parts: Parts) -> kv_pb2.BatchRequest:
-        request = super()._request(parts)
-        if self._followed.spans:
-            self._followed.name_in(request, parts, self.node.address)
+    def _build_request(self, parts: CallSections) -> kv_pb2.BatchRequest:
+        request = super()._build_request(parts)
+        if self._operations.spans:
+            self._operations.annotate_request(request, parts, self.node.address)
         return request

@@ -34,7 +34,7 @@ from typing import Final
 
 from kvstore.client.dispatch.outbox import Outbox, PartitionQueue
 from kvstore.client.dispatch.sections import WriteSection
-from kvstore.client.transport.retry import closed, expired_in_doubt, expired_in_queue
+from kvstore.client.transport.retry import closed_error, expired_in_doubt, expired_in_queue
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.command import CLIENT_ID_BYTES, RequestId
 
@@ -45,10 +45,10 @@ results that the partition keeps for this client. The partition's own limit is t
 _order: Final = attrgetter("order")
 
 
-class Session:
+class WriteSession:
     """A write session in one partition: a random client id and its sequence numbers."""
 
-    __slots__ = ("_next_sequence", "client", "large", "open", "opened_after")
+    __slots__ = ("_next_sequence", "client", "large_result", "open", "opened_after")
 
     def __init__(self, random: Random, opened_after: int = 0) -> None:
         self.client = random.randbytes(CLIENT_ID_BYTES)
@@ -57,7 +57,7 @@ class Session:
         self.open: dict[int, WriteSection] = {}
         """The unsettled sections, by sequence number in ascending order."""
         self._next_sequence = 1
-        self.large: tuple[int, bytes] | None = None
+        self.large_result: tuple[int, bytes] | None = None
         """The sequence number and one key of the latest large result that the partition stores."""
 
     @property
@@ -70,7 +70,7 @@ class Session:
         """The unfinished batch of writes with the lowest sequence number."""
         return next(iter(self.open.values()), None)
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Returns whether another write batch may start without exceeding OPEN_SEQUENCES_MAX."""
         return self._next_sequence - self.lowest < OPEN_SEQUENCES_MAX
 
@@ -83,15 +83,17 @@ class Session:
         self._next_sequence += 1
         self.open[sequence] = section
         section.request_id = RequestId(self.client, sequence, self.lowest, self.opened_after)
-        if self.large is not None and self.large[0] < self.lowest:
-            self.large = None
+        if self.large_result is not None and self.large_result[0] < self.lowest:
+            self.large_result = None
 
     def settle(self, request_id: RequestId) -> None:
         """Marks the write `request_id` as finished, so that the partition may drop its result."""
         if request_id.client == self.client:
             section = self.open.pop(request_id.sequence, None)
             if section is not None and section.has_large_result:
-                self.large = max(self.large or (0, b""), (request_id.sequence, section.keys[0]))
+                self.large_result = max(
+                    self.large_result or (0, b""), (request_id.sequence, section.keys[0])
+                )
 
 
 class WriteQueue(PartitionQueue[WriteSection]):
@@ -106,7 +108,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
         "_knows_intents",
         "_last_order",
         "_random",
-        "again",
+        "retries",
         "session",
     )
 
@@ -128,48 +130,48 @@ class WriteQueue(PartitionQueue[WriteSection]):
         self._known_index = known_index
         self._knows_intents = knows_intents
         self._random = random
-        self.session = Session(random)
-        self.again: list[WriteSection] = []
+        self.session = WriteSession(random)
+        self.retries: list[WriteSection] = []
         """The sections to retry: at most this session's unfinished ones, plus earlier sessions'."""
         self._last_order = 0
         self._is_blocked = False
         """Nothing may be sent until an older section is settled."""
 
     @property
-    def waits(self) -> bool:
+    def has_pending(self) -> bool:
         """Whether any new write or retry is waiting to be sent."""
-        return bool(self.again) or bool(self.section.futures)
+        return bool(self.retries) or bool(self.section.futures)
 
     # --- sending and requeueing
 
-    def least_cost_bytes(self) -> int:
+    def min_cost_bytes(self) -> int:
         """Returns the cost of the oldest retry, or else that of the first new write."""
-        return self.again[0].cost_bytes() if self.again else self.section.first_cost_bytes()
+        return self.retries[0].cost_bytes() if self.retries else self.section.first_cost_bytes()
 
-    def take(self, cost_bytes_max: int, count_max: int) -> WriteSection | None:
+    def dequeue(self, cost_bytes_max: int, count_max: int) -> WriteSection | None:
         """Dequeues the next batch, with its request id. A retry is never split to fit limits."""
         self._drop_abandoned()
         # Settle abandoned sections that are still in flight, so their results are not kept.
         while (oldest := self.session.oldest) is not None and oldest.is_abandoned:
             self.settle(oldest)
         self._is_blocked = False
-        section = self._next(cost_bytes_max, count_max)
+        section = self._next_section(cost_bytes_max, count_max)
         if section is not None:
-            section.under_way += 1
-            section.tries += 1
+            section.attempts_in_flight += 1
+            section.attempts += 1
         return section
 
-    def _next(self, cost_bytes_max: int, count_max: int) -> WriteSection | None:
+    def _next_section(self, cost_bytes_max: int, count_max: int) -> WriteSection | None:
         """Returns the oldest retry, or else a batch of new writes, with a request id assigned."""
-        first = self.again[0] if self.again else None
+        first = self.retries[0] if self.retries else None
         if first is not None and first.request_id is not None:
-            return self._pull(first)
-        if not self.session.has_room() and not self._make_room():
-            return self._oldest_once_more()
+            return self._remove_retry(first)
+        if not self.session.has_capacity() and not self._settle_abandoned():
+            return self._oldest_to_resend()
         if first is not None:
-            section: WriteSection | None = self._pull(first)
+            section: WriteSection | None = self._remove_retry(first)
             first.drop_done()
-        elif (section := super().take(cost_bytes_max, count_max)) is not None:
+        elif (section := super().dequeue(cost_bytes_max, count_max)) is not None:
             self._last_order += 1
             section.order = self._last_order
         if section is not None:
@@ -177,14 +179,14 @@ class WriteQueue(PartitionQueue[WriteSection]):
             self.session.seal(section, self._known_index(self.partition))
         return section
 
-    def _make_room(self) -> bool:
+    def _settle_abandoned(self) -> bool:
         """Finishes the batches that no caller waits for. Returns whether a new batch may start."""
         for section in list(self.session.open.values()):
             if section.is_abandoned:
                 self.settle(section)
-        return self.session.has_room()
+        return self.session.has_capacity()
 
-    def _oldest_once_more(self) -> WriteSection | None:
+    def _oldest_to_resend(self) -> WriteSection | None:
         """Returns the oldest unfinished batch to resend, or None if it cannot be resent now.
 
         Used when the session has too many unfinished sequence numbers, so that this batch blocks
@@ -193,58 +195,58 @@ class WriteQueue(PartitionQueue[WriteSection]):
         """
         self.compact()
         oldest = self.session.oldest
-        if oldest is None or not self.waits:
+        if oldest is None or not self.has_pending:
             return None
-        if oldest in self.again:
-            return self._pull(oldest)
-        if oldest.under_way == 1:
-            oldest.resent = "the first try was not answered"
+        if oldest in self.retries:
+            return self._remove_retry(oldest)
+        if oldest.attempts_in_flight == 1:
+            oldest.resend_reason = "the first try was not answered"
             return oldest
         self._is_blocked = True
         return None
 
-    def returned(self, section: WriteSection, doubt: str | None) -> bool:
+    def on_attempt_failed(self, section: WriteSection, doubt: str | None) -> bool:
         """Records that an attempt to send the batch `section` has failed.
 
         Returns True if the batch now has to be retried or failed. Returns False if it is finished,
         or another attempt is in flight or queued. `doubt` says why the attempt may have been
         applied.
         """
-        section.under_way -= 1
+        section.attempts_in_flight -= 1
         if doubt is not None:
-            section.lost = doubt
+            section.doubt_reason = doubt
         if section.is_settled:
             return False
         if section.is_abandoned:
             self.settle(section)
             return False
-        if section in self.again:
+        if section in self.retries:
             self._unseal_if_refused(section)
             return False
-        return not section.under_way
+        return not section.attempts_in_flight
 
-    def give_back(self, section: WriteSection) -> None:
+    def requeue(self, section: WriteSection) -> None:
         """Requeues a batch. Batches that have a request id are retried in their original order."""
         if section.request_id is None:  # as if it had never been sent
-            super().give_back(section)
+            super().requeue(section)
             return
         if section.is_abandoned:
             self.settle(section)
             return
-        insort(self.again, section, key=_order)
+        insort(self.retries, section, key=_order)
         self.outbox.cost_bytes += section.cost_bytes()
         self._unseal_if_refused(section)
 
-    def recall(self, section: WriteSection, doubt: str) -> bool:
+    def requeue_in_flight(self, section: WriteSection, doubt: str) -> bool:
         """Requeues a batch that is still in flight, so that it is also sent to another node.
 
         Returns whether the batch was requeued.
         """
         is_over = section.is_settled or section.is_abandoned
-        if is_over or section.under_way != 1 or section in self.again:
+        if is_over or section.attempts_in_flight != 1 or section in self.retries:
             return False
-        section.resent = doubt
-        self.give_back(section)
+        section.resend_reason = doubt
+        self.requeue(section)
         return True
 
     def settle(self, section: WriteSection) -> None:
@@ -252,21 +254,21 @@ class WriteQueue(PartitionQueue[WriteSection]):
         section.is_settled = True
         if section.request_id is not None:
             self.session.settle(section.request_id)
-        if section in self.again:
-            self._pull(section)
+        if section in self.retries:
+            self._remove_retry(section)
         if self._is_blocked and self.lane is not None:
             self._is_blocked = False
-            self.lane.enlist(self)
+            self.lane.add_queue(self)
 
-    def renew(self, section: WriteSection, index: int) -> None:
+    def renew_session(self, section: WriteSection, index: int) -> None:
         """Starts a new write session, because the partition has forgotten the one of `section`.
 
         `index` is the log index at which the partition said so.
         """
         if section.request_id is None or section.request_id.client != self.session.client:
             return
-        self.session = Session(self._random, opened_after=index)
-        for each in self.again:
+        self.session = WriteSession(self._random, opened_after=index)
+        for each in self.retries:
             if each.doubt is None:
                 self._unseal(each)
 
@@ -278,7 +280,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
         Writes that were definitely not applied fail `margin_s` early.
         """
         earliest_s = super().expire(now_s, margin_s)
-        for section in self.again:
+        for section in self.retries:
             if section.doubt is not None:
                 left_s = section.expire(now_s, partial(expired_in_doubt, section.doubt))
             else:
@@ -287,8 +289,8 @@ class WriteQueue(PartitionQueue[WriteSection]):
                     self._unseal(section)
             earliest_s = min(earliest_s, left_s)
         self._drop_abandoned()
-        if self._is_blocked and self._make_room() and self.lane is not None:
-            self.lane.enlist(self)
+        if self._is_blocked and self._settle_abandoned() and self.lane is not None:
+            self.lane.add_queue(self)
         return earliest_s
 
     def compact(self) -> None:
@@ -299,13 +301,13 @@ class WriteQueue(PartitionQueue[WriteSection]):
     def close(self) -> None:
         """Fails all queued writes: with OutcomeUnknown if in doubt, or else with ClientClosed."""
         super().close()
-        for section in self.again:
-            section.fail(partial(closed, section.doubt))
+        for section in self.retries:
+            section.fail(partial(closed_error, section.doubt))
 
     # --- retries
 
-    def _pull(self, section: WriteSection) -> WriteSection:
-        self.again.remove(section)
+    def _remove_retry(self, section: WriteSection) -> WriteSection:
+        self.retries.remove(section)
         self.outbox.cost_bytes -= section.cost_bytes()
         return section
 
@@ -327,5 +329,5 @@ class WriteQueue(PartitionQueue[WriteSection]):
             self._unseal(section)
 
     def _drop_abandoned(self) -> None:
-        for section in [each for each in self.again if each.is_abandoned]:
+        for section in [each for each in self.retries if each.is_abandoned]:
             self.settle(section)

@@ -19,9 +19,9 @@ from functools import partial
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Final, Self
 
-from kvstore.client.lock.lock_queue import Head, LockQueue
-from kvstore.client.lock.lock_wait import Moment, Waiter
-from kvstore.client.transport.fork import tell_in_child
+from kvstore.client.lock.lock_queue import LockQueue, LockQueueHead
+from kvstore.client.lock.lock_wait import ClockPair, LockWaiter
+from kvstore.client.transport.fork import register_fork_handler
 from kvstore.codec.change import Fence
 from kvstore.errors import (
     ClientClosed,
@@ -106,20 +106,20 @@ class Lock:
         self._boot_time = boot_time
         self._owner = b""
         self._token: int | None = None
-        self._ahead: Task[Head | None] | None = None
+        self._next_waiters: Task[LockQueueHead | None] | None = None
         """Looks up the next waiter in advance, to make the release faster."""
         self._renewed_s = (0.0, 0.0)
         """When the lock's TTL was last renewed, as event loop time and boot time."""
-        self._lost: str | None = None
-        self._keeper: Task[None] | None = None
+        self._lost_reason: str | None = None
+        self._renewer: Task[None] | None = None
         self._is_inherited = False
         """Whether the parent held the lock when this process was forked."""
-        tell_in_child(self, Lock._on_fork)
+        register_fork_handler(self, Lock._on_fork)
 
     def _on_fork(self) -> None:
         self._is_inherited = self._token is not None
         self._random = SystemRandom()
-        self._owner, self._token, self._keeper = b"", None, None
+        self._owner, self._token, self._renewer = b"", None, None
 
     def __repr__(self) -> str:
         state = "not held" if self._token is None else f"held with token {self._token}"
@@ -147,14 +147,14 @@ class Lock:
         """Whether the lock was acquired, but may have passed to another holder since."""
         if self._token is None:
             return False
-        return self._lost is not None or self._age_s >= self._ttl_s
+        return self._lost_reason is not None or self._age_s >= self._ttl_s
 
     @property
     def _age_s(self) -> float:
         """An upper bound on the time since the TTL was last renewed."""
         return max(now - then for now, then in zip(self._now_s(), self._renewed_s, strict=True))
 
-    def _now_s(self) -> Moment:
+    def _now_s(self) -> ClockPair:
         """Returns the event loop's time, which simulations control, and the boot time."""
         return self._loop.time(), self._boot_time()
 
@@ -162,7 +162,7 @@ class Lock:
         """Raises LockLost unless the lock is held."""
         token = self.token
         if self.is_lost:
-            why = self._lost or "it was not renewed in time"
+            why = self._lost_reason or "it was not renewed in time"
             raise LockLost(f"lock {self.name!r}, token {token}, was lost: {why}")
 
     async def __aenter__(self) -> Self:
@@ -191,8 +191,8 @@ class Lock:
             raise RuntimeError(f"{self!r} is in use; make another Lock for another holder")
         self._loop = asyncio.get_running_loop()
         self._owner = self._random.randbytes(_OWNER_BYTES)
-        self._lost, self._is_inherited = None, False
-        waiter = Waiter(
+        self._lost_reason, self._is_inherited = None, False
+        waiter = LockWaiter(
             self._client,
             self._queue,
             self._owner,
@@ -206,28 +206,28 @@ class Lock:
         except BaseException:
             self._owner = b""
             if waiter.may_hold:
-                await self._finish(waiter.leave)
+                await self._run_shielded(waiter.leave)
             raise
-        self._token, self._renewed_s = token, waiter.alive_s
-        self._keeper = self._loop.create_task(self._keep())
-        self._ahead = None
-        if waiter.had_place:
-            self._ahead = self._loop.create_task(self._look_ahead(waiter.ahead))
+        self._token, self._renewed_s = token, waiter.renewed_s
+        self._renewer = self._loop.create_task(self._keep_renewing())
+        self._next_waiters = None
+        if waiter.was_queued:
+            self._next_waiters = self._loop.create_task(self._prefetch_waiters(waiter.next_waiters))
 
     async def _renew(self, timeout_s: float) -> bool:
         """Renews the TTL. Returns False if the key no longer belongs to this holder."""
         now_s = self._now_s()
         try:
-            is_there = await self._client.touch(
+            exists = await self._client.touch(
                 self.name, self._ttl_s, if_value=self._owner, timeout_s=timeout_s
             )
         except ConditionFailed:
             return False
-        if is_there:
+        if exists:
             self._renewed_s = now_s
-        return is_there
+        return exists
 
-    async def _keep(self) -> None:
+    async def _keep_renewing(self) -> None:
         """Renews the lock after each third of its TTL, and more often after a failure."""
         third_s = min(self._ttl_s / 3, TIMEOUT_S_MAX)
         pause_s = max(0.0, third_s - self._age_s)
@@ -235,12 +235,12 @@ class Lock:
             await asyncio.sleep(pause_s)
             try:
                 if not await self._renew(max(_CALL_S_MIN, third_s)):
-                    self._lost = "its key has expired, or was changed by others"
+                    self._lost_reason = "its key has expired, or was changed by others"
                     return
                 pause_s = third_s
             except KVStoreError as problem:
                 if self.is_lost or isinstance(problem, ClientClosed):
-                    self._lost = f"it could not be renewed in time: {problem}"
+                    self._lost_reason = f"it could not be renewed in time: {problem}"
                     return
                 pause_s = third_s / 10
 
@@ -249,13 +249,13 @@ class Lock:
         owner, self._owner = self._owner, b""
         if self._token is None:
             return
-        keeper, self._keeper = self._keeper, None
-        if keeper is not None:
-            keeper.cancel()
+        renewer, self._renewer = self._renewer, None
+        if renewer is not None:
+            renewer.cancel()
         self._token = None
-        await self._finish(partial(self._pass_on, owner))
+        await self._run_shielded(partial(self._hand_over, owner))
 
-    async def _look_ahead(self, known: Head | None) -> Head | None:
+    async def _prefetch_waiters(self, known: LockQueueHead | None) -> LockQueueHead | None:
         """Returns the next waiters: `known`, or else read from the queue; None on failure."""
         if known is not None:
             return known
@@ -263,16 +263,18 @@ class Lock:
             return await self._queue.head()
         return None
 
-    async def _pass_on(self, owner: bytes) -> None:
-        ahead, self._ahead = self._ahead, None
-        await self._queue.pass_on(owner, Head() if ahead is None else await ahead)
+    async def _hand_over(self, owner: bytes) -> None:
+        next_waiters, self._next_waiters = self._next_waiters, None
+        await self._queue.hand_over(
+            owner, LockQueueHead() if next_waiters is None else await next_waiters
+        )
 
-    async def _finish(self, last_word: Callable[[], Awaitable[None]]) -> None:
+    async def _run_shielded(self, cleanup: Callable[[], Awaitable[None]]) -> None:
         """Runs `cleanup` to its end, even if this task is cancelled meanwhile.
 
         The cancellation is raised afterwards. A second cancellation ends the wait at once.
         """
-        task = asyncio.get_running_loop().create_task(_tried(last_word))
+        task = asyncio.get_running_loop().create_task(_run_best_effort(cleanup))
         try:
             await asyncio.shield(task)
         except asyncio.CancelledError:
@@ -281,8 +283,8 @@ class Lock:
             raise
 
 
-async def _tried(last_word: Callable[[], Awaitable[None]]) -> None:
+async def _run_best_effort(cleanup: Callable[[], Awaitable[None]]) -> None:
     """Runs `cleanup` for at most _RELEASE_S_MAX, and ignores its failure."""
     with contextlib.suppress(KVStoreError, TimeoutError):
         async with asyncio.timeout(_RELEASE_S_MAX):
-            await last_word()
+            await cleanup()

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterable, Sequence
 from typing import Protocol
 
 from kvstore.client.consistency import Receipt
-from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.core import ClientCore
 from kvstore.codec.change import Fence
 from kvstore.codec.record import Record
 from kvstore.operations import Compare, Operation, TransactionResult
@@ -15,7 +15,7 @@ from kvstore.operations import Compare, Operation, TransactionResult
 class LockClient(Protocol):
     """The AsyncClient methods that locks use. The client must have no codec."""
 
-    _core: Core
+    _core: ClientCore
 
     def index_of(self, key: bytes) -> int:
         """Returns the highest log index that the client has seen in the partition of `key`."""

@@ -42,24 +42,24 @@ from kvstore.operations import Compare, Delete, Get, Operation, Put
 if TYPE_CHECKING:
     from kvstore.client.lock.lock_client import LockClient
 
-SIGN_TTL_S_MIN: Final = 10.0
+MARKER_TTL_S_MIN: Final = 10.0
 """The minimum TTL of the queue's marker key.
 
 Waiters renew the marker more often than this, so a waiter with a short TTL cannot make it expire
 while others still wait.
 """
-_MARK: Final = b"/queue/"
+_QUEUE_INFIX: Final = b"/queue/"
 _ARRIVAL_DIGITS: Final = 16
 _OWNER_DIGITS: Final = 32
 _GIVEN: Final = b"given"
 _FREE: Final = b"free"
-_KNOWN_MAX: Final = 8
+_LOOKAHEAD_MAX: Final = 8
 """The number of queue entries that one lookup reads."""
-_TRIES_MAX: Final = 5
+_ATTEMPTS_MAX: Final = 5
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class LockQueueEntry:
     """One waiter's entry in the queue of a lock."""
 
     key: bytes
@@ -69,22 +69,22 @@ class Place:
 
 
 @dataclass(frozen=True, slots=True)
-class Head:
+class LockQueueHead:
     """The first waiters in a lock's queue, as they were when it was read."""
 
-    sign_revision: int = 0
+    marker_revision: int = 0
     """The revision of the queue's marker key, or 0 if it was absent (there were no waiters)."""
-    places: tuple[Place, ...] = ()
+    entries: tuple[LockQueueEntry, ...] = ()
     """The first entries. Empty if there were no waiters."""
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class HandoverNotice:
     """The notification that a lock was handed to a waiter, or is free for it to take."""
 
     token: int = 0
     """The fencing token of the handed-over lock, or 0 if the lock is free to take."""
-    ahead: Head | None = None
+    next_waiters: LockQueueHead | None = None
     """The next waiters, if known."""
 
 
@@ -99,72 +99,77 @@ class LockQueue:
         self.key = prefix + name
         self._client = client
         self._prefix = prefix
-        self._sign = _sign(prefix, name)
+        self._marker = _marker_key(prefix, name)
 
     @property
-    def is_possible(self) -> bool:
+    def is_supported(self) -> bool:
         """Whether the lock's name allows queue keys in the same partition."""
-        return bool(self._sign)
+        return bool(self._marker)
 
     # --- for waiters
 
-    def last_place(self, owner: bytes) -> bytes:
+    def new_entry_key(self, owner: bytes) -> bytes:
         """Returns the key for a new entry at the end of the queue."""
         arrival = self._client.index_of(self.name)
-        return self._sign + b"%0*x/%s" % (_ARRIVAL_DIGITS, arrival, owner.hex().encode())
+        return self._marker + b"%0*x/%s" % (_ARRIVAL_DIGITS, arrival, owner.hex().encode())
 
-    def is_empty(self, sign_revision: int = 0) -> list[Compare]:
+    def compare_empty(self, marker_revision: int = 0) -> list[Compare]:
         """Returns transaction comparisons that hold if the lock has no waiters.
 
         They require that the queue's marker key is absent, or is still at `marker_revision`, a
         revision at which the queue was seen to be empty.
         """
-        return [Compare.mod_revision(self._sign, "==", sign_revision)] if self._sign else []
+        return [Compare.mod_revision(self._marker, "==", marker_revision)] if self._marker else []
 
-    def get_sign(self) -> list[Operation]:
+    def get_marker(self) -> list[Operation]:
         """Returns a Get of the queue's marker key, if there is one. Its version counts renewals."""
-        return [Get(self._sign)] if self._sign else []
+        return [Get(self._marker)] if self._marker else []
 
-    def full(self, place: bytes) -> bytes:
+    def full_key(self, entry_key: bytes) -> bytes:
         """Returns `entry_key` with the client's prefix."""
-        return self._prefix + place
+        return self._prefix + entry_key
 
-    def keeping(self, place: bytes, ttl_s: float) -> list[Operation]:
+    def renewal_writes(self, entry_key: bytes, ttl_s: float) -> list[Operation]:
         """Returns the writes that create or renew a queue entry and the queue's marker key."""
-        return [Put(place, _kept(ttl_s), ttl_s), Put(self._sign, b"", max(ttl_s, SIGN_TTL_S_MIN))]
+        return [
+            Put(entry_key, _encode_ttl(ttl_s), ttl_s),
+            Put(self._marker, b"", max(ttl_s, MARKER_TTL_S_MIN)),
+        ]
 
-    async def give_to_first(self, head: Head, timeout_s: float) -> None:
+    async def give_to_first(self, head: LockQueueHead, timeout_s: float) -> None:
         """Hands a free lock to the first waiter in `head`, if that waiter is still queued."""
-        is_there, gives = self._next(head, is_free=False)
-        may_give = [Compare.absent(self.name), is_there]
+        is_queued, writes = self._plan_handover(head, is_free=False)
+        may_give = [Compare.absent(self.name), is_queued]
         with suppress(OutcomeUnknown):  # the next attempt reveals the outcome
-            await self._client.transaction(may_give, gives, timeout_s=timeout_s)
+            await self._client.transaction(may_give, writes, timeout_s=timeout_s)
 
     # --- for holders that release the lock
 
-    async def head(self, timeout_s: float | None = None) -> Head:
+    async def head(self, timeout_s: float | None = None) -> LockQueueHead:
         """Reads the current front of the queue."""
         found = self._client.scan_records(
-            prefix=self._sign, limit=1 + _KNOWN_MAX, timeout_s=timeout_s
+            prefix=self._marker, limit=1 + _LOOKAHEAD_MAX, timeout_s=timeout_s
         )
-        sign_revision, places = 0, list[Place]()
+        marker_revision, entries = 0, list[LockQueueEntry]()
         async for key, record in found:
-            if key == self._sign:
-                sign_revision = record.mod_revision
-            elif place := _place(key, record.value):
-                places.append(place)
-        return Head(sign_revision, tuple(places))
+            if key == self._marker:
+                marker_revision = record.mod_revision
+            elif entry := _parse_entry(key, record.value):
+                entries.append(entry)
+        return LockQueueHead(marker_revision, tuple(entries))
 
-    async def pass_on(self, owner: bytes, head: Head | None) -> None:
+    async def hand_over(self, owner: bytes, head: LockQueueHead | None) -> None:
         """Hands the lock of `owner` to the first waiter, or frees it if there is none.
 
         `head` is an earlier read of the queue, if available.
         """
         is_held = Compare.value(self.name, "==", owner)
-        for _ in range(_TRIES_MAX if self._sign else 0):
-            is_same, goes_on = self._next(head or await self.head(), is_free=owner[0] % 4 == 0)
+        for _ in range(_ATTEMPTS_MAX if self._marker else 0):
+            is_same, writes = self._plan_handover(
+                head or await self.head(), is_free=owner[0] % 4 == 0
+            )
             done = await self._client.transaction(
-                [is_held, is_same], [Delete(self.name), *goes_on], [Get(self.name)]
+                [is_held, is_same], [Delete(self.name), *writes], [Get(self.name)]
             )
             holder = done.results[0]
             if done.succeeded or not isinstance(holder, Record) or holder.value != owner:
@@ -172,59 +177,61 @@ class LockQueue:
             head = None  # the queue has changed
         await self._client.delete(self.name, if_value=owner)
 
-    def _next(self, head: Head, *, is_free: bool) -> tuple[Compare, list[Operation]]:
+    def _plan_handover(
+        self, head: LockQueueHead, *, is_free: bool
+    ) -> tuple[Compare, list[Operation]]:
         """Builds the transaction that passes the lock to the first waiter in `head`, if any.
 
         Returns a comparison that holds while `head` is still valid, and the operations. With
         `is_free`, the waiter is only notified, and takes the lock itself.
         """
-        if not head.places:
-            (is_empty,) = self.is_empty(head.sign_revision)
-            return is_empty, [Delete(self._sign)]
-        place, *others = head.places
-        goes_on: list[Operation] = [
-            Put(place.key, b"%s %s" % (_kept(place.ttl_s), _FREE), place.ttl_s)
+        if not head.entries:
+            (is_empty,) = self.compare_empty(head.marker_revision)
+            return is_empty, [Delete(self._marker)]
+        entry, *others = head.entries
+        writes: list[Operation] = [
+            Put(entry.key, b"%s %s" % (_encode_ttl(entry.ttl_s), _FREE), entry.ttl_s)
         ]
         if not is_free:
-            known = [(each.key[len(self._sign) :], _kept(each.ttl_s)) for each in others]
-            goes_on = [
-                Put(self.name, place.owner, place.ttl_s),
-                Put(place.key, b" ".join((_GIVEN, *chain(*known)))),  # the lock's revision + 1
-                Delete(place.key),
+            known = [(each.key[len(self._marker) :], _encode_ttl(each.ttl_s)) for each in others]
+            writes = [
+                Put(self.name, entry.owner, entry.ttl_s),
+                Put(entry.key, b" ".join((_GIVEN, *chain(*known)))),  # the lock's revision + 1
+                Delete(entry.key),
             ]
-        return Compare.exists(place.key), goes_on
+        return Compare.exists(entry.key), writes
 
-    def call_in(self, change: Change[bytes]) -> Call | None:
+    def notice_in(self, change: Change[bytes]) -> HandoverNotice | None:
         """Returns the notification that a change of a waiter's queue entry carries, or None."""
-        said, *words = (change.value or b"").split(b" ")
-        if said == _GIVEN:
+        first_word, *words = (change.value or b"").split(b" ")
+        if first_word == _GIVEN:
             pairs = zip(words[::2], words[1::2], strict=False)
-            others = (_place(self._sign + key, ttl) for key, ttl in pairs)
+            others = (_parse_entry(self._marker + key, ttl) for key, ttl in pairs)
             known = tuple(each for each in others if each is not None)
-            return Call(change.revision - 1, Head(0, known) if known else None)
-        return Call() if words == [_FREE] else None
+            return HandoverNotice(change.revision - 1, LockQueueHead(0, known) if known else None)
+        return HandoverNotice() if words == [_FREE] else None
 
 
-def _kept(ttl_s: float) -> bytes:
+def _encode_ttl(ttl_s: float) -> bytes:
     """Encodes a TTL as the value of a queue entry: decimal milliseconds."""
     return b"%d" % round(1000 * ttl_s)
 
 
-def _sign(prefix: bytes, name: bytes) -> bytes:
+def _marker_key(prefix: bytes, name: bytes) -> bytes:
     """Returns the queue's marker key without `prefix`. Empty if the name allows no queue."""
     full = prefix + name
-    sign = name + _MARK
+    marker = name + _QUEUE_INFIX
     if routing_key(full) == full:
-        sign += b"{%s}/" % full
-    is_together = routing_key(prefix + sign) == routing_key(full)
-    is_short = len(prefix + sign) + _ARRIVAL_DIGITS + 1 + _OWNER_DIGITS <= KEY_BYTES_MAX
-    return sign if is_together and is_short else b""
+        marker += b"{%s}/" % full
+    is_together = routing_key(prefix + marker) == routing_key(full)
+    is_short = len(prefix + marker) + _ARRIVAL_DIGITS + 1 + _OWNER_DIGITS <= KEY_BYTES_MAX
+    return marker if is_together and is_short else b""
 
 
-def _place(key: bytes, value: bytes) -> Place | None:
+def _parse_entry(key: bytes, value: bytes) -> LockQueueEntry | None:
     """Parses a queue entry. Returns None if another program stored something else there."""
     try:
         owner, ttl_ms = bytes.fromhex(key[-_OWNER_DIGITS:].decode()), int(value.split()[0])
     except (ValueError, IndexError):
         return None
-    return Place(key, owner, ttl_ms / 1000)
+    return LockQueueEntry(key, owner, ttl_ms / 1000)

@@ -12,12 +12,12 @@ from contextlib import aclosing
 from typing import Any, Final, TypeVar
 
 from kvstore.client.consistency import Receipt
-from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import ScanSection
-from kvstore.client.scan.ranges import Range
-from kvstore.client.scan.scan import begin_scan, next_of, only_key
-from kvstore.client.scan.scan_part import Asking, PageSource
+from kvstore.client.scan.ranges import ScanRange
+from kvstore.client.scan.scan import begin_scan, next_entries, only_key
+from kvstore.client.scan.scan_part import LivePageSource, PageSource
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.command import OperationKind
 from kvstore.codec.scan import Scan
@@ -32,7 +32,7 @@ COUNTED_AT_ONCE: Final = 8
 """The number of partitions that are counted concurrently."""
 DELETED_KEYS_MAX: Final = 1000
 """The most keys that are deleted per page."""
-TRIES_MAX: Final = 5
+ATTEMPTS_MAX: Final = 5
 """Attempts per page, while some of its deletes have an unknown outcome."""
 
 CountProgress = Callable[[int], None]
@@ -44,8 +44,8 @@ _DELETE: Final = int(OperationKind.DELETE)
 
 
 async def count_keys(
-    core: Core,
-    wanted: Range,
+    core: ClientCore,
+    key_range: ScanRange,
     progress: CountProgress,
     receipts: list[Receipt] | None,
     timeout_s: float | None,
@@ -53,25 +53,25 @@ async def count_keys(
     """Returns the number of keys in `key_range`. `timeout_s` applies to each page."""
     effective_timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, _ = await core.begin(effective_timeout_s)
-    pages = Asking(effective_timeout_s, ScanSection, 0, receipts)
-    return await count_pages(dispatcher, wanted, pages, progress)
+    pages = LivePageSource(effective_timeout_s, ScanSection, 0, receipts)
+    return await count_pages(dispatcher, key_range, pages, progress)
 
 
 async def count_pages(
-    dispatcher: Dispatcher, wanted: Range, pages: PageSource, progress: CountProgress
+    dispatcher: Dispatcher, key_range: ScanRange, pages: PageSource, progress: CountProgress
 ) -> int:
     """Returns the number of keys in `key_range`, read from `pages`."""
-    if wanted.is_empty:
+    if key_range.is_empty:
         return 0
-    left = iter(wanted.partitions(dispatcher.partitions))
+    left = iter(key_range.partitions(dispatcher.partitions))
     total = 0
 
     async def work() -> None:
         nonlocal total
         for number in left:
-            start: bytes | None = wanted.start
+            start: bytes | None = key_range.start
             while start is not None:
-                query = Scan(start, wanted.end, COUNTED_KEYS_MAX, COUNTED_BYTES_MAX, count=True)
+                query = Scan(start, key_range.end, COUNTED_KEYS_MAX, COUNTED_BYTES_MAX, count=True)
                 deadline_s = dispatcher.loop.time() + pages.timeout_s
                 page = await pages.page(dispatcher, PartitionId(number), query, deadline_s)
                 total += page.count
@@ -97,8 +97,8 @@ async def all_or_first_error(jobs: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
 
 
 async def delete_keys(
-    core: Core,
-    wanted: Range,
+    core: ClientCore,
+    key_range: ScanRange,
     progress: DeleteProgress,
     receipts: list[Receipt] | None,
     timeout_s: float | None,
@@ -110,9 +110,11 @@ async def delete_keys(
     effective_timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, _ = await core.begin(effective_timeout_s)
     deleted = 0
-    scan = begin_scan(core, b"", only_key, (wanted, wanted.cursor()), timeout_s=effective_timeout_s)
+    scan = begin_scan(
+        core, b"", only_key, (key_range, key_range.cursor()), timeout_s=effective_timeout_s
+    )
     async with aclosing(scan) as keys:
-        while page := await next_of(keys, DELETED_KEYS_MAX):
+        while page := await next_entries(keys, DELETED_KEYS_MAX):
             deleted += await _delete_page(dispatcher, page, receipts, effective_timeout_s)
             progress(deleted)
     return deleted
@@ -123,19 +125,19 @@ async def _delete_page(
 ) -> int:
     """Deletes the keys of `page`, retrying unknown outcomes, and returns how many existed."""
     deleted = 0
-    for turn in range(1, TRIES_MAX + 1):
+    for attempt in range(1, ATTEMPTS_MAX + 1):
         deadline_s = dispatcher.loop.time() + timeout_s
         writes = [dispatcher.write(_DELETE, key, b"", deadline_s, receipts) for key in page]
         outcomes = await asyncio.gather(*writes, return_exceptions=True)
         unknown: list[bytes] = []
         for key, outcome in zip(page, outcomes, strict=True):
-            if isinstance(outcome, OutcomeUnknown) and turn < TRIES_MAX:
+            if isinstance(outcome, OutcomeUnknown) and attempt < ATTEMPTS_MAX:
                 unknown.append(key)
             elif isinstance(outcome, BaseException):
                 raise outcome
             else:
                 # If a retry finds the key absent, the earlier attempt deleted it.
-                deleted += outcome != 0 or turn > 1
+                deleted += outcome != 0 or attempt > 1
         if not unknown:
             break
         page = unknown

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.routing import partition_for
-from kvstore.codec.scan import after_prefix
+from kvstore.codec.scan import prefix_end
 from kvstore.codec.tags import routing_key
 from kvstore.codec.tokens import Cursor, decode_cursor
 from kvstore.errors import InvalidArgument
@@ -15,7 +15,7 @@ from kvstore.operations.arguments import checked_flag, checked_limit, optional_b
 
 
 @dataclass(frozen=True, slots=True)
-class Range:
+class ScanRange:
     """The keys start ≤ key < end, in byte order; at most `limit` of them."""
 
     start: bytes
@@ -39,12 +39,12 @@ class Range:
         if self.end == self.start + b"\0":
             return [partition_for(self.start, count)]
         tagged = self.start[: self.start.find(b"}") + 1]
-        after = after_prefix(tagged)
+        after = prefix_end(tagged)
         if routing_key(tagged) == tagged or after is None or self.end is None or self.end > after:
             return range(count)
         return [partition_for(tagged, count)]
 
-    def beyond(self, key: bytes) -> Range:
+    def rest_after(self, key: bytes) -> ScanRange:
         """Returns the rest of the range after `key`, in scan direction."""
         if self.reverse:
             return replace(self, end=key)
@@ -57,29 +57,29 @@ class Range:
 
 def is_within(prefix: bytes, start: bytes, end: bytes | None) -> bool:
     """Returns whether all keys with start ≤ key < end begin with `prefix`."""
-    after = after_prefix(prefix)
+    after = prefix_end(prefix)
     return start >= prefix and (after is None or (end is not None and end <= after))
 
 
-def asked_range(
-    within: bytes, prefix: object, start: object, end: object, limit: object = None
-) -> Range:
+def parse_range(
+    client_prefix: bytes, prefix: object, start: object, end: object, limit: object = None
+) -> ScanRange:
     """Returns the range of keys with start ≤ key < end that begin with `prefix`; each is optional.
 
     `client_prefix` is prepended to all bounds. Raises InvalidArgument.
     """
     first, last = optional_bytes("start", start), optional_bytes("end", end)
-    common = within + (optional_bytes("prefix", prefix) or b"")
-    ends = [None if last is None else within + last, after_prefix(common)]
-    return Range(
-        max(common, within + (first or b"")),
+    common = client_prefix + (optional_bytes("prefix", prefix) or b"")
+    ends = [None if last is None else client_prefix + last, prefix_end(common)]
+    return ScanRange(
+        max(common, client_prefix + (first or b"")),
         min((each for each in ends if each is not None), default=None),
         checked_limit(limit),
     )
 
 
-def asked_scan(
-    within: bytes,
+def parse_scan_arguments(
+    client_prefix: bytes,
     prefix: object,
     start: object,
     end: object,
@@ -88,25 +88,25 @@ def asked_scan(
     cursor: object,
     *,
     keys_only: bool = False,
-) -> tuple[Range, Cursor]:
+) -> tuple[ScanRange, Cursor]:
     """Returns a scan's range and starting position. A `cursor` supplies both.
 
     Raises InvalidArgument if the cursor is invalid, or is given together with a range or direction.
     """
     if cursor is None:
-        wanted = asked_range(within, prefix, start, end, limit)
+        key_range = parse_range(client_prefix, prefix, start, end, limit)
         is_reverse = checked_flag("reverse", reverse)
-        wanted = replace(wanted, keys_only=keys_only, reverse=is_reverse)
-        return wanted, wanted.cursor()
+        key_range = replace(key_range, keys_only=keys_only, reverse=is_reverse)
+        return key_range, key_range.cursor()
     if prefix is not None or start is not None or end is not None or reverse:
         raise InvalidArgument(
             "cursor is given together with prefix, start, end or reverse; a cursor has its scan's "
             "range and direction: give it alone"
         )
     found = decoded_cursor(cursor)
-    if not is_within(within, found.start, found.end):
-        raise InvalidArgument(f"the cursor's scan covers keys outside the prefix {within!r}")
-    return Range(found.start, found.end, checked_limit(limit), keys_only, found.reverse), found
+    if not is_within(client_prefix, found.start, found.end):
+        raise InvalidArgument(f"the cursor's scan covers keys outside the prefix {client_prefix!r}")
+    return ScanRange(found.start, found.end, checked_limit(limit), keys_only, found.reverse), found
 
 
 def decoded_cursor(cursor: object) -> Cursor:

@@ -20,12 +20,18 @@ from random import Random
 from typing import Any, Final, Generic, Self, TypeVar
 
 from kvstore.client.consistency import Consistency, Level, Receipt, checked_receipts
-from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.read_sections import kind_of_scans
+from kvstore.client.dispatch.read_sections import scan_section_for
 from kvstore.client.dispatch.sections import PAGE_BYTES_MAX
-from kvstore.client.scan.ranges import Range
-from kvstore.client.scan.scan_part import LAST_WORD_S, Asking, PageSource, Part, say
+from kvstore.client.scan.ranges import ScanRange
+from kvstore.client.scan.scan_part import (
+    VIEW_ACTION_TIMEOUT_S,
+    LivePageSource,
+    PageSource,
+    PartitionScan,
+    send_view_action,
+)
 from kvstore.codec.scan import Page, Scan, ViewAction
 from kvstore.codec.tokens import Cursor, encode_cursor
 from kvstore.errors import InvalidArgument, ResourceExhausted, ScanExpired
@@ -33,10 +39,10 @@ from kvstore.operations.arguments import checked_flag
 
 T = TypeVar("T")
 
-HELD_BYTES_AIM: Final = 8 << 20
+BUFFER_BYTES_TARGET: Final = 8 << 20
 """The target for the bytes that one scan buffers: two pages per partition, in total."""
 PAGE_BYTES_MIN: Final = 32 << 10
-KEEP_AFTER_S: Final = 5.0
+KEEP_ALIVE_AFTER_S: Final = 5.0
 """A snapshot that was idle this long gets a keep-alive. A partition may have no keys in a long
 stretch of the range, and the reader may pause.
 """
@@ -44,7 +50,7 @@ PAUSE_S_MAX: Final = 600.0
 """After a pause this long, keep-alives stop and the nodes release the scan's snapshots."""
 
 
-class _Last:
+class _DescendingKey:
     """A key that sorts in descending order, for reverse scans."""
 
     __slots__ = ("key",)
@@ -52,17 +58,17 @@ class _Last:
     def __init__(self, key: bytes) -> None:
         self.key = key
 
-    def __lt__(self, other: _Last) -> bool:
+    def __lt__(self, other: _DescendingKey) -> bool:
         return self.key > other.key
 
 
-class Merge:
+class ScanMerger:
     """Merges the entries of all partitions into one ordered stream, and tracks its position."""
 
-    def __init__(self, wanted: Range, since: Cursor, asking: PageSource) -> None:
+    def __init__(self, key_range: ScanRange, since: Cursor, pages: PageSource) -> None:
         """`since` is the starting position. For a consistent scan, it includes the snapshot id."""
-        self._wanted = wanted
-        self._asking = asking
+        self._range = key_range
+        self._pages = pages
         self._since = since
         self.is_consistent = since.view != 0
         self.last = since.last
@@ -73,11 +79,11 @@ class Merge:
         """Whether the snapshots stay open after this scan ends, for another scan to resume."""
         self._is_over = False
         self.was_cancelled = False
-        self._given = 0
-        self._parts: list[Part] = []
+        self._yielded = 0
+        self._parts: list[PartitionScan] = []
         self._paused_s = 0.0
         """The time since the last entry was yielded."""
-        self._keeper: TimerHandle | None = None
+        self._keep_alive_timer: TimerHandle | None = None
 
     def cursor(self, last: bytes | None) -> str:
         """Returns the cursor that resumes after the key `last`."""
@@ -97,7 +103,7 @@ class Merge:
         self,
         start: Callable[[], Awaitable[Dispatcher]],
         convert: Callable[[bytes, bytes], T],
-        cut: int,
+        prefix_bytes: int,
     ) -> AsyncGenerator[T, None]:
         """Yields `convert(key, record)` in order, with the first `prefix_bytes` cut off keys."""
         try:
@@ -105,28 +111,28 @@ class Merge:
         except asyncio.CancelledError:
             self.was_cancelled = True
             raise
-        parts = self._parts = self._begin(dispatcher)
+        parts = self._parts = self._start_partition_scans(dispatcher)
         if self.is_consistent:
             self._keep_alive_later(dispatcher)
-        limit = self._wanted.limit
-        order: Callable[[bytes], Any] = _Last if self._wanted.reverse else bytes
+        limit = self._range.limit
+        order: Callable[[bytes], Any] = _DescendingKey if self._range.reverse else bytes
         try:
             # Partitions share no keys, so the heap never compares the partition numbers.
-            firsts = [(number, await part.load()) for number, part in enumerate(parts)]
+            firsts = [(number, await part.next_page()) for number, part in enumerate(parts)]
             heap = [(order(row[0]), number, row) for number, row in firsts if row is not None]
             heapify(heap)
             if self.is_consistent:
                 revisions = [part.revision for part in parts]
                 self.revisions = {n: at for n, at in enumerate(revisions) if at is not None}
-            while heap and self._given != limit:
+            while heap and self._yielded != limit:
                 _, number, (key, record) = heap[0]
-                entry = convert(key[cut:], record)
+                entry = convert(key[prefix_bytes:], record)
                 self.last = key
                 yield entry
-                self._given += 1
+                self._yielded += 1
                 row = next(parts[number].rows, None)
-                if row is None and self._given != limit:
-                    row = await parts[number].load()
+                if row is None and self._yielded != limit:
+                    row = await parts[number].next_page()
                 if row is None:
                     heappop(heap)
                 else:
@@ -138,11 +144,11 @@ class Merge:
         finally:
             # Wait only briefly for slow nodes: they release the snapshots without us.
             if closing := self._close(dispatcher):
-                await asyncio.wait(closing, timeout=LAST_WORD_S)
+                await asyncio.wait(closing, timeout=VIEW_ACTION_TIMEOUT_S)
 
-    def _begin(self, dispatcher: Dispatcher) -> list[Part]:
+    def _start_partition_scans(self, dispatcher: Dispatcher) -> list[PartitionScan]:
         """Requests the first pages. Raises InvalidArgument for a cursor of another cluster."""
-        since, wanted, partitions = self._since, self._wanted, dispatcher.partitions
+        since, key_range, partitions = self._since, self._range, dispatcher.partitions
         cluster_id = dispatcher.routing.header[0]
         if since.cluster_id not in ("", cluster_id):
             raise InvalidArgument(
@@ -154,45 +160,49 @@ class Merge:
                 f"the cursor pins {len(since.revisions)} partitions; there are {partitions}"
             )
         self._since = replace(since, cluster_id=cluster_id)
-        rest = wanted if since.last is None else wanted.beyond(since.last)
+        rest = key_range if since.last is None else key_range.rest_after(since.last)
         if rest.is_empty:
             return []
-        asked = range(partitions) if self.is_consistent else wanted.partitions(partitions)
-        bytes_max = min(PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, HELD_BYTES_AIM // (2 * len(asked))))
+        scanned = range(partitions) if self.is_consistent else key_range.partitions(partitions)
+        bytes_max = min(
+            PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, BUFFER_BYTES_TARGET // (2 * len(scanned)))
+        )
         limit = 0
-        if wanted.limit is not None:
+        if key_range.limit is not None:
             # Twice the fair share: enough for nearly every partition, without asking for all.
-            limit = min(wanted.limit, 2 * -(-wanted.limit // len(asked)) + 16)
-        query = Scan(b"", None, limit, bytes_max, wanted.keys_only, wanted.reverse, view=since.view)
+            limit = min(key_range.limit, 2 * -(-key_range.limit // len(scanned)) + 16)
+        query = Scan(
+            b"", None, limit, bytes_max, key_range.keys_only, key_range.reverse, view=since.view
+        )
         return [
-            Part(dispatcher, number, self._asking, rest, query, since.revisions.get(number))
-            for number in asked
+            PartitionScan(dispatcher, number, self._pages, rest, query, since.revisions.get(number))
+            for number in scanned
         ]
 
     def _keep_alive_later(self, dispatcher: Dispatcher) -> None:
-        self._keeper = dispatcher.loop.call_later(
-            KEEP_AFTER_S, self._keep_alive, dispatcher, self._given
+        self._keep_alive_timer = dispatcher.loop.call_later(
+            KEEP_ALIVE_AFTER_S, self._keep_alive, dispatcher, self._yielded
         )
 
-    def _keep_alive(self, dispatcher: Dispatcher, given: int) -> None:
+    def _keep_alive(self, dispatcher: Dispatcher, yielded: int) -> None:
         """Keeps the scan's snapshots open while the program reads slowly or pauses.
 
-        Runs every KEEP_AFTER_S, and stops after a pause of PAUSE_S_MAX. `yielded` is the number of
-        entries that had been yielded when this run was scheduled.
+        Runs every KEEP_ALIVE_AFTER_S, and stops after a pause of PAUSE_S_MAX. `yielded` is the
+        number of entries that had been yielded when this run was scheduled.
         """
-        self._paused_s = self._paused_s + KEEP_AFTER_S if given == self._given else 0.0
+        self._paused_s = self._paused_s + KEEP_ALIVE_AFTER_S if yielded == self._yielded else 0.0
         if self._paused_s > PAUSE_S_MAX or dispatcher.closed:
             return
         for part in self._parts:
             with contextlib.suppress(ResourceExhausted):
-                part.keep_view(KEEP_AFTER_S)
+                part.keep_view_alive(KEEP_ALIVE_AFTER_S)
         self._keep_alive_later(dispatcher)
 
     def _close(self, dispatcher: Dispatcher) -> list[Future[Page]]:
         """Releases pages and snapshots. Returns the futures of the close requests."""
         self._is_over = True
-        if self._keeper is not None:
-            self._keeper.cancel()
+        if self._keep_alive_timer is not None:
+            self._keep_alive_timer.cancel()
         parts, self._parts = self._parts, []
         for part in parts:
             part.close()
@@ -201,7 +211,7 @@ class Merge:
         return close_views(dispatcher, self._since.view, len(parts))
 
 
-def interrupted() -> ScanExpired:
+def interrupted_error() -> ScanExpired:
     """Returns the error for continuing a scan after it was cancelled.
 
     Ending silently instead would make the scan look complete.
@@ -213,10 +223,12 @@ def interrupted() -> ScanExpired:
 
 def close_views(dispatcher: Dispatcher, view: int, partitions: int) -> list[Future[Page]]:
     """Asks all partitions to release the snapshot `view`. Returns the futures of the requests."""
-    said: list[Future[Page]] = []
+    requests: list[Future[Page]] = []
     with contextlib.suppress(ResourceExhausted):  # best effort: snapshots expire anyway
-        said.extend(say(dispatcher, each, view, ViewAction.CLOSE) for each in range(partitions))
-    return said
+        requests.extend(
+            send_view_action(dispatcher, each, view, ViewAction.CLOSE) for each in range(partitions)
+        )
+    return requests
 
 
 class AsyncScan(Generic[T]):
@@ -229,7 +241,7 @@ class AsyncScan(Generic[T]):
     def __init__(
         self,
         start: Callable[[], Awaitable[Dispatcher]],
-        wanted: Range,
+        wanted: ScanRange,
         since: Cursor,
         asking: PageSource,
         convert: Callable[[bytes, bytes], T],
@@ -248,7 +260,7 @@ class AsyncScan(Generic[T]):
         self._first = since.last
         # A separate object avoids a reference cycle between the scan and its generator, so an
         # unreferenced scan closes immediately.
-        self._merge = Merge(wanted, since, asking)
+        self._merge = ScanMerger(wanted, since, asking)
         self._entries = self._merge.entries(start, convert, len(prefix))
 
     def __aiter__(self) -> Self:
@@ -256,7 +268,7 @@ class AsyncScan(Generic[T]):
 
     def __anext__(self) -> Coroutine[Any, Any, T]:
         if self._merge.was_cancelled:
-            raise interrupted()
+            raise interrupted_error()
         return self._entries.__anext__()
 
     async def aclose(self) -> None:
@@ -307,26 +319,28 @@ class AsyncScan(Generic[T]):
 
 
 def begin_scan(
-    core: Core,
+    core: ClientCore,
     prefix: bytes,
     convert: Callable[[bytes, bytes], T],
-    asked: tuple[Range, Cursor],
+    request: tuple[ScanRange, Cursor],
     consistent: bool = False,
     consistency: Level = Consistency.LINEARIZABLE,
     receipts: list[Receipt] | None = None,
     timeout_s: float | None = None,
 ) -> AsyncScan[T]:
     """Implements `AsyncClient.scan`. `convert` builds an entry from unprefixed key and record."""
-    wanted, since = asked
+    key_range, since = request
     has_view = checked_flag("consistent", consistent) or since.view != 0
-    kind, bound = kind_of_scans(consistency, consistent=has_view)
-    asking = Asking(core.checked_timeout_s(timeout_s), kind, bound, checked_receipts(receipts))
+    kind, bound = scan_section_for(consistency, consistent=has_view)
+    pages = LivePageSource(
+        core.checked_timeout_s(timeout_s), kind, bound, checked_receipts(receipts)
+    )
 
     async def start() -> Dispatcher:
-        return (await core.begin(asking.timeout_s))[0]
+        return (await core.begin(pages.timeout_s))[0]
 
-    views = core.random if consistent else None
-    return AsyncScan(start, wanted, since, asking, convert, views=views, prefix=prefix)
+    view_random = core.random if consistent else None
+    return AsyncScan(start, key_range, since, pages, convert, views=view_random, prefix=prefix)
 
 
 def only_key(key: bytes, _record: bytes) -> bytes:
@@ -334,7 +348,7 @@ def only_key(key: bytes, _record: bytes) -> bytes:
     return key
 
 
-async def next_of(scan: AsyncScan[T], count: int) -> list[T]:
+async def next_entries(scan: AsyncScan[T], count: int) -> list[T]:
     """Returns the next `count` entries of `scan`, or fewer at its end."""
     entries: list[T] = []
     async for entry in scan:

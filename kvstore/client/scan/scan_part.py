@@ -10,9 +10,9 @@ from typing import Final, Protocol
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.read_sections import Bound, ScanSection
+from kvstore.client.dispatch.read_sections import FreshnessBound, ScanSection
 from kvstore.client.dispatch.sections import Section
-from kvstore.client.scan.ranges import Range
+from kvstore.client.scan.ranges import ScanRange
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.scan import Page, Scan, ViewAction, encode_scan
 from kvstore.errors import ResourceExhausted, ScanExpired, Unavailable
@@ -22,7 +22,7 @@ PAUSE_S_MIN: Final = 0.05
 
 Otherwise little of the timeout remains.
 """
-LAST_WORD_S: Final = 1.0
+VIEW_ACTION_TIMEOUT_S: Final = 1.0
 """The timeout for closing or renewing a snapshot. A node that misses the request lets it expire."""
 
 Row = tuple[bytes, bytes]
@@ -43,13 +43,13 @@ class PageSource(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Asking:
+class LivePageSource:
     """A `PageSource` that reads live data through the dispatcher, at one consistency level."""
 
     timeout_s: float
     """The timeout for each page."""
     kind: type[Section]
-    bound: Bound
+    bound: FreshnessBound
     """The consistency bound that goes with `kind`."""
     receipts: list[Receipt] | None
     """Collects one receipt per page."""
@@ -59,10 +59,10 @@ class Asking:
     ) -> Future[Page]:
         """Implements `PageSource.page`: queues the request in the dispatcher."""
         body = encode_scan(query)
-        return dispatcher.ask(self.kind, partition, body, deadline_s, self.bound, self.receipts)
+        return dispatcher.query(self.kind, partition, body, deadline_s, self.bound, self.receipts)
 
 
-class Part:
+class PartitionScan:
     """Reads one partition's rows page by page, and prefetches one page.
 
     A consistent scan reads from a snapshot (`view`) that the partition's leader keeps open.
@@ -72,8 +72,8 @@ class Part:
         self,
         dispatcher: Dispatcher,
         partition: int,
-        asking: PageSource,
-        rest: Range,
+        pages: PageSource,
+        rest: ScanRange,
         query: Scan,
         revision: int | None,
     ) -> None:
@@ -83,7 +83,7 @@ class Part:
         """
         self._dispatcher = dispatcher
         self._partition = PartitionId(partition)
-        self._asking = asking
+        self._pages = pages
         self._rest = rest
         self._query = query
         self.revision = revision
@@ -92,26 +92,26 @@ class Part:
         """Whether a snapshot of this partition was requested, and has pages left to fetch."""
         self.rows: Iterator[Row] = iter(())
         """The remaining rows of the current page."""
-        self._asked_s = self._since_s = 0.0
+        self._requested_s = self._since_s = 0.0
         self._next: Future[Page] | None = self._fetch()
 
-    async def load(self) -> Row | None:
+    async def next_page(self) -> Row | None:
         """Advances to the next page and returns its first row, or None at the end."""
         while self._next is not None:
             self.rows = iter(())  # free the current page before waiting for the next
-            page = await self._waited_for(self._next)
+            page = await self._await_page(self._next)
             self._next = None
             if self._query.view:
-                self._check(page)
+                self._check_revision(page)
             self.rows = zip(page.keys, page.records or repeat(b""), strict=False)
             if page.more and page.keys:
-                self._rest = self._rest.beyond(page.keys[-1])
+                self._rest = self._rest.rest_after(page.keys[-1])
                 self._next = self._fetch()
             if page.keys:
                 return next(self.rows)
         return None
 
-    async def _waited_for(self, page: Future[Page]) -> Page:
+    async def _await_page(self, page: Future[Page]) -> Page:
         """Awaits the prefetched `page`.
 
         If the request failed and the program has paused since it was sent, requests the page once
@@ -126,7 +126,7 @@ class Part:
             self._next = self._fetch(since_s)
             return await self._next
 
-    def _check(self, page: Page) -> None:
+    def _check_revision(self, page: Page) -> None:
         """Raises ScanExpired if `page` has a different revision than the earlier pages."""
         if self.revision is None:
             self.revision = page.revision
@@ -139,42 +139,44 @@ class Part:
 
     def _fetch(self, since_s: float | None = None) -> Future[Page]:
         """Requests the next page. The timeout counts from `since_s`, or from now."""
-        self._asked_s = self._dispatcher.loop.time()
-        self._since_s = self._asked_s if since_s is None else since_s
+        self._requested_s = self._dispatcher.loop.time()
+        self._since_s = self._requested_s if since_s is None else since_s
         action = ViewAction.NONE
         if self._query.view:
             action = ViewAction.OPEN if self.revision is None else ViewAction.READ
-        start, end, asking = self._rest.start, self._rest.end, self._asking
+        start, end, pages = self._rest.start, self._rest.end, self._pages
         query = replace(self._query, start=start, end=end, view_action=action)
-        deadline_s = self._since_s + asking.timeout_s
-        return asking.page(self._dispatcher, self._partition, query, deadline_s)
+        deadline_s = self._since_s + pages.timeout_s
+        return pages.page(self._dispatcher, self._partition, query, deadline_s)
 
-    def keep_view(self, idle_s: float) -> None:
+    def keep_view_alive(self, idle_s: float) -> None:
         """Sends a keep-alive if the snapshot has been idle for `idle_s`."""
         now_s = self._dispatcher.loop.time()
-        if self.has_view and now_s - self._asked_s >= idle_s:
-            self._asked_s = now_s
-            say(self._dispatcher, self._partition, self._query.view, ViewAction.KEEP)
+        if self.has_view and now_s - self._requested_s >= idle_s:
+            self._requested_s = now_s
+            send_view_action(self._dispatcher, self._partition, self._query.view, ViewAction.KEEP)
 
     def close(self) -> None:
         """Discards the prefetched page."""
         if self._next is not None:
-            _let_go(self._next)
+            _discard(self._next)
 
 
-def say(dispatcher: Dispatcher, partition: int, view: int, action: ViewAction) -> Future[Page]:
+def send_view_action(
+    dispatcher: Dispatcher, partition: int, view: int, action: ViewAction
+) -> Future[Page]:
     """Sends a best-effort request to renew or close a snapshot.
 
     If the request is lost, the snapshot expires, and a scan that still needs it gets an error.
     """
     body = encode_scan(Scan(b"", None, 0, 0, view_action=action, view=view))
-    deadline_s = dispatcher.loop.time() + LAST_WORD_S
-    asked: Future[Page] = dispatcher.ask(ScanSection, PartitionId(partition), body, deadline_s)
-    asked.add_done_callback(_let_go)
-    return asked
+    deadline_s = dispatcher.loop.time() + VIEW_ACTION_TIMEOUT_S
+    pending: Future[Page] = dispatcher.query(ScanSection, PartitionId(partition), body, deadline_s)
+    pending.add_done_callback(_discard)
+    return pending
 
 
-def _let_go(future: Future[Page]) -> None:
+def _discard(future: Future[Page]) -> None:
     """Cancels `future`, or discards its outcome if it is already done."""
     if not future.cancel() and not future.cancelled():
         future.exception()  # mark as retrieved, so that asyncio does not log it

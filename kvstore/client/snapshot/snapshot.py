@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Generic, Self, TypeVar
 
-from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.scan.range_ops import all_or_first_error, count_pages
-from kvstore.client.scan.ranges import Range, asked_range, asked_scan
+from kvstore.client.scan.ranges import ScanRange, parse_range, parse_scan_arguments
 from kvstore.client.scan.scan import AsyncScan, only_key
 from kvstore.client.snapshot.taking import take_snapshot
-from kvstore.client.snapshot.views import Views
+from kvstore.client.snapshot.views import SnapshotViews
 from kvstore.client.values import ByKey, Codec, V, record_of
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.record import Record
@@ -26,10 +26,10 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class _Pages:
+class _SnapshotPageSource:
     """Implements `PageSource` by reading from a snapshot."""
 
-    views: Views
+    views: SnapshotViews
     timeout_s: float
 
     def page(
@@ -48,11 +48,11 @@ class AsyncSnapshot(Generic[V]):
 
     def __init__(
         self,
-        core: Core,
+        core: ClientCore,
         prefix: bytes,
         value_of: Callable[[bytes | str, bytes], V],
         timeout_s: float | None,
-        views: Views | None = None,
+        views: SnapshotViews | None = None,
     ) -> None:
         self._core = core
         self._prefix = prefix
@@ -73,7 +73,7 @@ class AsyncSnapshot(Generic[V]):
             await self._taken.close()
 
     @property
-    def _views(self) -> Views:
+    def _views(self) -> SnapshotViews:
         if self._taken is None:
             raise InvalidArgument("the snapshot is not taken yet: read inside its `with` block")
         return self._taken
@@ -135,7 +135,7 @@ class AsyncSnapshot(Generic[V]):
             raise InvalidArgument(
                 f"keys must be a list or another iterable, not {type(keys).__name__}"
             )
-        views, cut = self._views, len(self._prefix)
+        views, prefix_bytes = self._views, len(self._prefix)
         found = dict.fromkeys([self._prefix + as_bytes("key", key) for key in keys])
         dispatcher, deadline_s = await self._core.begin(timeout_s)
         by_partition: dict[PartitionId, list[bytes]] = {}
@@ -143,11 +143,17 @@ class AsyncSnapshot(Generic[V]):
             dispatcher.routing.limits.check_key(key)
             by_partition.setdefault(dispatcher.partition_of(key), []).append(key)
 
-        async def read(partition: PartitionId, some: list[bytes]) -> None:
-            found.update(zip(some, await views.records(partition, some, deadline_s), strict=True))
+        async def read(partition: PartitionId, partition_keys: list[bytes]) -> None:
+            found.update(
+                zip(
+                    partition_keys,
+                    await views.records(partition, partition_keys, deadline_s),
+                    strict=True,
+                )
+            )
 
         await all_or_first_error(read(*each) for each in by_partition.items())
-        return {key[cut:]: record for key, record in found.items() if record is not None}
+        return {key[prefix_bytes:]: record for key, record in found.items() if record is not None}
 
     # --- ranges
 
@@ -163,8 +169,10 @@ class AsyncSnapshot(Generic[V]):
         timeout_s: float | None = None,
     ) -> AsyncScan[tuple[bytes, V]]:
         """Iterates in byte order over keys and values. Arguments are as for `AsyncClient.scan`."""
-        asked = asked_scan(self._prefix, prefix, start, end, limit, reverse, cursor)
-        return self._scan(asked, lambda key, record: (key, self._value_of(key, record)), timeout_s)
+        request = parse_scan_arguments(self._prefix, prefix, start, end, limit, reverse, cursor)
+        return self._scan(
+            request, lambda key, record: (key, self._value_of(key, record)), timeout_s
+        )
 
     def scan_keys(
         self,
@@ -178,8 +186,10 @@ class AsyncSnapshot(Generic[V]):
         timeout_s: float | None = None,
     ) -> AsyncScan[bytes]:
         """Iterates over keys without fetching their values; otherwise like `scan`."""
-        asked = asked_scan(self._prefix, prefix, start, end, limit, reverse, cursor, keys_only=True)
-        return self._scan(asked, only_key, timeout_s)
+        request = parse_scan_arguments(
+            self._prefix, prefix, start, end, limit, reverse, cursor, keys_only=True
+        )
+        return self._scan(request, only_key, timeout_s)
 
     def scan_records(
         self,
@@ -193,24 +203,24 @@ class AsyncSnapshot(Generic[V]):
         timeout_s: float | None = None,
     ) -> AsyncScan[tuple[bytes, Record]]:
         """Iterates over keys and records (value, version and revisions); otherwise like `scan`."""
-        asked = asked_scan(self._prefix, prefix, start, end, limit, reverse, cursor)
-        return self._scan(asked, lambda key, record: (key, record_of(key, record)), timeout_s)
+        request = parse_scan_arguments(self._prefix, prefix, start, end, limit, reverse, cursor)
+        return self._scan(request, lambda key, record: (key, record_of(key, record)), timeout_s)
 
     def _scan(
         self,
-        asked: tuple[Range, Cursor],
+        request: tuple[ScanRange, Cursor],
         convert: Callable[[bytes, bytes], T],
         timeout_s: float | None,
     ) -> AsyncScan[T]:
-        wanted, since = asked
+        key_range, since = request
         if since.view:
             raise InvalidArgument("the cursor is pinned to another scan's moment; use its `cursor`")
-        pages = _Pages(self._views, self._core.checked_timeout_s(timeout_s))
+        pages = _SnapshotPageSource(self._views, self._core.checked_timeout_s(timeout_s))
 
         async def start() -> Dispatcher:
             return (await self._core.begin(timeout_s))[0]
 
-        return AsyncScan(start, wanted, since, pages, convert, views=None, prefix=self._prefix)
+        return AsyncScan(start, key_range, since, pages, convert, views=None, prefix=self._prefix)
 
     async def count(
         self,
@@ -221,7 +231,7 @@ class AsyncSnapshot(Generic[V]):
         timeout_s: float | None = None,
     ) -> int:
         """Returns the number of keys with start ≤ key < end that begin with `prefix`."""
-        wanted = asked_range(self._prefix, prefix, start, end)
-        pages = _Pages(self._views, self._core.checked_timeout_s(timeout_s))
+        key_range = parse_range(self._prefix, prefix, start, end)
+        pages = _SnapshotPageSource(self._views, self._core.checked_timeout_s(timeout_s))
         dispatcher, _ = await self._core.begin(timeout_s)
-        return await count_pages(dispatcher, wanted, pages, lambda _counted: None)
+        return await count_pages(dispatcher, key_range, pages, lambda _counted: None)

@@ -10,11 +10,11 @@ import asyncio
 from collections.abc import Mapping
 from typing import Final
 
-from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.levels import require_versioned_rules
 from kvstore.client.scan.range_ops import all_or_first_error
-from kvstore.client.snapshot.views import Views
-from kvstore.client.transport.retry import Failure, Verdict, backoff_s, judge
+from kvstore.client.snapshot.views import SnapshotViews
+from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, backoff_s, classify_error
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.errors import ResourceExhausted
@@ -26,12 +26,14 @@ STEP_S_MAX: Final = 2.0
 
 
 class _AttemptFailed(Exception):
-    def __init__(self, failure: Failure) -> None:
+    def __init__(self, failure: AttemptFailure) -> None:
         super().__init__(failure.detail)
         self.failure = failure
 
 
-async def take_snapshot(core: Core, timeout_s: float | None, extra_wait_s: float = 0.0) -> Views:
+async def take_snapshot(
+    core: ClientCore, timeout_s: float | None, extra_wait_s: float = 0.0
+) -> SnapshotViews:
     """Takes a snapshot of the cluster, and returns a handle for reading it. The caller closes it.
 
     Nodes enforce a delay between snapshots. Up to `extra_wait_s` of that delay does not count
@@ -40,19 +42,19 @@ async def take_snapshot(core: Core, timeout_s: float | None, extra_wait_s: float
     dispatcher, deadline_s = await core.begin(timeout_s)
     await require_versioned_rules(dispatcher, deadline_s, "a snapshot")
     loop, failures = dispatcher.loop, 0
-    failure: Failure | None = None
+    failure: AttemptFailure | None = None
     while True:
-        views = Views(dispatcher, core.random)
+        views = SnapshotViews(dispatcher, core.random)
         try:
-            wait_s = await _check(views, deadline_s)
-            excused_s = min(wait_s, extra_wait_s)
-            deadline_s, extra_wait_s = deadline_s + excused_s, extra_wait_s - excused_s
+            wait_s = await _check_leaders(views, deadline_s)
+            extension_s = min(wait_s, extra_wait_s)
+            deadline_s, extra_wait_s = deadline_s + extension_s, extra_wait_s - extension_s
             await _wait_for_turn(wait_s, deadline_s)
             await _pause_and_open(views, deadline_s)
         except _AttemptFailed as problem:
             failures += 1
             # Keep the previous failure, which says more than a timeout at the deadline.
-            if failure is None or problem.failure.verdict is not Verdict.UNKNOWN:
+            if failure is None or problem.failure.verdict is not RetryVerdict.UNKNOWN:
                 failure = problem.failure
         else:
             views.keep_alive()
@@ -65,7 +67,7 @@ async def take_snapshot(core: Core, timeout_s: float | None, extra_wait_s: float
         await asyncio.sleep(delay_s)
 
 
-async def _check(views: Views, deadline_s: float) -> float:
+async def _check_leaders(views: SnapshotViews, deadline_s: float) -> float:
     """Asks all leaders how long the client must wait before it may pause their writes.
 
     Returns the longest wait. Awaits every node's response, because each may report leader changes.
@@ -79,22 +81,22 @@ async def _check(views: Views, deadline_s: float) -> float:
     return max(waits_s)
 
 
-async def _check_node(views: Views, node: NodeInfo, deadline_s: float) -> float:
+async def _check_node(views: SnapshotViews, node: NodeInfo, deadline_s: float) -> float:
     dispatcher, partitions = views.dispatcher, views.partitions[node]
     try:
         response = await _send(views, node, pb.SNAPSHOT_STEP_CHECK, deadline_s)
     except _AttemptFailed as problem:
-        if problem.failure.verdict in (Verdict.AGAIN, Verdict.UNKNOWN):
+        if problem.failure.verdict in (RetryVerdict.AGAIN, RetryVerdict.UNKNOWN):
             for partition in partitions:
-                dispatcher.routing.blame(partition, node.replica)
+                dispatcher.routing.avoid_replica(partition, node.replica)
         raise
     leaders = dict(zip(partitions, map(ReplicaId, response.leaders), strict=True))
     for partition, leader in leaders.items():
         if leader != node.replica:
-            dispatcher.routing.blame(partition, node.replica)
-    dispatcher.learn(leaders)
+            dispatcher.routing.avoid_replica(partition, node.replica)
+    dispatcher.learn_leaders(leaders)
     if response.problem:
-        raise _AttemptFailed(Failure(f"{node.node_id} ({node.address}): {response.problem}"))
+        raise _AttemptFailed(AttemptFailure(f"{node.node_id} ({node.address}): {response.problem}"))
     return response.wait_ms / 1000
 
 
@@ -107,7 +109,7 @@ async def _wait_for_turn(wait_s: float, deadline_s: float) -> None:
     await asyncio.sleep(wait_s)
 
 
-async def _pause_and_open(views: Views, deadline_s: float) -> None:
+async def _pause_and_open(views: SnapshotViews, deadline_s: float) -> None:
     try:
         paused = await _on_all_nodes(views, pb.SNAPSHOT_STEP_PAUSE, deadline_s, {})
         tickets = {node: response.ticket for node, response in paused.items()}
@@ -122,11 +124,11 @@ async def _pause_and_open(views: Views, deadline_s: float) -> None:
         views.clocks_ms.update(zip(partitions, response.clocks_ms, strict=True))
         # Later session reads must see nothing older than the snapshot.
         for partition, index in zip(partitions, response.indexes, strict=True):
-            views.dispatcher.routing.note_index(partition, index)
+            views.dispatcher.routing.raise_floor(partition, index)
 
 
 async def _on_all_nodes(
-    views: Views, step: pb.SnapshotStep, deadline_s: float, tickets: Mapping[NodeInfo, int]
+    views: SnapshotViews, step: pb.SnapshotStep, deadline_s: float, tickets: Mapping[NodeInfo, int]
 ) -> dict[NodeInfo, pb.SnapshotResponse]:
     """Performs `step` on all nodes. Stops at the first failure, since writes are waiting."""
     nodes = views.partitions
@@ -135,10 +137,10 @@ async def _on_all_nodes(
 
 
 async def _send(
-    views: Views, node: NodeInfo, step: pb.SnapshotStep, deadline_s: float, ticket: int = 0
+    views: SnapshotViews, node: NodeInfo, step: pb.SnapshotStep, deadline_s: float, ticket: int = 0
 ) -> pb.SnapshotResponse:
     timeout_s = min(STEP_S_MAX, max(0.001, deadline_s - views.dispatcher.loop.time()))
     try:
         return await views.send(node, step, timeout_s, ticket)
     except CallFailed as problem:
-        raise _AttemptFailed(judge(problem, f"{node.node_id} ({node.address})")) from None
+        raise _AttemptFailed(classify_error(problem, f"{node.node_id} ({node.address})")) from None

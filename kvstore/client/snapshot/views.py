@@ -16,7 +16,7 @@ from typing import Final
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.lane import batch_request
 from kvstore.client.transport.channel import BATCH
-from kvstore.client.transport.retry import Failure, Verdict, backoff_s, judge
+from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, backoff_s, classify_error
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.codec.byteslist import decode_optional_list
@@ -28,23 +28,23 @@ from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed
 
 SNAPSHOT: Final = Method(pb.SnapshotRequest, pb.SnapshotResponse)
-KEEP_EVERY_S: Final = 5.0
+KEEP_ALIVE_EVERY_S: Final = 5.0
 CLOSE_S: Final = 1.0
 """The timeout for closing. A node that misses the request lets the snapshot expire."""
 CALLS_MAX: Final = 16
 """The most reads that one snapshot has in flight."""
 KEYS_AT_ONCE: Final = 512
 
-_VERDICTS: Final[dict[int, Verdict]] = {
-    pb.SECTION_STATUS_INVALID: Verdict.INVALID,
-    pb.SECTION_STATUS_DENIED: Verdict.DENIED,
-    pb.SECTION_STATUS_EXPIRED: Verdict.EXPIRED,
-    pb.SECTION_STATUS_OVERLOADED: Verdict.OVERLOADED,
-    pb.SECTION_STATUS_NO_ROOM: Verdict.OVERLOADED,
+_VERDICTS: Final[dict[int, RetryVerdict]] = {
+    pb.SECTION_STATUS_INVALID: RetryVerdict.INVALID,
+    pb.SECTION_STATUS_DENIED: RetryVerdict.DENIED,
+    pb.SECTION_STATUS_EXPIRED: RetryVerdict.EXPIRED,
+    pb.SECTION_STATUS_OVERLOADED: RetryVerdict.OVERLOADED,
+    pb.SECTION_STATUS_NO_ROOM: RetryVerdict.OVERLOADED,
 }
 
 
-class Views:
+class SnapshotViews:
     """Sends the requests that take a cluster snapshot to the nodes, and then reads from it.
 
     Each attempt to take a snapshot has its own instance.
@@ -58,14 +58,14 @@ class Views:
         """The partitions whose views are on each node."""
         self.nodes: Final[dict[PartitionId, NodeInfo]] = {}
         for partition in map(PartitionId, range(dispatcher.partitions)):
-            node = self.nodes[partition] = dispatcher.routing.target(partition)
+            node = self.nodes[partition] = dispatcher.routing.presumed_leader(partition)
             self.partitions.setdefault(node, []).append(partition)
         self.revisions: Final[dict[int, int]] = {}
         self.clocks_ms: Final[dict[int, int]] = {}
         """The clock of each partition at the snapshot's moment, by which TTLs are measured."""
         self._random = random
         self._slots = asyncio.Semaphore(CALLS_MAX)
-        self._keeper: asyncio.Task[None] | None = None
+        self._keep_alive_task: asyncio.Task[None] | None = None
         self._is_closed = False
 
     # --- steps
@@ -85,28 +85,28 @@ class Views:
         connection = self.dispatcher.connections.to(node.address)
         return await connection.call(SNAPSHOT, request, timeout_s)
 
-    async def _tell_all(self, step: pb.SnapshotStep, timeout_s: float) -> None:
+    async def _broadcast(self, step: pb.SnapshotStep, timeout_s: float) -> None:
         """Sends `step` to all nodes and ignores failures, which the next read reports."""
         sent = [self.send(node, step, timeout_s) for node in self.partitions]
         await asyncio.gather(*sent, return_exceptions=True)
 
     def keep_alive(self) -> None:
         """Keeps the snapshot open on the nodes until `close`, or until the client is closed."""
-        self._keeper = self.dispatcher.loop.create_task(self._keep())
+        self._keep_alive_task = self.dispatcher.loop.create_task(self._send_keep_alives())
 
-    async def _keep(self) -> None:
+    async def _send_keep_alives(self) -> None:
         while not self.dispatcher.closed:
-            await asyncio.sleep(KEEP_EVERY_S)
-            await self._tell_all(pb.SNAPSHOT_STEP_KEEP, KEEP_EVERY_S)
+            await asyncio.sleep(KEEP_ALIVE_EVERY_S)
+            await self._broadcast(pb.SNAPSHOT_STEP_KEEP, KEEP_ALIVE_EVERY_S)
 
     async def close(self) -> None:
         """Asks the nodes to resume writes and release the snapshot. Idempotent."""
         if self._is_closed:
             return
         self._is_closed = True
-        if self._keeper is not None:
-            self._keeper.cancel()
-        await self._tell_all(pb.SNAPSHOT_STEP_CLOSE, CLOSE_S)
+        if self._keep_alive_task is not None:
+            self._keep_alive_task.cancel()
+        await self._broadcast(pb.SNAPSHOT_STEP_CLOSE, CLOSE_S)
 
     # --- reads
 
@@ -121,8 +121,8 @@ class Views:
     ) -> list[bytes | None]:
         """Returns the stored record of each of `keys`, which belong to `partition`, or None."""
         records: list[bytes | None] = []
-        while some := keys[len(records) : len(records) + KEYS_AT_ONCE]:
-            body = encode_level_read(self.snapshot_id, some)
+        while chunk := keys[len(records) : len(records) + KEYS_AT_ONCE]:
+            body = encode_level_read(self.snapshot_id, chunk)
             result = await self._read(partition, pb.SECTION_KIND_SNAPSHOT_READ, body, deadline_s)
             records += decode_optional_list(result)[0]
         return records
@@ -135,44 +135,48 @@ class Views:
         Retries until `deadline_s`, and returns the encoded result.
         """
         request = batch_request(self.dispatcher.routing, kind, [partition], [body])
-        failure: Failure | None = None
+        failure: AttemptFailure | None = None
         failures = 0
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout_at(deadline_s):
                 while failure is None or not failure.is_final:
                     if failure is not None:
-                        await asyncio.sleep(failure.again_in_s + backoff_s(failures, self._random))
+                        await asyncio.sleep(
+                            failure.retry_after_s + backoff_s(failures, self._random)
+                        )
                     async with self._slots:
-                        outcome = await self._try(partition, request, deadline_s)
+                        outcome = await self._read_once(partition, request, deadline_s)
                     if isinstance(outcome, bytes):
                         return outcome
                     failure, failures = outcome, failures + 1
         if failure is None:
-            raise DeadlineExceeded(f"{self._where(partition)}: no answer before the deadline")
-        if failure.verdict is Verdict.EXPIRED:
+            raise DeadlineExceeded(
+                f"{self._describe_node(partition)}: no answer before the deadline"
+            )
+        if failure.verdict is RetryVerdict.EXPIRED:
             raise SnapshotExpired(f"{failure.detail}; take a new snapshot")
         raise failure.error()
 
-    async def _try(
+    async def _read_once(
         self, partition: PartitionId, request: pb.BatchRequest, deadline_s: float
-    ) -> bytes | Failure:
+    ) -> bytes | AttemptFailure:
         """Sends a read request once, and returns its encoded result or why it failed."""
-        dispatcher, where = self.dispatcher, self._where(partition)
+        dispatcher, where = self.dispatcher, self._describe_node(partition)
         dispatcher._check_open()
         if self._is_closed:
-            return Failure("the snapshot is closed", Verdict.EXPIRED)
+            return AttemptFailure("the snapshot is closed", RetryVerdict.EXPIRED)
         connection = dispatcher.connections.to(self.nodes[partition].address)
         timeout_s = max(0.001, deadline_s - dispatcher.loop.time())
         try:
             response = await connection.call(BATCH, request, timeout_s)
         except CallFailed as problem:
-            return judge(problem, where)
+            return classify_error(problem, where)
         if response.statuses[0] == pb.SECTION_STATUS_OK:
             return response.results[0]
-        verdict = _VERDICTS.get(response.statuses[0], Verdict.AGAIN)
-        return Failure(f"{where}: {response.details[0]}", verdict)
+        verdict = _VERDICTS.get(response.statuses[0], RetryVerdict.AGAIN)
+        return AttemptFailure(f"{where}: {response.details[0]}", verdict)
 
-    def _where(self, partition: PartitionId) -> str:
+    def _describe_node(self, partition: PartitionId) -> str:
         node = self.nodes[partition]
         name = f"{node.node_id} ({node.address})"
         return f"{name}, the only node with this snapshot of partition {partition}"

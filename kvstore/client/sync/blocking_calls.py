@@ -19,11 +19,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.client.dispatch.read_sections import Bound, ReadSection
+from kvstore.client.dispatch.read_sections import FreshnessBound, ReadSection
 from kvstore.client.dispatch.sections import Section, WriteSection
-from kvstore.client.dispatch.write_queue import Session
-from kvstore.client.sync.direct import InDoubt, NotDone, OwnSockets
-from kvstore.client.transport.retry import closed
+from kvstore.client.dispatch.write_queue import WriteSession
+from kvstore.client.sync.direct import DirectSockets, InDoubt, NotExecuted
+from kvstore.client.transport.retry import closed_error
 from kvstore.cluster import levels
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.byteslist import CodecError
@@ -32,16 +32,16 @@ from kvstore.errors import ClientClosed
 
 if TYPE_CHECKING:
     from kvstore.client.consistency import Receipt
-    from kvstore.client.dispatch.core import Core
-    from kvstore.client.sync.background import Background
+    from kvstore.client.dispatch.core import ClientCore
+    from kvstore.client.sync.background import BackgroundLoop
 
-CALLS_BEFORE: Final = 8
+WARM_UP_CALLS: Final = 8
 """This many initial calls use the event loop, so short programs open no extra connections."""
-CROWDED_S: Final = 0.1
+CONTENDED_S: Final = 0.1
 """For this long after two threads have called at once, all calls use the event loop."""
 
 
-class AskLoop(Exception):
+class NeedsEventLoop(Exception):
     """The client has not connected yet, so the method has to run on the event loop."""
 
 
@@ -51,13 +51,13 @@ class BlockingCalls:
     Implements `KeyCallStarter` and `KeyDispatcher`. All threads of the client share one instance.
     """
 
-    def __init__(self, core: Core, background: Background) -> None:
+    def __init__(self, core: ClientCore, background: BackgroundLoop) -> None:
         self._core = core
         self._background = background
         self._calls = 0
-        self._crowded_until_s = 0.0
-        self._sockets = OwnSockets(core, background)
-        self._sessions: dict[PartitionId, Session] = {}
+        self._contended_until_s = 0.0
+        self._sockets = DirectSockets(core, background)
+        self._sessions: dict[PartitionId, WriteSession] = {}
         """The idle session of each partition. A write takes its session out while it runs."""
 
     def on_fork(self) -> None:
@@ -72,33 +72,33 @@ class BlockingCalls:
         for partition in list(self._sessions):
             session = self._sessions.pop(partition, None)  # unless a thread has just taken it
             if session is not None and dispatcher is not None:
-                dispatcher.other_sessions.append((partition, session))
+                dispatcher.thread_sessions.append((partition, session))
 
-    def _is_alone(self, now_s: float) -> bool:
+    def _try_claim_sockets(self, now_s: float) -> bool:
         """Acquires the direct sockets for this thread, and returns whether it may use them.
 
         Returns False for the first few calls, after a failure, and while other threads are calling.
         """
-        if self._calls < CALLS_BEFORE:
+        if self._calls < WARM_UP_CALLS:
             self._calls += 1
             return False
-        if now_s < self._crowded_until_s or not self._sockets.are_usable(now_s):
+        if now_s < self._contended_until_s or not self._sockets.are_usable(now_s):
             return False
-        if not self._sockets.turn.acquire(False):
-            self._crowded_until_s = now_s + CROWDED_S
+        if not self._sockets.lock.acquire(False):
+            self._contended_until_s = now_s + CONTENDED_S
             return False
         return True
 
     # --- KeyCallStarter
 
-    def begun(self, timeout_s: Any) -> tuple[BlockingCalls, float]:
+    def begin_nowait(self, timeout_s: Any) -> tuple[BlockingCalls, float]:
         """Returns this object, as the dispatcher, and the deadline of the call.
 
         Raises NeedsEventLoop if the client is not connected.
         """
         dispatcher = self._core.dispatcher
         if dispatcher is None or not dispatcher.is_started:
-            raise AskLoop
+            raise NeedsEventLoop
         self._dispatcher = dispatcher
         self.routing = dispatcher.routing
         core = self._core
@@ -109,7 +109,7 @@ class BlockingCalls:
 
     async def begin(self, timeout_s: Any) -> tuple[BlockingCalls, float]:
         """Returns this object, as the dispatcher, and the deadline of the call. Never suspends."""
-        return self.begun(timeout_s)
+        return self.begin_nowait(timeout_s)
 
     # --- KeyDispatcher
 
@@ -121,34 +121,34 @@ class BlockingCalls:
         """Implements `KeyDispatcher.partition_of`: returns the partition of `key`."""
         return self._dispatcher.partition_of(key)
 
-    async def ask(
+    async def query(
         self,
         kind: type[Section],
         partition: PartitionId,
-        query: bytes,
+        body: bytes,
         deadline_s: float,
-        bound: Bound,
+        bound: FreshnessBound,
     ) -> Any:
         """Reads the key `body` at the consistency level `kind` via the event loop, and blocks."""
-        return self._ask_loop(
-            partial(self._dispatcher.ask, kind, partition, query, deadline_s, bound)
+        return self._run_on_loop(
+            partial(self._dispatcher.query, kind, partition, body, deadline_s, bound)
         )
 
     async def read(self, key: bytes, deadline_s: float) -> bytes | None:
         """Implements `KeyDispatcher.read`: returns the stored record of `key`, or None."""
         now_s = time.monotonic()
         try:
-            if self._is_alone(now_s):
+            if self._try_claim_sockets(now_s):
                 try:
-                    return self._read(key, deadline_s)
+                    return self._read_directly(key, deadline_s)
                 finally:
-                    self._sockets.end_turn()
-        except (NotDone, InDoubt, CodecError):
+                    self._sockets.release()
+        except (NotExecuted, InDoubt, CodecError):
             pass
         except BaseException:  # whatever a signal handler raises
-            self._sockets.drop_turn()
+            self._sockets.release_if_held()
             raise
-        record: bytes | None = self._ask_loop(partial(self._dispatcher.read, key, deadline_s))
+        record: bytes | None = self._run_on_loop(partial(self._dispatcher.read, key, deadline_s))
         return record
 
     async def write(
@@ -162,58 +162,58 @@ class BlockingCalls:
         """Implements `KeyDispatcher.write`: directly for a lone thread, else via the event loop."""
         now_s = time.monotonic()
         try:
-            if receipts is None and self._is_alone(now_s):
+            if receipts is None and self._try_claim_sockets(now_s):
                 try:
-                    return self._write(code, key, argument, deadline_s)
+                    return self._write_directly(code, key, argument, deadline_s)
                 finally:
-                    self._sockets.end_turn()
-        except NotDone:
+                    self._sockets.release()
+        except NotExecuted:
             pass
         except BaseException:  # as in `read`
-            self._sockets.drop_turn()
+            self._sockets.release_if_held()
             raise
-        return self._ask_loop(
+        return self._run_on_loop(
             partial(self._dispatcher.write, code, key, argument, deadline_s, receipts)
         )
 
-    def _ask_loop(self, begin: Callable[[], Future[Any]]) -> Any:
+    def _run_on_loop(self, begin: Callable[[], Future[Any]]) -> Any:
         background = self._background
-        return (background.handover or background.start()).ask(begin)
+        return (background.handover or background.start()).run(begin)
 
     # --- direct calls, while only one thread is calling
 
-    def _read(self, key: bytes, deadline_s: float) -> bytes | None:
+    def _read_directly(self, key: bytes, deadline_s: float) -> bytes | None:
         """Reads `key` over this thread's socket. Raises NotExecuted or InDoubt if that fails."""
         section = ReadSection()
         partition = self._add(section, key, deadline_s)
-        result = self._sockets.ask(self._dispatcher, partition, section, deadline_s)
-        if section.answer(result) is not None:
-            raise NotDone
+        result = self._sockets.send_section(self._dispatcher, partition, section, deadline_s)
+        if section.complete(result) is not None:
+            raise NotExecuted
         record: bytes | None = section.futures[0].result()
         return record
 
-    def _write(self, code: int, key: bytes, argument: bytes, deadline_s: float) -> Any:
+    def _write_directly(self, code: int, key: bytes, argument: bytes, deadline_s: float) -> Any:
         """Writes `key` over this thread's socket. Raises NotExecuted if the caller must retry."""
         section = WriteSection()
         partition = self._add(section, key, deadline_s)
         section.codes.append(code)
         section.arguments.append(argument)
         section.knows_intents = self.routing.map.level >= levels.ELASTIC
-        session = self._sessions.pop(partition, None) or Session(self._core.random)
+        session = self._sessions.pop(partition, None) or WriteSession(self._core.random)
         session.seal(section, self.routing.floors[partition])
         rest: Section | Refusal | None = section
         doubt: str | None = None
         try:
-            result = self._sockets.ask(self._dispatcher, partition, section, deadline_s)
-            rest = section.answer(result)
+            result = self._sockets.send_section(self._dispatcher, partition, section, deadline_s)
+            rest = section.complete(result)
         except (InDoubt, CodecError) as problem:
             doubt = str(problem)
         if isinstance(rest, Refusal) and rest.outcome is CommandOutcome.FORGOTTEN:
             doubt = "the partition has forgotten the write"
         if doubt is not None:
-            return self._hand_over(partition, section, doubt)
+            return self._retry_on_loop(partition, section, doubt)
         if rest is not None:
-            raise NotDone
+            raise NotExecuted
         if section.request_id is not None:
             session.settle(section.request_id)
         self._sessions[partition] = session
@@ -226,16 +226,16 @@ class BlockingCalls:
         section.futures.append(self._dispatcher.loop.create_future())
         return self._dispatcher.partition_of(key)
 
-    def _hand_over(self, partition: PartitionId, section: WriteSection, doubt: str) -> Any:
+    def _retry_on_loop(self, partition: PartitionId, section: WriteSection, doubt: str) -> Any:
         """Has the dispatcher retry a write that may have been applied, and waits for its result."""
-        section.lost = doubt
-        section.tries = 1
+        section.doubt_reason = doubt
+        section.attempts = 1
 
-        def again() -> Future[Any]:
-            self._dispatcher.take_over(partition, section)
+        def resend() -> Future[Any]:
+            self._dispatcher.resend_write(partition, section)
             return section.futures[0]
 
         try:
-            return self._ask_loop(again)
+            return self._run_on_loop(resend)
         except ClientClosed:
-            raise closed(doubt) from None
+            raise closed_error(doubt) from None

@@ -20,22 +20,22 @@ from kvstore.client.dispatch.lane import batch_request
 from kvstore.client.dispatch.routing import Routing
 from kvstore.client.dispatch.sections import Section
 from kvstore.client.transport.channel import BATCH
-from kvstore.client.transport.fork import cut_off
-from kvstore.client.transport.retry import Verdict, judge
+from kvstore.client.transport.fork import redirect_to_devnull
+from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.generated.kvstore.v1 import kv_pb2
-from kvstore.net.http2.blocking import REQUEST_BYTES_MAX, BlockingConnection, NoAnswer
+from kvstore.net.http2.blocking import REQUEST_BYTES_MAX, BlockingConnection, NoResponse
 from kvstore.net.http2.calls import status_in
 from kvstore.net.http2.headers import decode, request_block
 from kvstore.net.status import NODE_KEY, CallFailed
-from kvstore.security.tls_contexts import encrypted_to_node
+from kvstore.security.tls_contexts import wrap_node_socket
 
 if TYPE_CHECKING:
-    from kvstore.client.dispatch.core import Core
-    from kvstore.client.sync.background import Background
+    from kvstore.client.dispatch.core import ClientCore
+    from kvstore.client.sync.background import BackgroundLoop
 
-TROUBLE_S: Final = 1.0
+COOLDOWN_S: Final = 1.0
 """For this long after a failure, all calls use the event loop, which finds the right node."""
 TIMEOUT_S: Final = 0.5
 """The timeout of a direct call. A slower node may be paused or cut off."""
@@ -60,7 +60,7 @@ _REFUSED: Final = frozenset(
 """The statuses that mean a write was not applied. After any other, it may have been."""
 
 
-class NotDone(Exception):
+class NotExecuted(Exception):
     """The operation was not executed, so the dispatcher may retry it."""
 
 
@@ -68,52 +68,54 @@ class InDoubt(Exception):
     """The request was sent, and may have been executed."""
 
 
-class OwnSockets:
+class DirectSockets:
     """The blocking connections of one Client to the nodes, used by one thread at a time."""
 
-    def __init__(self, core: Core, background: Background) -> None:
+    def __init__(self, core: ClientCore, background: BackgroundLoop) -> None:
         self._core = core
         self._background = background
         self._not_before_s = 0.0
-        self._is_off = core.tls is not None and core.tls.files.is_optional
+        self._is_disabled = core.tls is not None and core.tls.files.is_optional
         """All calls use the event loop. With optional TLS, only the loop tries both protocols."""
         self._connections: dict[tuple[str, tuple[str, int]], BlockingConnection] = {}
         """Keyed by a node's address and the socket address that reaches it, maybe a proxy's."""
-        self.turn = RLock()
+        self.lock = RLock()
         """The lock on the connections. The thread that acquires it must call `release`."""
 
     def are_usable(self, now_s: float) -> bool:
         """Returns whether a thread should try these connections now."""
-        return now_s >= self._not_before_s and not self._is_off
+        return now_s >= self._not_before_s and not self._is_disabled
 
-    def end_turn(self) -> None:
+    def release(self) -> None:
         """Releases the connections for other threads."""
-        if self._is_off:
+        if self._is_disabled:
             self._drop_connections()
-        self.turn.release()
+        self.lock.release()
 
-    def drop_turn(self) -> None:
+    def release_if_held(self) -> None:
         """Releases the connections if this thread holds them: an interrupt may skip `release`."""
         with suppress(RuntimeError):
-            self.turn.release()
+            self.lock.release()
 
     def on_fork(self) -> None:
         """Abandons the connections in a forked child, since the parent owns them."""
-        cut_off([each.fileno() for each in self._connections.values() if each.fileno() >= 0])
+        redirect_to_devnull(
+            [each.fileno() for each in self._connections.values() if each.fileno() >= 0]
+        )
         self._drop_connections()
-        self.turn = RLock()
+        self.lock = RLock()
 
     def close(self) -> None:
         """Closes all connections. A running call falls back to the event loop, which fails it."""
-        self._is_off = True
+        self._is_disabled = True
         for connection in list(self._connections.values()):
-            connection.hang_up()
-        if self.turn.acquire(blocking=False):
-            self.end_turn()
+            connection.interrupt()
+        if self.lock.acquire(blocking=False):
+            self.release()
 
     # --- for the thread that holds `lock`
 
-    def ask(
+    def send_section(
         self, dispatcher: Dispatcher, partition: PartitionId, section: Section, deadline_s: float
     ) -> bytes:
         """Sends a batch to the partition's leader, blocks, and returns the encoded result.
@@ -122,34 +124,36 @@ class OwnSockets:
         """
         node = _leader_of(dispatcher.routing, partition)
         if node is None:
-            raise NotDone
-        batch = batch_request(dispatcher.routing, section.wire, [partition], [section.body()])
+            raise NotExecuted
+        batch = batch_request(dispatcher.routing, section.wire_kind, [partition], [section.body()])
         request = batch.SerializeToString()
         if len(request) >= REQUEST_BYTES_MAX:
-            raise NotDone
+            raise NotExecuted
         connection = self._connection_to(dispatcher, node)
         timeout_s = min(TIMEOUT_S, deadline_s - time.monotonic())
         if timeout_s <= 0:
-            raise NotDone
+            raise NotExecuted
         try:
-            data = _answer(connection, self._opening(connection, node), request, timeout_s)
-            response = self._response_in(dispatcher, data, partition)
+            data = _call_blocking(
+                connection, self._request_headers(connection, node), request, timeout_s
+            )
+            response = self._decode_response(dispatcher, data, partition)
         except _FAILURES as problem:
-            self._not_before_s = time.monotonic() + TROUBLE_S
+            self._not_before_s = time.monotonic() + COOLDOWN_S
             raise InDoubt(f"{node.node_id} ({node.address}): {problem}") from None
         status = response.statuses[0]
         if status in _REFUSED:
-            raise NotDone
+            raise NotExecuted
         if status != _OK:
             raise InDoubt(", ".join(response.details))
         return response.results[0]
 
-    def _opening(self, connection: BlockingConnection, node: NodeInfo) -> bytes:
+    def _request_headers(self, connection: BlockingConnection, node: NodeInfo) -> bytes:
         """Returns the encoded HTTP/2 headers of an RPC to `node`."""
         more = (*self._core.login.headers, (NODE_KEY, node.node_id))
         return request_block(BATCH.path, connection.authority, _TIMEOUT_MS, more, connection.scheme)
 
-    def _response_in(
+    def _decode_response(
         self, dispatcher: Dispatcher, data: bytes, partition: PartitionId
     ) -> kv_pb2.BatchResponse:
         """Decodes a response, and passes its cluster map and log index on to the dispatcher.
@@ -158,11 +162,11 @@ class OwnSockets:
         """
         response = kv_pb2.BatchResponse.FromString(data)
         if response.HasField("map"):
-            self._background.call(partial(dispatcher.adopt, response.map))
+            self._background.call_soon(partial(dispatcher.adopt_map, response.map))
         if not len(response.statuses) == len(response.results) == 1:
             raise ValueError(f"{len(response.statuses)} sections answered of 1")
         if response.statuses[0] == _OK and response.indexes:
-            dispatcher.routing.note_index(partition, response.indexes[0])
+            dispatcher.routing.raise_floor(partition, response.indexes[0])
         return response
 
     def _connection_to(self, dispatcher: Dispatcher, node: NodeInfo) -> BlockingConnection:
@@ -170,10 +174,10 @@ class OwnSockets:
 
         Raises NotDone.
         """
-        place = dispatcher.connections.place_of(node.address)
-        if place is None:
-            raise NotDone
-        key = (node.address, place)
+        peer_address = dispatcher.connections.peer_address_of(node.address)
+        if peer_address is None:
+            raise NotExecuted
+        key = (node.address, peer_address)
         connection = self._connections.get(key)
         now_s = time.monotonic()
         if connection is not None:
@@ -185,22 +189,24 @@ class OwnSockets:
         if len(self._connections) >= _CONNECTIONS_MAX:
             self._drop_connections()
         try:
-            connection = self._connect(dispatcher.connections.to(node.address).endpoint, place)
+            connection = self._connect(
+                dispatcher.connections.to(node.address).endpoint, peer_address
+            )
         except OSError:
-            self._not_before_s = now_s + TROUBLE_S
-            raise NotDone from None
+            self._not_before_s = now_s + COOLDOWN_S
+            raise NotExecuted from None
         self._connections[key] = connection
         return connection
 
-    def _connect(self, endpoint: str, place: tuple[str, int]) -> BlockingConnection:
+    def _connect(self, endpoint: str, peer_address: tuple[str, int]) -> BlockingConnection:
         """Connects to `peer_address`, the IP address and port that the loop uses for `endpoint`.
 
         The connection still identifies the server by the host name in `endpoint`.
         """
         tls = self._core.tls
-        secure = None if tls is None else partial(encrypted_to_node, tls.calling())
+        secure = None if tls is None else partial(wrap_node_socket, tls.client_context())
         host = endpoint.rpartition(":")[0].strip("[]")
-        return BlockingConnection((host, place[1]), _CONNECT_S, secure, place[0])
+        return BlockingConnection((host, peer_address[1]), _CONNECT_S, secure, peer_address[0])
 
     def _drop_connections(self) -> None:
         while self._connections:
@@ -213,17 +219,17 @@ def _leader_of(routing: Routing, partition: PartitionId) -> NodeInfo | None:
     return None if leader is None or not routing.floors[partition] else routing.nodes.get(leader)
 
 
-def _answer(
-    connection: BlockingConnection, opening: bytes, request: bytes, timeout_s: float
+def _call_blocking(
+    connection: BlockingConnection, headers: bytes, request: bytes, timeout_s: float
 ) -> bytes:
     """Makes one blocking RPC, and returns the encoded response.
 
     If the RPC ends with an error status, raises NotExecuted or InDoubt.
     """
     try:
-        return connection.call(opening, request, timeout_s)
-    except NoAnswer as end:
-        failure = judge(CallFailed(*status_in(decode(end.trailers))))
-        if failure.verdict is not Verdict.UNKNOWN:
-            raise NotDone from None
+        return connection.call(headers, request, timeout_s)
+    except NoResponse as end:
+        failure = classify_error(CallFailed(*status_in(decode(end.trailers))))
+        if failure.verdict is not RetryVerdict.UNKNOWN:
+            raise NotExecuted from None
         raise InDoubt(failure.detail) from None

@@ -26,16 +26,16 @@ from typing import Any, Final
 
 from kvstore.errors import ClientClosed
 
-LOOK_S: Final = 0.002
+THREAD_WAIT_S: Final = 0.002
 """How long the event loop waits for a thread to call again or to wake the next thread, which an
 interrupted thread fails to do. The time counts from the last wake-up of a thread.
 """
-LOOKS_MAX: Final = 10
+THREAD_WAITS_MAX: Final = 10
 """While threads keep waking each other, new calls wait at most this many times LOOK_S."""
 RECHECK_S: Final = 0.25
 
 
-class Call:
+class ThreadCall:
     """One call that a thread has handed to the event loop and waits for."""
 
     __slots__ = ("arrived", "begin", "future", "is_done", "problem")
@@ -52,7 +52,7 @@ class Call:
         self.arrived.acquire()
 
 
-class Handover:
+class CallHandover:
     """The queues of calls and results between the calling threads and one event loop."""
 
     def __init__(self, loop: AbstractEventLoop) -> None:
@@ -62,12 +62,12 @@ class Handover:
         # Reentrant, because a scan may be garbage collected while this thread holds the lock.
         self._lock = RLock()
         self._is_closed = False
-        self._begun: deque[Call] = deque()
+        self._submitted: deque[ThreadCall] = deque()
         """Calls that the event loop has not seen yet."""
-        self._done: deque[Call] = deque()
+        self._done: deque[ThreadCall] = deque()
         """Finished calls whose threads have not been woken yet."""
-        self._is_called = False
-        """Whether the event loop is already scheduled to process `_begun`."""
+        self._is_loop_notified = False
+        """Whether the event loop is already scheduled to process `_submitted`."""
         self._is_waking = False
         """A thread was woken, and will wake the next one."""
         self._awaited_since_s: float | None = None
@@ -75,7 +75,7 @@ class Handover:
         it is not waiting."""
         self._woken_s = 0.0
         """When the last thread was woken."""
-        self._are_prompt = False
+        self._are_threads_prompt = False
         """Whether the most recently woken threads called again within LOOK_S."""
         self._postponed: list[Callable[[], object]] = []
         """Functions to run after the next calls of the woken threads."""
@@ -83,36 +83,36 @@ class Handover:
 
     # --- threads
 
-    def ask(self, begin: Callable[[], Future[Any]]) -> Any:
+    def run(self, begin: Callable[[], Future[Any]]) -> Any:
         """Calls `begin` on the event loop, blocks until its future is done, and returns the result.
 
         An interrupt cancels the call.
         """
         if get_ident() == self.loop_thread:
             raise RuntimeError("Client must not be called from its own thread; use AsyncClient")
-        call = Call(begin)
+        call = ThreadCall(begin)
         try:
-            self._submit(call)
+            self._enqueue(call)
             return self.result(call)
         except BaseException:  # whatever a signal handler raises
-            self._soon(partial(self._cancel, call))
+            self._call_soon(partial(self._cancel, call))
             raise
 
-    def begin(self, begin: Callable[[], Future[Any]]) -> Call:
+    def submit(self, begin: Callable[[], Future[Any]]) -> ThreadCall:
         """Schedules `begin` on the event loop, and returns without waiting. Raises ClientClosed."""
-        call = Call(begin)
-        self._submit(call)
+        call = ThreadCall(begin)
+        self._enqueue(call)
         return call
 
-    def _submit(self, call: Call) -> None:
+    def _enqueue(self, call: ThreadCall) -> None:
         with self._lock:
             if self._is_closed:
                 raise ClientClosed("the client is closed; nothing was done")
-            self._begun.append(call)
+            self._submitted.append(call)
         if not self._done:
-            self._call_loop()
+            self._notify_loop()
 
-    def result(self, call: Call) -> Any:
+    def result(self, call: ThreadCall) -> Any:
         """Waits for `call`, and returns its result or raises its error."""
         self._wait(call)
         if call.problem is not None:
@@ -121,39 +121,39 @@ class Handover:
             raise ClientClosed("the client was closed during the call")
         return call.future.result()
 
-    def _wait(self, call: Call) -> None:
+    def _wait(self, call: ThreadCall) -> None:
         try:
             while not call.arrived.acquire(True, RECHECK_S):
                 if call.is_done or self._loop.is_closed():
                     break
-                if self._begun:
-                    self._soon(self.take)
+                if self._submitted:
+                    self._call_soon(self.start_submitted)
         finally:
             if not self._wake_next():
                 self._is_waking = False
-                if self._begun and not self._are_prompt:
-                    self._call_loop()  # otherwise this thread's next call wakes the loop
+                if self._submitted and not self._are_threads_prompt:
+                    self._notify_loop()  # otherwise this thread's next call wakes the loop
 
     def close(self) -> None:
         """Refuses further calls. The event loop starts the accepted calls before any later work."""
         with self._lock:
             self._is_closed = True
-        self._loop.call_soon_threadsafe(self.take)
+        self._loop.call_soon_threadsafe(self.start_submitted)
 
-    def end(self) -> None:
+    def on_loop_stopped(self) -> None:
         """Wakes all waiting threads, because the event loop has stopped."""
         self.loop_thread = None  # another thread may reuse the id
-        self._done += self._begun
-        self._begun.clear()
+        self._done += self._submitted
+        self._submitted.clear()
         while self._wake_next():
             pass
 
-    def _call_loop(self) -> None:
-        if not self._is_called:
-            self._is_called = True
-            self._soon(self.take)
+    def _notify_loop(self) -> None:
+        if not self._is_loop_notified:
+            self._is_loop_notified = True
+            self._call_soon(self.start_submitted)
 
-    def _soon(self, function: Callable[[], object]) -> None:
+    def _call_soon(self, function: Callable[[], object]) -> None:
         with suppress(RuntimeError):  # the event loop has ended
             self._loop.call_soon_threadsafe(function)
 
@@ -168,42 +168,42 @@ class Handover:
 
     # --- the event loop
 
-    def behind_callers(self, function: Callable[[], object]) -> None:
+    def after_callers(self, function: Callable[[], object]) -> None:
         """Defers `function` until the threads that just got results could make their next calls."""
-        self._loop.call_soon(self._call_behind, function)
+        self._loop.call_soon(self._run_or_postpone, function)
 
-    def _call_behind(self, function: Callable[[], object]) -> None:
-        if self._awaited_since_s is not None and self._are_prompt:
+    def _run_or_postpone(self, function: Callable[[], object]) -> None:
+        if self._awaited_since_s is not None and self._are_threads_prompt:
             self._postponed.append(function)
-            self._look_later()
+            self._arm_timer()
         else:
             function()
 
-    def take(self) -> None:
+    def start_submitted(self) -> None:
         """Starts the calls that threads have handed over."""
-        self._is_called = False
+        self._is_loop_notified = False
         if self._awaited_since_s is not None:
-            self._are_prompt = monotonic() - self._woken_s < LOOK_S
+            self._are_threads_prompt = monotonic() - self._woken_s < THREAD_WAIT_S
             self._awaited_since_s = None
-        while self._begun:
-            call = self._begun.popleft()
+        while self._submitted:
+            call = self._submitted.popleft()
             try:
                 call.future = call.begin()
             except Exception as problem:  # raised in the calling thread
                 call.problem = problem
-                self._end(call)
+                self._on_call_done(call)
             else:
-                call.future.add_done_callback(partial(self._end, call))
+                call.future.add_done_callback(partial(self._on_call_done, call))
         postponed, self._postponed = self._postponed, []
         for function in postponed:
             function()
 
-    def _cancel(self, call: Call) -> None:
-        self.take()
+    def _cancel(self, call: ThreadCall) -> None:
+        self.start_submitted()
         if call.future is not None:
             call.future.cancel()
 
-    def _end(self, call: Call, _future: Future[Any] | None = None) -> None:
+    def _on_call_done(self, call: ThreadCall, _future: Future[Any] | None = None) -> None:
         """Wakes the thread that waits for `call`, or queues it to be woken by another thread."""
         call.is_done = True
         if self._awaited_since_s is None:
@@ -214,13 +214,13 @@ class Handover:
             call.arrived.release()
             return
         self._done.append(call)
-        self._look_later()
+        self._arm_timer()
 
-    def _look_later(self) -> None:
+    def _arm_timer(self) -> None:
         if self._timer is None:
-            self._timer = self._loop.call_later(LOOK_S, self._make_up)
+            self._timer = self._loop.call_later(THREAD_WAIT_S, self._on_timer)
 
-    def _make_up(self) -> None:
+    def _on_timer(self) -> None:
         """Keeps calls moving if the threads that were woken with results do not act in time.
 
         Such a thread normally wakes the next thread or the event loop. This timer callback does
@@ -229,11 +229,14 @@ class Handover:
         self._timer = None
         now_s, since_s = monotonic(), self._awaited_since_s
         if since_s is not None:
-            left_s = min(self._woken_s + LOOK_S, since_s + LOOKS_MAX * LOOK_S) - now_s
+            left_s = (
+                min(self._woken_s + THREAD_WAIT_S, since_s + THREAD_WAITS_MAX * THREAD_WAIT_S)
+                - now_s
+            )
             if left_s > 0:  # the threads are still at work
-                self._timer = self._loop.call_later(left_s, self._make_up)
+                self._timer = self._loop.call_later(left_s, self._on_timer)
                 return
         if self._wake_next():
-            self._look_later()
-        if self._begun or self._postponed:
-            self.take()
+            self._arm_timer()
+        if self._submitted or self._postponed:
+            self.start_submitted()

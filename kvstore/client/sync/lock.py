@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any, Self, TypeVar
 
 from kvstore.client.lock.lock import Lock
-from kvstore.client.sync.background import Background
+from kvstore.client.sync.background import BackgroundLoop
 from kvstore.errors import ClientClosed, KVStoreError
 
 T = TypeVar("T")
@@ -28,7 +28,7 @@ class ThreadedLock:
     name: bytes
     """The key of the lock."""
 
-    def __init__(self, lock: Lock, background: Background, owner: object = None) -> None:
+    def __init__(self, lock: Lock, background: BackgroundLoop, owner: object = None) -> None:
         self._owner = owner
         """Keeps the Client alive, because garbage collection would close it."""
         self.name = lock.name

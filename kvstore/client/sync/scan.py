@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Any, Generic, Self, TypeVar
 
-from kvstore.client.scan.scan import AsyncScan, interrupted
+from kvstore.client.scan.scan import AsyncScan, interrupted_error
 from kvstore.errors import KVStoreError
 
 E = TypeVar("E", bound="bytes | tuple[bytes, Any]")
@@ -36,7 +36,7 @@ class SyncScan(Generic[E]):
 
     def __next__(self) -> E:
         if self._is_stepping:
-            raise interrupted()
+            raise interrupted_error()
         self._is_stepping = True
         try:
             entry = next(self._entries)

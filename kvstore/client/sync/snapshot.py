@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Generic, Self, TypeVar
 
-from kvstore.client.sync.background import Background, collected
+from kvstore.client.sync.background import BackgroundLoop, collected
 from kvstore.client.sync.scan import SyncScan
 from kvstore.client.values import ByKey, Codec, V
 from kvstore.codec.record import Record
@@ -29,7 +29,7 @@ class SyncSnapshot(Generic[V]):
     Has the methods and exceptions of AsyncSnapshot. Any number of threads may read from it.
     """
 
-    def __init__(self, source: AsyncSnapshot[V], background: Background, owner: object) -> None:
+    def __init__(self, source: AsyncSnapshot[V], background: BackgroundLoop, owner: object) -> None:
         self._owner = owner
         """Keeps the Client alive, because garbage collection would close it."""
         self._snapshot = source

@@ -28,7 +28,9 @@ from kvstore.operations import (
     TransactionResult,
 )
 from kvstore.operations.arguments import Ttl
-from kvstore.operations.operation import Write
+from kvstore.operations.operation import (
+    Write,
+)
 
 if TYPE_CHECKING:
     from kvstore.client.cache.near_cache import NearCacheStatus
@@ -73,7 +75,7 @@ class Client(ThreadedClient[V]):
         work in clients with the same prefix or with none. With a hash tag such as "{app}/", all
         keys are in one partition.
         """
-        view: Self = self._sharing(self._client.prefixed(prefix))
+        view: Self = self._derive(self._client.prefixed(prefix))
         return view
 
     def get(
@@ -88,9 +90,9 @@ class Client(ThreadedClient[V]):
         By default the read is linearizable: it sees every write that was acknowledged before it
         began. `consistency` selects a weaker level.
         """
-        if (known := self._known(key, consistency)) is not None:
+        if (known := self._get_cached(key, consistency)) is not None:
             return known[0]
-        return self._do(
+        return self._run_key_call(
             lambda client: client.get(key, consistency=consistency, timeout_s=timeout_s)
         )
 
@@ -102,7 +104,7 @@ class Client(ThreadedClient[V]):
         timeout_s: float | None = None,
     ) -> bool:
         """Returns whether `key` exists. The read costs and guarantees the same as a `get`."""
-        return self._do(
+        return self._run_key_call(
             lambda client: client.exists(key, consistency=consistency, timeout_s=timeout_s)
         )
 
@@ -114,7 +116,7 @@ class Client(ThreadedClient[V]):
         timeout_s: float | None = None,
     ) -> Record | None:
         """Returns the value of `key` with its version, revisions and expiry, or None."""
-        return self._do(
+        return self._run_key_call(
             lambda client: client.get_record(key, consistency=consistency, timeout_s=timeout_s)
         )
 
@@ -478,7 +480,7 @@ class Client(ThreadedClient[V]):
         adds bytes. The new client shares this client's connections, and closing it does not close
         them.
         """
-        view: Client[T] = self._sharing(self._client.with_codec(codec))
+        view: Client[T] = self._derive(self._client.with_codec(codec))
         return view
 
     @overload
@@ -560,7 +562,7 @@ class Client(ThreadedClient[V]):
         as `receipts`, it appends a Receipt (which node served the write, and at which log index),
         even if the partition rejects the write.
         """
-        return self._do(
+        return self._run_key_call(
             lambda client: client.put(
                 key,
                 value,
@@ -629,7 +631,7 @@ class Client(ThreadedClient[V]):
         revision or value, or does not exist. With `return_previous`, it returns a DeleteResult with
         the deleted record. `fence` and `receipts` work as in `put`.
         """
-        return self._do(
+        return self._run_key_call(
             lambda client: client.delete(
                 key,
                 if_revision=if_revision,
@@ -661,7 +663,7 @@ class Client(ThreadedClient[V]):
         unchanged. With `keep_ttl`, only a new key gets `ttl`, which suits a rate limiter. `fence`
         and `receipts` work as in `put`.
         """
-        return self._do(
+        return self._run_key_call(
             lambda client: client.increment(
                 key,
                 by,
@@ -690,7 +692,7 @@ class Client(ThreadedClient[V]):
         cluster's size limit. `ttl` resets the key's TTL; without it the expiry is unchanged.
         `fence` and `receipts` work as in `put`.
         """
-        return self._do(
+        return self._run_key_call(
             lambda client: client.append(
                 key, suffix, ttl=ttl, fence=fence, receipts=receipts, timeout_s=timeout_s
             )
@@ -712,7 +714,7 @@ class Client(ThreadedClient[V]):
         The value is unchanged. The call raises ConditionFailed if the key has a different revision
         (`if_revision`) or value (`if_value`). `fence` and `receipts` work as in `put`.
         """
-        return self._do(
+        return self._run_key_call(
             lambda client: client.touch(
                 key,
                 ttl,
@@ -737,7 +739,7 @@ class Client(ThreadedClient[V]):
         This is equivalent to calling the method of the same name. `fence` and `receipts` work as in
         `put`.
         """
-        return self._do(
+        return self._run_key_call(
             lambda client: client.apply(
                 operation, fence=fence, receipts=receipts, timeout_s=timeout_s
             )

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 from kvstore.client.async_client import AsyncClient
 from kvstore.client.configuration import parse_environment, parse_url
 from kvstore.client.consistency import Level
-from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, Core
-from kvstore.client.sync.background import Background
-from kvstore.client.sync.blocking_calls import AskLoop, BlockingCalls
+from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, ClientCore
+from kvstore.client.sync.background import BackgroundLoop
+from kvstore.client.sync.blocking_calls import BlockingCalls, NeedsEventLoop
 from kvstore.client.sync.transaction import Transaction
-from kvstore.client.transport.fork import tell_in_child
-from kvstore.client.txn.tries import Tries
+from kvstore.client.transport.fork import register_fork_handler
+from kvstore.client.txn.tries import TxnAttempts
 from kvstore.client.values import V
 from kvstore.errors import InvalidArgument, InvariantViolation
 from kvstore.operations.arguments import checked_fence
@@ -64,8 +64,8 @@ class ThreadedClient(Generic[V]):
         token: str | Path | None = None,
         traces: ClientTraces | None = None,
     ) -> None:
-        self._background = Background()
-        core = Core(
+        self._background = BackgroundLoop()
+        core = ClientCore(
             endpoints,
             timeout_s,
             random,
@@ -73,17 +73,17 @@ class ThreadedClient(Generic[V]):
             metrics=metrics,
             token=token,
             traces=traces,
-            behind_callers=self._background.behind_callers,
+            after_callers=self._background.after_callers,
             survives_forks=True,
         )
-        self._client: AsyncClient[V] = AsyncClient._of(core, near_cache_bytes, traces)
+        self._client: AsyncClient[V] = AsyncClient._from_core(core, near_cache_bytes, traces)
         is_plain = metrics is None and traces is None and not near_cache_bytes
         self._calls = BlockingCalls(core, self._background) if is_plain else None
         """The direct path for single keys.
 
         None with metrics, traces or a near cache, which need the event loop.
         """
-        self._here = _here(self._client, self._calls)
+        self._inline_client = _inline_copy(self._client, self._calls)
         """A copy of `_client` that runs in the calling thread."""
         self._owner: ThreadedClient[Any] | None = None
         """The client whose connections and thread this one shares; None if it has its own."""
@@ -91,9 +91,9 @@ class ThreadedClient(Generic[V]):
         self._finalizer = weakref.finalize(
             self, _shut_down, self._background, self._client, self._calls
         )
-        tell_in_child(self, ThreadedClient._on_fork)
+        register_fork_handler(self, ThreadedClient._on_fork)
         if traces is not None:
-            traces._follow_thread(self)
+            traces._instrument_sync(self)
 
     @classmethod
     def from_url(cls, url: str, **arguments: Any) -> Self:
@@ -103,9 +103,9 @@ class ThreadedClient(Generic[V]):
         `timeout`, `tls_ca`, `tls_cert`, `tls_key` and `token_file`, which work like the
         command-line options. `arguments` go to the constructor, and override the URL.
         """
-        given, prefix = parse_url(url)
-        client = cls(**given | arguments)
-        for view in (client._client, client._here):
+        url_arguments, prefix = parse_url(url)
+        client = cls(**url_arguments | arguments)
+        for view in (client._client, client._inline_client):
             view._add_prefix(prefix)
         return client
 
@@ -173,66 +173,66 @@ class ThreadedClient(Generic[V]):
         """
         if not callable(function):
             raise InvalidArgument(f"function is {function!r}; it must be a function")
-        tries = Tries(self._client, checked_fence(fence), timeout_s)
+        attempts = TxnAttempts(self._client, checked_fence(fence), timeout_s)
         try:
             while True:
                 transaction = Transaction(
-                    self._background.run(tries.next()), self._background, self
+                    self._background.run(attempts.begin_next()), self._background, self
                 )
                 try:
                     result = function(transaction)
-                    tries.check_finished(result, transaction)
+                    attempts.check_function_ran(result, transaction)
                 except Exception as problem:
-                    if not self._background.run(tries.retries(problem)):
+                    if not self._background.run(attempts.should_retry(problem)):
                         raise
                 else:
-                    if self._background.run(tries.commit()):
+                    if self._background.run(attempts.commit()):
                         return result
         except BaseException:
-            self._background.call(tries.close)
+            self._background.call_soon(attempts.close)
             raise
 
-    def _do(self, job: Callable[[AsyncClient[V]], Coroutine[Any, Any, T]]) -> T:
+    def _run_key_call(self, job: Callable[[AsyncClient[V]], Coroutine[Any, Any, T]]) -> T:
         """Runs `job`, an operation on one key, in this thread if possible. Returns its result."""
         if self._calls is not None:
             try:
-                job(self._here).send(None)
+                job(self._inline_client).send(None)
             except StopIteration as done:
                 result: T = done.value
                 return result
-            except AskLoop:
+            except NeedsEventLoop:
                 pass
             else:
                 raise InvariantViolation("a blocking call waits for the event loop")
         return self._background.run(job(self._client))
 
-    def _known(self, key: bytes | str, consistency: Level) -> tuple[V | None] | None:
+    def _get_cached(self, key: bytes | str, consistency: Level) -> tuple[V | None] | None:
         """Returns the cached value of `key` in a 1-tuple, or None on a miss. Never blocks."""
         client = self._client
         near = client._near_cache
         if near is None:
             return None
-        entry = near.find_from_thread(client._full(key), consistency)
-        return None if entry is None else (client._as_value(key, entry[0]),)
+        entry = near.find_from_thread(client._full_key(key), consistency)
+        return None if entry is None else (client._decode_value(key, entry[0]),)
 
-    def _sharing(self, client: AsyncClient[Any]) -> Any:
+    def _derive(self, client: AsyncClient[Any]) -> Any:
         """Returns a Client that wraps `client` and shares this one's connections and thread."""
         view = object.__new__(type(self))
         view._client, view._background, view._owner = client, self._background, self
-        view._calls, view._here = self._calls, _here(client, self._calls)
+        view._calls, view._inline_client = self._calls, _inline_copy(client, self._calls)
         return view
 
 
-def _here(client: AsyncClient[V], calls: BlockingCalls | None) -> AsyncClient[V]:
+def _inline_copy(client: AsyncClient[V], calls: BlockingCalls | None) -> AsyncClient[V]:
     """Returns a copy of `client` whose single-key operations block in the calling thread."""
-    here = copy(client)
+    inline = copy(client)
     if calls is not None:
-        here._key_calls = calls
-    return here
+        inline._key_calls = calls
+    return inline
 
 
 def _shut_down(
-    background: Background, client: AsyncClient[Any], calls: BlockingCalls | None
+    background: BackgroundLoop, client: AsyncClient[Any], calls: BlockingCalls | None
 ) -> None:
     if calls is not None:
         calls.close()

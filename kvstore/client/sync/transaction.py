@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Self
 
-from kvstore.client.sync.background import Background, collected
+from kvstore.client.sync.background import BackgroundLoop, collected
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.client.txn.transaction_writes import TransactionWrites
 from kvstore.client.values import ByKey, V
@@ -23,7 +23,7 @@ class Transaction(TransactionWrites[V]):
     """
 
     def __init__(
-        self, source: AsyncTransaction[V], background: Background, owner: object = None
+        self, source: AsyncTransaction[V], background: BackgroundLoop, owner: object = None
     ) -> None:
         self._owner = owner
         """Keeps the Client alive, because garbage collection would close it."""

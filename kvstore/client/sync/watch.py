@@ -8,7 +8,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Generic, Self
 
-from kvstore.client.sync.background import Background
+from kvstore.client.sync.background import BackgroundLoop
 from kvstore.client.values import V
 from kvstore.errors import ClientClosed, KVStoreError
 
@@ -32,7 +32,9 @@ class SyncWatch(Generic[V]):
     leaves its changes for the next iteration, and `cursor` stays before them.
     """
 
-    def __init__(self, source: AsyncWatch[V], background: Background, owner: object = None) -> None:
+    def __init__(
+        self, source: AsyncWatch[V], background: BackgroundLoop, owner: object = None
+    ) -> None:
         self._owner = owner
         """Keeps the Client alive, because garbage collection would close it."""
         self._source = source
@@ -70,7 +72,7 @@ class SyncWatch(Generic[V]):
         until_s = math.inf if wait_s is None else time.monotonic() + wait_s
         while True:
             # Return the changes without any further call: an interrupt in it would lose them.
-            if changes := self._there(limit):
+            if changes := self._take_ready(limit):
                 return changes
             left_s = until_s - time.monotonic()
             if left_s <= 0 or self._source.is_closed:
@@ -78,7 +80,7 @@ class SyncWatch(Generic[V]):
             # Wait in short steps: on some systems, an unbounded wait cannot be interrupted.
             self._background.run(self._source.wait(min(left_s, WAIT_STEP_S)))
 
-    def _there(self, limit: int) -> list[Change[V]]:
+    def _take_ready(self, limit: int) -> list[Change[V]]:
         """Returns up to `limit` changes that have arrived, without waiting.
 
         If Ctrl-C interrupts this call, the changes are kept for the next one.

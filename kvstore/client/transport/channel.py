@@ -6,23 +6,23 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, Protocol
 
-from kvstore.client.transport.fork import cut_off, tell_in_child
+from kvstore.client.transport.fork import redirect_to_devnull, register_fork_handler
 from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2
 from kvstore.net.http2.dialer import Dialer
-from kvstore.net.http2.endings import NOT_READ
+from kvstore.net.http2.endings import NOT_READ_TRAILERS
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.login import NO_LOGIN, Login
-from kvstore.security.tls import Credentials
+from kvstore.security.tls import TlsCredentials
 
 CONNECT_TIMEOUT_S: Final = 1.0
 """How long the client waits for a connection before it tries other nodes."""
-_ASK_TIMEOUT_S: Final = 1.0
+_SHORT_TIMEOUT_S: Final = 1.0
 _BACKOFF_S_MIN: Final = 0.1
 _BACKOFF_S_MAX: Final = 1.0
-IDLE_S: Final = 20.0
+KEEP_ALIVE_IDLE_S: Final = 20.0
 """A connection is checked with a keep-alive after this long without traffic."""
-ANSWER_S: Final = 5.0
+KEEP_ALIVE_TIMEOUT_S: Final = 5.0
 """The keep-alive timeout, which detects a vanished node in less than half a minute."""
 
 BATCH: Final = Method(kv_pb2.BatchRequest, kv_pb2.BatchResponse)
@@ -56,7 +56,7 @@ class DirectChannel:
     """A `Channel` over a real HTTP/2 connection."""
 
     def __init__(
-        self, address: str, tls: Credentials | None = None, login: Login = NO_LOGIN
+        self, address: str, tls: TlsCredentials | None = None, login: Login = NO_LOGIN
     ) -> None:
         """Without `tls` the connection is not encrypted. Each call sends `login` as credentials."""
         self._login = login
@@ -65,31 +65,35 @@ class DirectChannel:
             connect_timeout_s=CONNECT_TIMEOUT_S,
             backoff_s_min=_BACKOFF_S_MIN,
             backoff_s_max=_BACKOFF_S_MAX,
-            idle_s=IDLE_S,
-            answer_s=ANSWER_S,
+            idle_s=KEEP_ALIVE_IDLE_S,
+            ping_timeout_s=KEEP_ALIVE_TIMEOUT_S,
             tls=tls,
         )
-        tell_in_child(self, DirectChannel._on_fork)
+        register_fork_handler(self, DirectChannel._on_fork)
 
     def _on_fork(self) -> None:
         """Detaches the inherited socket, so that the child cannot close the parent's connection."""
         link = self._dialer.link
         if link is not None:
-            cut_off([link.transport.get_extra_info("socket").fileno()])
+            redirect_to_devnull([link.transport.get_extra_info("socket").fileno()])
 
     def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
         """Implements `Channel.call`: connects if necessary, and returns the response."""
         if self._login.may_change:
-            return self._call_renewed(method, request, timeout_s)
+            return self._call_with_token_renewal(method, request, timeout_s)
         return self._call(method, request, timeout_s)
 
-    async def _call_renewed(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
+    async def _call_with_token_renewal(
+        self, method: Method[Q, R], request: Q, timeout_s: float
+    ) -> R:
         """Makes the call, and retries once if the token was refused and a newer one exists."""
-        shown = self._login.headers
+        sent_headers = self._login.headers
         try:
             return await self._call(method, request, timeout_s)
         except CallFailed as error:
-            if error.code is not Code.UNAUTHENTICATED or not self._login.renewed(shown):
+            if error.code is not Code.UNAUTHENTICATED or not self._login.reload_after_refusal(
+                sent_headers
+            ):
                 raise
         return await self._call(method, request, timeout_s)
 
@@ -99,22 +103,22 @@ class DirectChannel:
             return self._connect_and_call(method, request, timeout_s)
         decode = method.response.FromString
         headers = self._login.headers + method.headers
-        answer = link.unary(method.path, request.SerializeToString(), timeout_s, decode, headers)
+        response = link.unary(method.path, request.SerializeToString(), timeout_s, decode, headers)
         if method.is_slow:
-            self._dialer.expect_slow(answer, timeout_s)
+            self._dialer.on_slow_request_sent(response, timeout_s)
         else:
-            self._dialer.expect()
-        return answer
+            self._dialer.on_request_sent()
+        return response
 
     async def _connect_and_call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
         loop = asyncio.get_running_loop()
         end_s = loop.time() + timeout_s
         if not await self._dialer.connected(timeout_s):
             problem = self._dialer.problem or f"no connection within {timeout_s:g} s"
-            raise CallFailed(Code.UNAVAILABLE, problem, NOT_READ)
+            raise CallFailed(Code.UNAVAILABLE, problem, NOT_READ_TRAILERS)
         return await self._call(method, request, max(0.001, end_s - loop.time()))
 
-    def place(self) -> tuple[str, int] | None:
+    def peer_address(self) -> tuple[str, int] | None:
         """Returns the peer's IP address and port, or None if there is no connection."""
         link = self._dialer.link
         peer = None if link is None else link.transport.get_extra_info("peername")
@@ -148,10 +152,10 @@ async def call_once(channel: Channel, method: Method[Q, R], request: Q, timeout_
         await channel.close()
 
 
-async def ask_node(channel: Channel, method: Method[Q, R], request: Q) -> R | None:
+async def try_call_node(channel: Channel, method: Method[Q, R], request: Q) -> R | None:
     """Makes one call with a short timeout and closes `channel`. Returns None if the call fails."""
     try:
-        return await call_once(channel, method, request, _ASK_TIMEOUT_S)
+        return await call_once(channel, method, request, _SHORT_TIMEOUT_S)
     except CallFailed:
         return None
 
@@ -160,9 +164,9 @@ OpenChannel = Callable[[str], Channel]
 """Creates the channel to a "host:port" address. It sends nothing until it is used."""
 
 
-async def ask_nodes(
+async def try_call_nodes(
     open_channel: OpenChannel, addresses: Iterable[str], method: Method[Q, R], request: Q
 ) -> list[R | None]:
     """Calls several nodes at once. Returns their responses in order, with None for failures."""
-    asked = (ask_node(open_channel(address), method, request) for address in addresses)
-    return await asyncio.gather(*asked)
+    calls = (try_call_node(open_channel(address), method, request) for address in addresses)
+    return await asyncio.gather(*calls)

@@ -15,21 +15,21 @@ from kvstore.net.status import CallFailed, Code
 
 HEAD_START_S: Final = 0.1
 """A node's own address is tried for this long before the user's endpoints are."""
-LOOK_BACK_S: Final = 5.0
+RETRY_DIRECT_S: Final = 5.0
 """While a fallback route is in use, the node's own address is retried at this interval."""
 
 _LOOPBACK: Final = re.compile(r"127\.|localhost:|\[::1\]:")
 
-Suspects = Callable[[str], bool]
+IsSuspected = Callable[[str], bool]
 """Returns whether the node at an address is suspected to be down and should be avoided."""
 
 
-def suspects_nobody(_address: str) -> bool:
-    """Implements `Suspects` for a client that has no failure detector: always returns False."""
+def never_suspected(_address: str) -> bool:
+    """Implements `IsSuspected` for a client that has no failure detector: always returns False."""
     return False
 
 
-class Connection:
+class NodeConnection:
     """The connection to one node, through a direct channel or a fallback route.
 
     While the node is suspected to be down, the connection counts as lost even if it is open. A hung
@@ -40,7 +40,7 @@ class Connection:
     def __init__(
         self,
         address: str,
-        suspects: Suspects,
+        suspects: IsSuspected,
         open_channel: OpenChannel,
         fallback_routes: FallbackRoutes,
     ) -> None:
@@ -50,10 +50,10 @@ class Connection:
         self._fallback_routes = fallback_routes
         self._fallback_route: FallbackRoute | None = None
         """The fallback route in use, or None for the direct channel."""
-        self._reaching: asyncio.Task[None] | None = None
-        self._looking_back: asyncio.Task[bool] | None = None
-        self._look_back_s = 0.0
-        self._is_recognized = False
+        self._route_search: asyncio.Task[None] | None = None
+        self._direct_retry: asyncio.Task[bool] | None = None
+        self._retry_direct_at_s = 0.0
+        self._is_verified = False
         """Whether the expected node was verified at this address. Needed for loopback only."""
 
     @property
@@ -73,7 +73,9 @@ class Connection:
 
     def is_down(self) -> bool:
         """Returns whether a connection attempt has just failed, or the node is suspected."""
-        is_lost = self._fallback_route is None and self._reaching is None and self._direct.is_down()
+        is_lost = (
+            self._fallback_route is None and self._route_search is None and self._direct.is_down()
+        )
         return is_lost or self._suspects(self.address)
 
     async def connected(self, timeout_s: float) -> bool:
@@ -82,17 +84,17 @@ class Connection:
             return False
         # The address may have become an endpoint since the fallback route was found.
         if self.address in self._fallback_routes or self._fallback_route is not None:
-            is_open = self._is_open() or await self._reached(timeout_s)
+            is_open = self._is_open() or await self._wait_for_route(timeout_s)
         else:
             is_open = await self._direct.connected(timeout_s)
         return is_open and not self._suspects(self.address)
 
-    def place(self) -> tuple[str, int] | None:
+    def peer_address(self) -> tuple[str, int] | None:
         """Returns the IP address and port of the route in use, or None if they are unknown."""
         channel = self._direct if self._fallback_route is None else self._fallback_route.channel
-        return channel.place() if isinstance(channel, DirectChannel) else None
+        return channel.peer_address() if isinstance(channel, DirectChannel) else None
 
-    async def way(self, timeout_s: float) -> str:
+    async def reachable_address(self, timeout_s: float) -> str:
         """Returns an address that reaches the node, for callers that open their own connection."""
         if self.address in self._fallback_routes:
             await self.connected(timeout_s)
@@ -100,7 +102,7 @@ class Connection:
 
     async def close(self) -> None:
         """Closes the connection and ends its calls in flight."""
-        for task in (self._reaching, self._looking_back):
+        for task in (self._route_search, self._direct_retry):
             if task is not None:
                 task.cancel()
                 await asyncio.wait((task,))
@@ -117,7 +119,7 @@ class Connection:
     async def _reach_and_call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
         loop = asyncio.get_running_loop()
         end_s = loop.time() + timeout_s
-        if not await self._reached(timeout_s):
+        if not await self._wait_for_route(timeout_s):
             raise CallFailed(
                 Code.UNAVAILABLE,
                 f"no node answers at {self.address}, and no endpoint leads to that node",
@@ -131,7 +133,7 @@ class Connection:
         return self._direct if self._fallback_route is None else self._fallback_route
 
     @property
-    def _may_mislead(self) -> bool:
+    def _may_be_wrong_host(self) -> bool:
         """Whether the node's loopback address may lead to the wrong machine.
 
         That is possible if the user's endpoints are not the addresses in the cluster map.
@@ -141,71 +143,71 @@ class Connection:
     def _is_open(self) -> bool:
         """Returns whether the route in use is connected. Periodically retries the direct route."""
         if self._fallback_route is None:
-            return self._direct.is_ready() and (self._is_recognized or not self._may_mislead)
+            return self._direct.is_ready() and (self._is_verified or not self._may_be_wrong_host)
         loop = asyncio.get_running_loop()
-        if loop.time() >= self._look_back_s:
-            self._look_back_s = loop.time() + LOOK_BACK_S
-            self._looking_back = loop.create_task(self._go_straight())
+        if loop.time() >= self._retry_direct_at_s:
+            self._retry_direct_at_s = loop.time() + RETRY_DIRECT_S
+            self._direct_retry = loop.create_task(self._try_direct())
         return self._fallback_route.is_ready()
 
-    async def _reached(self, timeout_s: float) -> bool:
+    async def _wait_for_route(self, timeout_s: float) -> bool:
         """Waits up to `timeout_s` for a route to the node, and returns whether one is open."""
-        if self._reaching is None:
-            self._reaching = asyncio.get_running_loop().create_task(self._reach())
-        await asyncio.wait((self._reaching,), timeout=timeout_s)
+        if self._route_search is None:
+            self._route_search = asyncio.get_running_loop().create_task(self._choose_route())
+        await asyncio.wait((self._route_search,), timeout=timeout_s)
         return self._is_open()
 
-    async def _reach(self) -> None:
+    async def _choose_route(self) -> None:
         """Chooses the route on which the node responds first."""
         # Once fallback routes were needed, do not wait for a direct address again.
         head_start_s = 0.0 if self._fallback_routes.are_needed else HEAD_START_S
         try:
-            if not await any_succeeds((self._go_straight, self._go_around), head_start_s):
+            if not await any_succeeds((self._try_direct, self._try_fallback), head_start_s):
                 self._fallback_route = None
         finally:
-            self._reaching = None
+            self._route_search = None
 
-    async def _go_straight(self) -> bool:
+    async def _try_direct(self) -> bool:
         """Connects to the node's own address, and switches to it. Returns whether that worked."""
         timeout_s = HEAD_START_S if self._fallback_routes.are_needed else CONNECT_TIMEOUT_S
         if not await self._direct.connected(timeout_s):
             return False
-        if self._may_mislead:
+        if self._may_be_wrong_host:
             found = await self._fallback_routes.address_behind(self._direct)
-            self._is_recognized = found == self.address
-            if not self._is_recognized:
+            self._is_verified = found == self.address
+            if not self._is_verified:
                 return False
         self._fallback_route = None
         self._fallback_routes.are_needed = False
         return True
 
-    async def _go_around(self) -> bool:
+    async def _try_fallback(self) -> bool:
         """Looks for the node behind the user's endpoints. Returns whether a route was found."""
         fallback_route = await self._fallback_routes.find(self.address)
         if fallback_route is None:
             return False
         self._fallback_route = fallback_route
-        self._look_back_s = asyncio.get_running_loop().time() + LOOK_BACK_S
+        self._retry_direct_at_s = asyncio.get_running_loop().time() + RETRY_DIRECT_S
         self._fallback_routes.are_needed = True
         return True
 
 
-class Connections:
+class ConnectionPool:
     """The connections of a client, by address."""
 
     def __init__(
-        self, suspects: Suspects = suspects_nobody, open_channel: OpenChannel = DirectChannel
+        self, suspects: IsSuspected = never_suspected, open_channel: OpenChannel = DirectChannel
     ) -> None:
         self._suspects = suspects
         self._open_channel = open_channel
-        self._by_address: dict[str, Connection] = {}
+        self._by_address: dict[str, NodeConnection] = {}
         self.fallback_routes = FallbackRoutes(open_channel)
 
-    def to(self, address: str) -> Connection:
+    def to(self, address: str) -> NodeConnection:
         """Returns the connection to `address`, creating it on first use."""
         connection = self._by_address.get(address)
         if connection is None:
-            connection = Connection(
+            connection = NodeConnection(
                 address, self._suspects, self._open_channel, self.fallback_routes
             )
             self._by_address[address] = connection
@@ -216,12 +218,12 @@ class Connections:
         connection = self._by_address.get(address)
         return connection is not None and connection.is_down()
 
-    def place_of(self, address: str) -> tuple[str, int] | None:
+    def peer_address_of(self, address: str) -> tuple[str, int] | None:
         """Returns the IP address and port at which the node at `address` is reached, if known."""
         connection = self._by_address.get(address)
-        return None if connection is None else connection.place()
+        return None if connection is None else connection.peer_address()
 
-    def is_doubtful(self, address: str) -> bool:
+    def may_need_fallback(self, address: str) -> bool:
         """Returns whether `address` may need a fallback route and has not been tried yet."""
         return address in self.fallback_routes and address not in self._by_address
 

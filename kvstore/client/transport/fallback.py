@@ -24,7 +24,7 @@ from kvstore.net.http2.connecting import any_succeeds
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import NODE_KEY, OTHER_NODE, REASON_KEY, CallFailed
 
-ASK_TIMEOUT_S: Final = 1.0
+IDENTIFY_TIMEOUT_S: Final = 1.0
 DIALS_MAX: Final = 16
 _DIALS_PER_NODE: Final = 8
 """One search connects to an endpoint at most DIALS_MAX times, or this many times per node if that
@@ -37,7 +37,7 @@ REPEATS_MAX: Final = 6
 """After reaching the same node this many times in a row, an endpoint is assumed to reach no other
 node.
 """
-TRIES_PER_NODE: Final = 12
+ATTEMPTS_PER_NODE: Final = 12
 """The most attempts of a call, per node in the cluster. A proxy that chooses at random then misses
 the right node in fewer than one in 100,000 calls."""
 _JITTER_S: Final = 0.002
@@ -68,18 +68,18 @@ class FallbackRoute:
         method = method.with_header(NODE_KEY, self._node_id)
         loop = asyncio.get_running_loop()
         end_s = loop.time() + timeout_s
-        tries = 0
+        attempts = 0
         while True:
             try:
                 return await self.channel.call(method, request, timeout_s)
             except CallFailed as error:
                 if not is_misrouted(error):
                     raise
-                tries += 1
-                if tries >= TRIES_PER_NODE * self._nodes:
-                    self.lose()
+                attempts += 1
+                if attempts >= ATTEMPTS_PER_NODE * self._nodes:
+                    self.mark_lost()
                     raise
-                if tries >= self._nodes:
+                if attempts >= self._nodes:
                     # Add jitter: calls repeated in lockstep get the same nodes from a round robin.
                     await asyncio.sleep(self._random.uniform(0, _JITTER_S))
                 timeout_s = end_s - loop.time()
@@ -92,7 +92,7 @@ class FallbackRoute:
             self._is_lost = not self.channel.is_ready()
         return not self._is_lost
 
-    def lose(self) -> None:
+    def mark_lost(self) -> None:
         """Marks the route as no longer leading to its node."""
         self._is_lost = True
 
@@ -110,7 +110,7 @@ class FallbackRoutes:
         self._addresses: dict[str, str] = {}
         """The addresses in the map, by node id."""
         self._replaceable: frozenset[str] = frozenset()
-        self._found: dict[str, FallbackRoute] = {}
+        self._routes: dict[str, FallbackRoute] = {}
         """The open routes, by the node's address in the map."""
         self._lost: dict[str, Channel] = {}
         """The channel of the last route that was lost, by the node's address in the map."""
@@ -118,7 +118,7 @@ class FallbackRoutes:
         """Connection attempts in progress, by endpoint."""
         self._repeats: dict[str, tuple[str, int]] = {}
         """For each endpoint: the node that it last reached, and how many times in a row."""
-        self._ending: set[asyncio.Task[None]] = set()
+        self._closing: set[asyncio.Task[None]] = set()
         self._is_closed = False
         self.are_needed = False
         """Whether the node reached most recently needed a fallback route."""
@@ -127,7 +127,7 @@ class FallbackRoutes:
         """Returns whether the node with the cluster map's `address` may have a fallback route."""
         return address in self._replaceable
 
-    def follow(self, endpoints: Collection[str], cluster_map: ClusterMap) -> None:
+    def update_map(self, endpoints: Collection[str], cluster_map: ClusterMap) -> None:
         """Updates the node addresses from a new cluster map, and drops routes that are outdated.
 
         The `endpoints` that are not in the map are candidates for routes.
@@ -136,35 +136,35 @@ class FallbackRoutes:
         before = self._addresses
         self._addresses = {node.node_id: node.address for node in cluster_map.nodes}
         for node_id, address in before.items():
-            if address in self._found and self._addresses.get(node_id) != address:
-                self._found[address].lose()  # another node may be there by now
-                self.to(address)
+            if address in self._routes and self._addresses.get(node_id) != address:
+                self._routes[address].mark_lost()  # another node may be there by now
+                self.open_route_to(address)
         known = frozenset(self._addresses.values())
         if _COMPOSE_FIRST.intersection(endpoints) and COMPOSE_ENDPOINTS[0] not in known:
             endpoints = dict.fromkeys((*endpoints, *COMPOSE_ENDPOINTS))
         self._endpoints = tuple(each for each in endpoints if each not in known)
         self._replaceable = known if self._endpoints else frozenset()
 
-    def to(self, address: str) -> FallbackRoute | None:
+    def open_route_to(self, address: str) -> FallbackRoute | None:
         """Returns the open route to the node with the cluster map's `address`, if one was found."""
-        fallback_route = self._found.get(address)
+        fallback_route = self._routes.get(address)
         if fallback_route is not None and not fallback_route.is_ready():
-            del self._found[address]
+            del self._routes[address]
             # Keep the channel open: a node that is shutting down still answers calls in flight.
             before = self._lost.pop(address, None)
             if before is not None:
-                self._end(before)
+                self._close_in_background(before)
             self._lost[address] = fallback_route.channel
             return None
         return fallback_route
 
     async def find(self, address: str) -> FallbackRoute | None:
         """Searches for a route to the node at `address`. Returns None if no endpoint reaches it."""
-        if self.to(address) is None:
+        if self.open_route_to(address) is None:
             await any_succeeds(
-                partial(self._seek, endpoint, address) for endpoint in self._endpoints
+                partial(self._search_endpoint, endpoint, address) for endpoint in self._endpoints
             )
-        return self.to(address)
+        return self.open_route_to(address)
 
     async def address_behind(self, channel: Channel) -> str | None:
         """Returns the address that the cluster map lists for the node that `channel` reaches.
@@ -174,24 +174,26 @@ class FallbackRoutes:
         if not await channel.connected(CONNECT_TIMEOUT_S):
             return None
         try:
-            said = await channel.call(STATUS, admin_pb2.StatusRequest(), ASK_TIMEOUT_S)
+            status = await channel.call(STATUS, admin_pb2.StatusRequest(), IDENTIFY_TIMEOUT_S)
         except CallFailed:
             return None
-        return self._addresses.get(said.node_id) if said.cluster_id == self._cluster_id else None
+        return (
+            self._addresses.get(status.node_id) if status.cluster_id == self._cluster_id else None
+        )
 
     async def close(self) -> None:
         """Closes all routes and cancels the connection attempts."""
         self._is_closed = True
         for dial in self._dials.values():
             dial.cancel()
-        for channel in (*self._lost.values(), *(each.channel for each in self._found.values())):
-            self._end(channel)
-        self._found.clear()
+        for channel in (*self._lost.values(), *(each.channel for each in self._routes.values())):
+            self._close_in_background(channel)
+        self._routes.clear()
         self._lost.clear()
-        while tasks := [*self._dials.values(), *self._ending]:
+        while tasks := [*self._dials.values(), *self._closing]:
             await asyncio.wait(tasks)
 
-    async def _seek(self, endpoint: str, address: str) -> bool:
+    async def _search_endpoint(self, endpoint: str, address: str) -> bool:
         """Dials `endpoint` repeatedly, and returns whether it reached the node at `address`."""
         for _ in range(max(DIALS_MAX, _DIALS_PER_NODE * len(self._addresses))):
             if self._is_closed:
@@ -203,7 +205,7 @@ class FallbackRoutes:
                 dial.add_done_callback(lambda _done: self._dials.pop(endpoint))
                 self._dials[endpoint] = dial
             await asyncio.wait((dial,))
-            if self.to(address) is not None:
+            if self.open_route_to(address) is not None:
                 return True
             if dial.cancelled() or not dial.result() or self._repeats[endpoint][1] >= REPEATS_MAX:
                 return False
@@ -219,18 +221,18 @@ class FallbackRoutes:
                 return False
             last, times = self._repeats.get(endpoint, ("", 0))
             self._repeats[endpoint] = (address, times + 1 if address == last else 1)
-            if self.to(address) is None:
+            if self.open_route_to(address) is None:
                 node_id = next(each for each, at in self._addresses.items() if at == address)
-                self._found[address] = FallbackRoute(
+                self._routes[address] = FallbackRoute(
                     endpoint, channel, node_id, len(self._addresses)
                 )
                 is_kept = True
             return True
         finally:
             if not is_kept:
-                self._end(channel)
+                self._close_in_background(channel)
 
-    def _end(self, channel: Channel) -> None:
+    def _close_in_background(self, channel: Channel) -> None:
         task = asyncio.get_running_loop().create_task(channel.close())
-        self._ending.add(task)
-        task.add_done_callback(self._ending.discard)
+        self._closing.add(task)
+        task.add_done_callback(self._closing.discard)

@@ -13,32 +13,32 @@ from weakref import WeakKeyDictionary
 
 T = TypeVar("T")
 
-_told: Final[WeakKeyDictionary[Any, Callable[[Any], None]]] = WeakKeyDictionary()
+_fork_handlers: Final[WeakKeyDictionary[Any, Callable[[Any], None]]] = WeakKeyDictionary()
 
 
-def tell_in_child(copied: T, on_fork: Callable[[T], None]) -> None:
+def register_fork_handler(owner: T, on_fork: Callable[[T], None]) -> None:
     """Registers `on_fork(owner)` to be called in every forked child, before anything else.
 
     The registration does not keep `owner` alive.
     """
-    _told[copied] = on_fork
+    _fork_handlers[owner] = on_fork
 
 
-def cut_off(descriptors: Iterable[int]) -> None:
+def redirect_to_devnull(descriptors: Iterable[int]) -> None:
     """Points `descriptors` at /dev/null in this process, so later writes and closes are harmless.
 
     Closing them instead would let their numbers be reused for other files.
     """
-    nowhere = os.open(os.devnull, os.O_RDWR)
+    devnull = os.open(os.devnull, os.O_RDWR)
     for descriptor in descriptors:
-        os.dup2(nowhere, descriptor, inheritable=False)
-    os.close(nowhere)
+        os.dup2(devnull, descriptor, inheritable=False)
+    os.close(devnull)
 
 
-def _tell() -> None:
-    for copied, on_fork in list(_told.items()):
-        on_fork(copied)
+def _run_fork_handlers() -> None:
+    for owner, on_fork in list(_fork_handlers.items()):
+        on_fork(owner)
 
 
 if hasattr(os, "register_at_fork"):  # Windows does not fork
-    os.register_at_fork(after_in_child=_tell)
+    os.register_at_fork(after_in_child=_run_fork_handlers)

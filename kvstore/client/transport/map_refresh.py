@@ -9,38 +9,38 @@ from random import Random
 from typing import Final
 
 from kvstore.client.transport.channel import GET_MAP
-from kvstore.client.transport.connection import Connections
-from kvstore.client.transport.retry import BACKOFF_S_MAX, Verdict, backoff_s, judge
+from kvstore.client.transport.connection import ConnectionPool
+from kvstore.client.transport.retry import BACKOFF_S_MAX, RetryVerdict, backoff_s, classify_error
 from kvstore.errors import KVStoreError
 from kvstore.generated.kvstore.v1 import admin_pb2, map_pb2
 from kvstore.net.http2.connecting import any_succeeds
 from kvstore.net.status import CallFailed
 
-ASK_TIMEOUT_S: Final = 1.0
+GET_MAP_TIMEOUT_S: Final = 1.0
 STAGGER_S: Final = 0.1
 """The next node is asked after this long without a response. The first usable response wins."""
 INTERVAL_S_MIN: Final = 0.1
 """The minimum interval between two map refreshes of one client."""
 
-Adopt = Callable[[map_pb2.ClusterMap], str | None]
+AdoptMap = Callable[[map_pb2.ClusterMap], str | None]
 """Adopts a received map. Returns why the map is unusable, or None."""
 
 
-class Refresher:
+class MapRefresher:
     """Refreshes the cluster map, by calling Admin.GetMap on the endpoints and known nodes."""
 
     def __init__(
         self,
-        connections: Connections,
+        connections: ConnectionPool,
         addresses: Callable[[], Iterable[str]],
-        adopt: Adopt,
+        adopt: AdoptMap,
         random: Random,
     ) -> None:
         self._connections = connections
         self._addresses = addresses
         self._adopt = adopt
         self._random = random
-        self._round: asyncio.Task[bool] | None = None
+        self._task: asyncio.Task[bool] | None = None
         self._avoid: set[str] = set()
         self._failures = 0
         self._not_before_s = 0.0
@@ -57,15 +57,15 @@ class Refresher:
         """
         if avoid is not None:
             self._avoid.add(avoid)
-        if self._round is None or self._round.done():
-            self._round = asyncio.get_running_loop().create_task(self._run())
-        return self._round
+        if self._task is None or self._task.done():
+            self._task = asyncio.get_running_loop().create_task(self._run())
+        return self._task
 
     async def close(self) -> None:
         """Cancels the running refresh."""
-        if self._round is not None:
-            self._round.cancel()
-            await asyncio.wait((self._round,))
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait((self._task,))
 
     def report(self) -> str:
         """Lists the addresses that were tried, and why each one failed."""
@@ -77,15 +77,15 @@ class Refresher:
         loop = asyncio.get_running_loop()
         await asyncio.sleep(max(0.0, self._not_before_s - loop.time()))
         self.refusal = None
-        asking = [partial(self._ask, address) for address in self._candidates()]
-        taken = await any_succeeds(asking, STAGGER_S)
+        fetches = [partial(self._fetch_from, address) for address in self._candidates()]
+        is_adopted = await any_succeeds(fetches, STAGGER_S)
         self._avoid.clear()
-        self._failures = 0 if taken else self._failures + 1
+        self._failures = 0 if is_adopted else self._failures + 1
         pause_s = INTERVAL_S_MIN
         if self._failures:
             pause_s = min(BACKOFF_S_MAX, pause_s + backoff_s(self._failures, self._random))
         self._not_before_s = loop.time() + pause_s
-        return taken
+        return is_adopted
 
     def _candidates(self) -> list[str]:
         """Returns all addresses in random order, with the least promising ones last."""
@@ -96,19 +96,19 @@ class Refresher:
             key=lambda address: (
                 address in self._avoid,
                 self._connections.is_down(address),
-                self._connections.is_doubtful(address),
+                self._connections.may_need_fallback(address),
             ),
         )
 
-    async def _ask(self, address: str) -> bool:
+    async def _fetch_from(self, address: str) -> bool:
         """Fetches the cluster map from `address`, and returns whether it was usable."""
         connection = self._connections.to(address)
         try:
-            response = await connection.call(GET_MAP, admin_pb2.GetMapRequest(), ASK_TIMEOUT_S)
+            response = await connection.call(GET_MAP, admin_pb2.GetMapRequest(), GET_MAP_TIMEOUT_S)
         except CallFailed as error:
-            failure = judge(error)
+            failure = classify_error(error)
             problem: str | None = failure.detail
-            if failure.verdict in (Verdict.STRANGER, Verdict.DENIED):
+            if failure.verdict in (RetryVerdict.STRANGER, RetryVerdict.DENIED):
                 self.refusal = failure.error()
         else:
             problem = self._adopt(response.map)

@@ -21,11 +21,11 @@ from kvstore.errors import (
     Unavailable,
 )
 from kvstore.net.status import (
-    DENIED,
     OUTCOME_KEY,
+    PERMISSION_DENIED_REASON,
     PUSHBACK_KEY,
     REASON_KEY,
-    STRANGER,
+    UNAUTHENTICATED_REASON,
     CallFailed,
     Code,
 )
@@ -38,7 +38,7 @@ _DIGITS_MAX: Final = 9
 
 
 @unique
-class Verdict(Enum):
+class RetryVerdict(Enum):
     """The category of a failed call, which decides whether and how its operations are retried."""
 
     UNKNOWN = auto()
@@ -60,14 +60,14 @@ class Verdict(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Failure:
+class AttemptFailure:
     """Why an attempt failed, and what to do next."""
 
     detail: str
-    verdict: Verdict = Verdict.AGAIN
-    too_large: bool = False
+    verdict: RetryVerdict = RetryVerdict.AGAIN
+    response_too_large: bool = False
     """The response may have exceeded the message size limit."""
-    again_in_s: float = 0.0
+    retry_after_s: float = 0.0
     """How long the node asks the client to wait before retrying."""
     request_too_large: bool = False
     """A proxy has refused the request, perhaps for its size."""
@@ -80,41 +80,44 @@ class Failure:
     def error(self) -> KVStoreError:
         """Returns the error for operations that were definitely not applied. Callers get it at once
         if the failure is final, and otherwise at their deadline."""
-        if self.verdict is Verdict.INVALID:
+        if self.verdict is RetryVerdict.INVALID:
             return InvalidArgument(self.detail)
-        if self.verdict is Verdict.EXPIRED:
+        if self.verdict is RetryVerdict.EXPIRED:
             return ScanExpired(self.detail)
-        if self.verdict is Verdict.STRANGER:
+        if self.verdict is RetryVerdict.STRANGER:
             return Unauthenticated(self.detail)
-        if self.verdict is Verdict.DENIED:
+        if self.verdict is RetryVerdict.DENIED:
             return PermissionDenied(self.detail)
-        if self.verdict is Verdict.REFUSED:
+        if self.verdict is RetryVerdict.REFUSED:
             return Unavailable(f"{self.detail}; nothing was applied")
-        kind = ResourceExhausted if self.verdict is Verdict.OVERLOADED else Unavailable
+        kind = ResourceExhausted if self.verdict is RetryVerdict.OVERLOADED else Unavailable
         return kind(f"{self.detail}; tried until the deadline, nothing was applied")
 
 
 _FINAL: Final = (
-    Verdict.INVALID,
-    Verdict.EXPIRED,
-    Verdict.REFUSED,
-    Verdict.STRANGER,
-    Verdict.DENIED,
+    RetryVerdict.INVALID,
+    RetryVerdict.EXPIRED,
+    RetryVerdict.REFUSED,
+    RetryVerdict.STRANGER,
+    RetryVerdict.DENIED,
 )
 _DEFINITE: Final = {
-    Code.UNAUTHENTICATED: Verdict.REFUSED,
-    Code.PERMISSION_DENIED: Verdict.REFUSED,
-    Code.INVALID_ARGUMENT: Verdict.INVALID,
-    Code.RESOURCE_EXHAUSTED: Verdict.OVERLOADED,
-    Code.UNKNOWN: Verdict.REFUSED,
+    Code.UNAUTHENTICATED: RetryVerdict.REFUSED,
+    Code.PERMISSION_DENIED: RetryVerdict.REFUSED,
+    Code.INVALID_ARGUMENT: RetryVerdict.INVALID,
+    Code.RESOURCE_EXHAUSTED: RetryVerdict.OVERLOADED,
+    Code.UNKNOWN: RetryVerdict.REFUSED,
 }
 """The verdict for each status code when nothing was applied; AGAIN if not listed. UNKNOWN stands
 for a proxy's refusal that has no gRPC code, such as a request that is too large for the proxy."""
-_NO_RIGHTS: Final = {STRANGER: Verdict.STRANGER, DENIED: Verdict.DENIED}
+_AUTH_VERDICTS: Final = {
+    UNAUTHENTICATED_REASON: RetryVerdict.STRANGER,
+    PERMISSION_DENIED_REASON: RetryVerdict.DENIED,
+}
 """The verdict for each reason that a node gives for denying access."""
 
 
-def judge(error: BaseException, where: str = "") -> Failure:
+def classify_error(error: BaseException, where: str = "") -> AttemptFailure:
     """Classifies the error of a call. The failure's detail begins with `where`, if given.
 
     The failure is definite only if the node said so in the trailers, if the call certainly did not
@@ -123,29 +126,33 @@ def judge(error: BaseException, where: str = "") -> Failure:
     """
     at = f"{where}: " if where else ""
     if not isinstance(error, CallFailed):
-        return Failure(f"{at}{type(error).__name__}: {error}", Verdict.UNKNOWN)
-    code, said = error.code, error.trailers
+        return AttemptFailure(f"{at}{type(error).__name__}: {error}", RetryVerdict.UNKNOWN)
+    code, trailers = error.code, error.trailers
     if code is Code.UNIMPLEMENTED:
         detail = f"{at}{code.name}: {error.details} (is this a kvstore node?)"
-        return Failure(detail, Verdict.REFUSED)
-    if said.get(OUTCOME_KEY) == Outcome.DEFINITE.value:
+        return AttemptFailure(detail, RetryVerdict.REFUSED)
+    if trailers.get(OUTCOME_KEY) == Outcome.DEFINITE.value:
         # Trust the node's reason over the status code: a proxy may also deny access, and knows
         # nothing of the cluster's users.
-        verdict = _NO_RIGHTS.get(said.get(REASON_KEY, "")) or _DEFINITE.get(code, Verdict.AGAIN)
+        verdict = _AUTH_VERDICTS.get(trailers.get(REASON_KEY, "")) or _DEFINITE.get(
+            code, RetryVerdict.AGAIN
+        )
         # An invalid argument is the caller's fault, so the message does not name the node.
-        detail = error.details if verdict is Verdict.INVALID else at + error.details
-        pushback_s = _pushback_s(said.get(PUSHBACK_KEY, ""))
+        detail = error.details if verdict is RetryVerdict.INVALID else at + error.details
+        pushback_s = _pushback_s(trailers.get(PUSHBACK_KEY, ""))
         too_large = code is Code.UNKNOWN
-        return Failure(detail, verdict, again_in_s=pushback_s, request_too_large=too_large)
+        return AttemptFailure(
+            detail, verdict, retry_after_s=pushback_s, request_too_large=too_large
+        )
     detail = f"{at}{code.name}: {error.details}" if where else error.details
-    return Failure(detail, Verdict.UNKNOWN, code is Code.RESOURCE_EXHAUSTED)
+    return AttemptFailure(detail, RetryVerdict.UNKNOWN, code is Code.RESOURCE_EXHAUSTED)
 
 
-def _pushback_s(said: str) -> float:
+def _pushback_s(text: str) -> float:
     """Parses a pushback in milliseconds. Anything else yields 0, even gRPC's "do not retry"."""
-    if not said.isdecimal() or len(said) > _DIGITS_MAX:
+    if not text.isdecimal() or len(text) > _DIGITS_MAX:
         return 0.0
-    return min(PUSHBACK_S_MAX, int(said) / 1000)
+    return min(PUSHBACK_S_MAX, int(text) / 1000)
 
 
 def backoff_s(failures: int, random: Random) -> float:
@@ -157,14 +164,14 @@ def backoff_s(failures: int, random: Random) -> float:
     return random.uniform(0, min(BACKOFF_S_MAX, BACKOFF_S_FIRST * 2 ** min(failures - 1, 16)))
 
 
-def expired_in_queue(failure: Failure | None) -> KVStoreError:
+def expired_in_queue(failure: AttemptFailure | None) -> KVStoreError:
     """Returns the error for an operation whose deadline passed while it was queued."""
     if failure is not None:
         return failure.error()
     return DeadlineExceeded("the deadline passed before the operation was sent; nothing was done")
 
 
-def expired_while_held() -> KVStoreError:
+def expired_while_locked() -> KVStoreError:
     """Returns the error for a write whose key a transaction kept locked until the deadline."""
     return DeadlineExceeded(
         "a cross-partition transaction held the key until the deadline; nothing was applied"
@@ -179,7 +186,7 @@ def expired_in_doubt(doubt: str) -> KVStoreError:
     )
 
 
-def expired_under_way(node: str, is_write: bool, failure: Failure | None) -> KVStoreError:
+def expired_in_flight(node: str, is_write: bool, failure: AttemptFailure | None) -> KVStoreError:
     """Returns the error for an operation that timed out while in flight to `node`.
 
     An earlier `failure` is reported, because it says more than the timeout of the last attempt.
@@ -194,7 +201,7 @@ def expired_under_way(node: str, is_write: bool, failure: Failure | None) -> KVS
     return DeadlineExceeded(f"the deadline passed while {node} had the read")
 
 
-def closed(doubt: str | None = None) -> KVStoreError:
+def closed_error(doubt: str | None = None) -> KVStoreError:
     """Returns the error for an operation that was pending when the client was closed. `doubt` says
     why a write may have been applied."""
     if doubt is None:

@@ -12,15 +12,15 @@ from random import Random
 from typing import Any, Final
 
 from kvstore.client.consistency import Receipt
-from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.many import for_each
-from kvstore.client.dispatch.read_sections import Bound, ProvisionalReads, TtlReads
+from kvstore.client.dispatch.many import submit_each
+from kvstore.client.dispatch.read_sections import FreshnessBound, ProvisionalReads, TtlReads
 from kvstore.client.dispatch.sections import Section
-from kvstore.client.txn.key_queue import Turn
-from kvstore.client.txn.parts import Part, check_limits
+from kvstore.client.txn.key_queue import KeyQueueTurn
+from kvstore.client.txn.parts import TxnPart, check_limits
 from kvstore.client.txn.provisional import ProvisionalRevisions
-from kvstore.client.txn.two_phase import TwoPhase, require_level
+from kvstore.client.txn.two_phase import TwoPhaseCommit, require_two_phase_commit
 from kvstore.client.values import record_of
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.command import OperationKind
@@ -43,19 +43,19 @@ from kvstore.errors import (
     TransactionConflict,
 )
 from kvstore.operations import Operation, TransactionResult
-from kvstore.operations.transaction import results_by_place
+from kvstore.operations.transaction import merge_results
 
-ORDERED_FROM: Final = 3
+PARALLEL_ATTEMPTS_MAX: Final = 3
 """After this many attempts, partitions prepare one at a time."""
-PAUSE_S: Final = 0.002
+BACKOFF_S_MIN: Final = 0.002
 """The minimum backoff before a retry, before jitter."""
-PAUSE_S_MAX: Final = 0.25
-REFUSALS: Final = (ConditionFailed, CounterOverflow, Fenced, InvalidArgument, NotANumber)
+BACKOFF_S_MAX: Final = 0.25
+REJECTION_ERRORS: Final = (ConditionFailed, CounterOverflow, Fenced, InvalidArgument, NotANumber)
 """The errors of rejected operations, which inconsistent reads may have caused."""
 
 
-async def transact(
-    core: Core,
+async def transact_across_partitions(
+    core: ClientCore,
     prefix: bytes,
     transaction: Transaction,
     branches: tuple[Sequence[Operation], Sequence[Operation]],
@@ -68,28 +68,32 @@ async def transact(
     with `prefix`, which errors omit.
     """
     dispatcher = (await core.begin(None))[0]
-    require_level(dispatcher)
-    turn, run, tries = Turn(core.lines), None, 0
+    require_two_phase_commit(dispatcher)
+    turn, run, attempts = KeyQueueTurn(core.txn_queues), None, 0
     keys = dict.fromkeys(transaction.keys())
     try:
         while True:
-            tries += 1
-            if tries > 1 or turn.is_wanted(keys):
-                await turn.take(keys, deadline_s)
+            attempts += 1
+            if attempts > 1 or turn.is_contended(keys):
+                await turn.wait_for_turn(keys, deadline_s)
             began_s = dispatcher.loop.time()
-            wanted = dict.fromkeys(each.key for each in transaction.comparisons)
-            found = await read_records(dispatcher, wanted, deadline_s)
+            compared_keys = dict.fromkeys(each.key for each in transaction.comparisons)
+            found = await read_records(dispatcher, compared_keys, deadline_s)
             holds = all(each.holds_for(found[each.key]) for each in transaction.comparisons)
             branch = transaction.then if holds else transaction.otherwise
-            parts, places = _parts_of(dispatcher, found, branch)
+            parts, positions = _parts_of(dispatcher, found, branch)
             if not parts:
                 return TransactionResult(holds, [])
             check_limits(parts, dispatcher.routing.limits, len(prefix))
-            run = TwoPhase(dispatcher, core.random, parts, deadline_s, core.endings, len(prefix))
+            run = TwoPhaseCommit(
+                dispatcher, core.random, parts, deadline_s, core.txn_cleanups, len(prefix)
+            )
             try:
-                answers = await run.commit(in_order=tries > ORDERED_FROM, receipts=receipts)
-            except REFUSALS:
-                if await changed_key(dispatcher, found, deadline_s) is None:
+                results = await run.commit(
+                    in_order=attempts > PARALLEL_ATTEMPTS_MAX, receipts=receipts
+                )
+            except REJECTION_ERRORS:
+                if await find_changed_key(dispatcher, found, deadline_s) is None:
                     raise
             except TransactionConflict:
                 now_s = dispatcher.loop.time()
@@ -97,38 +101,40 @@ async def transact(
                     raise  # another attempt could time out with an unknown outcome
             else:
                 if _reads_own_write(branch):
-                    await run.resolved()
+                    await run.wait_until_resolved()
                     for each in [each for each, last in run.last_revisions.items() if not last]:
                         run.last_revisions[each] = await _find_last_revision(
-                            dispatcher, parts[each], answers[each].rest, deadline_s
+                            dispatcher, parts[each], results[each].rest, deadline_s
                         )
                 bodies = [
-                    (places.get(each, []), answer.rest, run.last_revisions.get(each))
-                    for each, answer in answers.items()
+                    (positions.get(each, []), result.rest, run.last_revisions.get(each))
+                    for each, result in results.items()
                 ]
-                return TransactionResult(holds, results_by_place(branches[not holds], bodies))
+                return TransactionResult(holds, merge_results(branches[not holds], bodies))
             if turn:  # the conflict was with another client
                 took_s = dispatcher.loop.time() - began_s
-                await asyncio.sleep(pause_s(tries, took_s, core.random))
+                await asyncio.sleep(conflict_backoff_s(attempts, took_s, core.random))
     finally:
-        turn.end_after(None if run is None else run.is_free)
+        turn.leave_after(None if run is None else run.intents_released)
 
 
 def _parts_of(
     dispatcher: Dispatcher, found: Mapping[bytes, Record | None], branch: Operations
-) -> tuple[dict[PartitionId, Part], dict[PartitionId, list[int]]]:
+) -> tuple[dict[PartitionId, TxnPart], dict[PartitionId, list[int]]]:
     """Splits the operations of `branch` into one transaction part for each partition.
 
     The parts require that the `found` records are unchanged. Returns the parts, and the positions
     of each part's operations in `branch`.
     """
-    parts = parts_read(dispatcher, found)
-    places: dict[PartitionId, list[int]] = {}
-    for place, written in enumerate(zip(branch.kinds, branch.keys, branch.arguments, strict=True)):
+    parts = parts_validating(dispatcher, found)
+    positions: dict[PartitionId, list[int]] = {}
+    for position, written in enumerate(
+        zip(branch.kinds, branch.keys, branch.arguments, strict=True)
+    ):
         partition = dispatcher.partition_of(written[1])
-        parts.setdefault(partition, Part()).add(*written)
-        places.setdefault(partition, []).append(place)
-    return parts, places
+        parts.setdefault(partition, TxnPart()).add(*written)
+        positions.setdefault(partition, []).append(position)
+    return parts, positions
 
 
 def _reads_own_write(branch: Operations) -> bool:
@@ -143,7 +149,7 @@ def _reads_own_write(branch: Operations) -> bool:
 
 
 async def _find_last_revision(
-    dispatcher: Dispatcher, part: Part, body: bytes, deadline_s: float
+    dispatcher: Dispatcher, part: TxnPart, body: bytes, deadline_s: float
 ) -> int:
     """Finds the revision of a transaction's last write in one partition, by rereading keys.
 
@@ -160,22 +166,22 @@ async def _find_last_revision(
     )
 
 
-def pause_s(tries: int, took_s: float, random: Random) -> float:
-    """Returns the backoff after `tries` conflicts, where the last attempt took `took_s`.
+def conflict_backoff_s(attempts: int, took_s: float, random: Random) -> float:
+    """Returns the backoff after `attempts` conflicts, where the last attempt took `took_s`.
 
     Competing transactions take about as long, and more conflicts suggest more competitors.
     """
-    return random.uniform(0.5, 1.5) * min(max(took_s * tries / 2, PAUSE_S), PAUSE_S_MAX)
+    return random.uniform(0.5, 1.5) * min(max(took_s * attempts / 2, BACKOFF_S_MIN), BACKOFF_S_MAX)
 
 
 async def read_records(
     dispatcher: Dispatcher, keys: Iterable[bytes], deadline_s: float
 ) -> dict[bytes, Record | None]:
     """Reads the records of `keys`. They may be outdated, so the commit must validate them."""
-    answers = await _read(dispatcher, ProvisionalReads, None, keys, deadline_s)
+    results = await _read(dispatcher, ProvisionalReads, None, keys, deadline_s)
     return {
         key: None if stored is None else record_of(key, stored)
-        for key, (stored, _receipt) in answers.items()
+        for key, (stored, _receipt) in results.items()
     }
 
 
@@ -188,7 +194,7 @@ async def read_ttl_ms(dispatcher: Dispatcher, key: bytes, deadline_s: float) -> 
     return max(1, 0 if head is None else decode_record(head).expiry_ms)
 
 
-async def changed_key(
+async def find_changed_key(
     dispatcher: Dispatcher,
     found: Mapping[bytes, Record | None],
     deadline_s: float,
@@ -198,8 +204,8 @@ async def changed_key(
 
     Adds to `states` the partition and revision at which each unchanged key was reread.
     """
-    answers = await _read(dispatcher, TtlReads, 0, found, deadline_s)
-    for key, (stored, receipt) in answers.items():
+    results = await _read(dispatcher, TtlReads, 0, found, deadline_s)
+    for key, (stored, receipt) in results.items():
         now = 0 if stored is None else decode_record(stored).mod_revision
         if now != revision_of(found[key]):
             return key
@@ -211,35 +217,35 @@ async def changed_key(
 async def _read(
     dispatcher: Dispatcher,
     kind: type[Section],
-    bound: Bound,
+    bound: FreshnessBound,
     keys: Iterable[bytes],
     deadline_s: float,
 ) -> dict[bytes, tuple[bytes | None, Receipt]]:
     """Reads `keys` in chunks, to leave space in the queue for the reads of other callers."""
 
-    def ask(key: bytes, _argument: bytes) -> asyncio.Future[Any]:
+    def submit(key: bytes, _argument: bytes) -> asyncio.Future[Any]:
         dispatcher._check_open()
-        return dispatcher.ask(kind, dispatcher.partition_of(key), key, deadline_s, bound)
+        return dispatcher.query(kind, dispatcher.partition_of(key), key, deadline_s, bound)
 
-    answers = await for_each(dict.fromkeys(keys, b""), ask)
-    for answer in answers.values():
-        if isinstance(answer, KVStoreError):
-            raise answer
-    return answers
+    results = await submit_each(dict.fromkeys(keys, b""), submit)
+    for result in results.values():
+        if isinstance(result, KVStoreError):
+            raise result
+    return results
 
 
-def parts_read(
+def parts_validating(
     dispatcher: Dispatcher, found: Mapping[bytes, Record | None]
-) -> dict[PartitionId, Part]:
+) -> dict[PartitionId, TxnPart]:
     """Returns per-partition comparisons that require all `found` records to be unchanged."""
-    parts: dict[PartitionId, Part] = {}
+    parts: dict[PartitionId, TxnPart] = {}
     for key, record in found.items():
-        part = parts.setdefault(dispatcher.partition_of(key), Part())
-        part.comparisons.append(unchanged(key, record))
+        part = parts.setdefault(dispatcher.partition_of(key), TxnPart())
+        part.comparisons.append(compare_unchanged(key, record))
     return parts
 
 
-def unchanged(key: bytes, record: Record | None) -> Comparison:
+def compare_unchanged(key: bytes, record: Record | None) -> Comparison:
     """Returns a comparison that holds while `key` is unchanged since `record` was read."""
     operand = number_operand(revision_of(record))
     return Comparison(key, Subject.MOD_REVISION, Relation.EQUAL, operand)

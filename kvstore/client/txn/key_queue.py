@@ -17,19 +17,19 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
-TIMEOUT_S: Final = 1.0
+STALL_TIMEOUT_S: Final = 1.0
 
-Lines = dict[bytes, deque["Turn"]]
+KeyQueues = dict[bytes, deque["KeyQueueTurn"]]
 """The queue of transactions for each key. Only the first in a queue may proceed."""
 
 
-class Turn:
+class KeyQueueTurn:
     """One transaction's place in the per-key queues in which a client's transactions take turns."""
 
-    __slots__ = ("_keys", "_lines", "_moved")
+    __slots__ = ("_keys", "_moved", "_queues")
 
-    def __init__(self, lines: Lines) -> None:
-        self._lines = lines
+    def __init__(self, queues: KeyQueues) -> None:
+        self._queues = queues
         self._keys: dict[bytes, None] = {}
         """The keys that the transaction is queued for.
 
@@ -42,11 +42,11 @@ class Turn:
         """Returns whether this transaction is first in all its queues."""
         return bool(self._keys)
 
-    def is_wanted(self, keys: Iterable[bytes]) -> bool:
+    def is_contended(self, keys: Iterable[bytes]) -> bool:
         """Returns whether any transaction is queued for one of `keys`."""
-        return any(key in self._lines for key in keys)
+        return any(key in self._queues for key in keys)
 
-    async def take(self, keys: Iterable[bytes], deadline_s: float) -> None:
+    async def wait_for_turn(self, keys: Iterable[bytes], deadline_s: float) -> None:
         """Waits until this transaction is first in the queues of all `keys`.
 
         Gives up and leaves the queues if they stop moving, or at the deadline.
@@ -54,16 +54,16 @@ class Turn:
         wanted = dict.fromkeys(keys)
         if wanted.keys() <= self._keys.keys():
             return
-        self.end()
+        self.leave()
         self._keys = wanted
         for key in wanted:  # join all queues at once, to avoid deadlock
-            self._lines.setdefault(key, deque()).append(self)
+            self._queues.setdefault(key, deque()).append(self)
         has_turn = False
         loop = asyncio.get_running_loop()
         try:
             while (ahead := self._ahead()) is not None:
                 self._moved = loop.create_future()
-                timeout_s = min(TIMEOUT_S, deadline_s - loop.time())
+                timeout_s = min(STALL_TIMEOUT_S, deadline_s - loop.time())
                 await asyncio.wait((self._moved,), timeout=timeout_s)
                 if not self._moved.done() and self._ahead() is ahead:
                     return
@@ -71,30 +71,30 @@ class Turn:
         finally:
             self._moved = None
             if not has_turn:
-                self.end()
+                self.leave()
 
-    def _ahead(self) -> Turn | None:
+    def _ahead(self) -> KeyQueueTurn | None:
         """Returns a transaction that heads a queue in which this one waits, or None."""
         for key in self._keys:
-            first = self._lines[key][0]
+            first = self._queues[key][0]
             if first is not self:
                 return first
         return None
 
-    def end_after(self, is_free: Future[None] | None) -> None:
+    def leave_after(self, released: Future[None] | None) -> None:
         """Leaves the per-key queues once `released` completes, or immediately if it is None."""
-        if is_free is None or is_free.done():
-            self.end()
+        if released is None or released.done():
+            self.leave()
         else:
-            is_free.add_done_callback(lambda _: self.end())
+            released.add_done_callback(lambda _: self.leave())
 
-    def end(self) -> None:
+    def leave(self) -> None:
         """Leaves all queues, and wakes the next transaction in each."""
         keys, self._keys = self._keys, {}
         for key in keys:
-            line = self._lines[key]
-            line.remove(self)
-            if not line:
-                del self._lines[key]
-            elif (moved := line[0]._moved) is not None and not moved.done():
+            queue = self._queues[key]
+            queue.remove(self)
+            if not queue:
+                del self._queues[key]
+            elif (moved := queue[0]._moved) is not None and not moved.done():
                 moved.set_result(None)

@@ -31,7 +31,7 @@ _REFERENCE_BYTES: Final = 12
 
 
 @dataclass(slots=True)
-class Part:
+class TxnPart:
     """The conditions and operations of a transaction in one partition."""
 
     comparisons: list[Comparison] = field(default_factory=list)
@@ -49,9 +49,9 @@ class Part:
             return self.keys[0]
         return self.comparisons[0].key if self.comparisons else self.anchor
 
-    def key_at(self, place: int) -> bytes:
+    def key_at(self, position: int) -> bytes:
         """Returns the key of the operation at `position`, or `key` if there are none."""
-        return self.keys[place] if self.keys else self.key
+        return self.keys[position] if self.keys else self.key
 
     @property
     def transaction(self) -> Transaction:
@@ -66,7 +66,7 @@ class Part:
         self.arguments.append(argument)
 
 
-Parts = Mapping[PartitionId, Part]
+TxnParts = Mapping[PartitionId, TxnPart]
 
 
 def anchor_of(partition: PartitionId, partitions: int) -> bytes:
@@ -84,7 +84,7 @@ def _anchors(partitions: int) -> dict[PartitionId, bytes]:
     return anchors
 
 
-def primary_of(parts: Parts) -> PartitionId:
+def primary_of(parts: TxnParts) -> PartitionId:
     """Returns the primary partition, which decides the transaction.
 
     It is the highest partition, so transactions that prepare in order cannot block each other
@@ -93,7 +93,7 @@ def primary_of(parts: Parts) -> PartitionId:
     return max(parts)
 
 
-def check_limits(parts: Parts, limits: Limits, cut: int) -> None:
+def check_limits(parts: TxnParts, limits: Limits, prefix_bytes: int) -> None:
     """Raises InvalidArgument if a node would reject a part, or if the total size is too large.
 
     The error omits the first `prefix_bytes` bytes of keys.
@@ -101,13 +101,13 @@ def check_limits(parts: Parts, limits: Limits, cut: int) -> None:
     primary = primary_of(parts)
     total = 0
     for partition, part in parts.items():
-        where = f"in the partition of key {part.key[cut:]!r}"
+        where = f"in the partition of key {part.key[prefix_bytes:]!r}"
         check_limit(len(part.comparisons), OPERATIONS_MAX, f"reads {where}")
         check_limit(len(part.keys), OPERATIONS_MAX, f"writes {where}")
         # A prepare refers to the primary, and the commit refers to all other partitions.
-        named = parts.keys() - {primary} if partition == primary else {primary}
+        referenced = parts.keys() - {primary} if partition == primary else {primary}
         size = len(part.key) + len(encode_transaction(part.transaction))
-        size += sum(len(parts[each].key) + _REFERENCE_BYTES for each in named)
+        size += sum(len(parts[each].key) + _REFERENCE_BYTES for each in referenced)
         check_limit(size, operation_bytes_max(limits), f"bytes {where}")
         total += size
     check_limit(total, TRANSACTION_BYTES_MAX, "bytes in all")

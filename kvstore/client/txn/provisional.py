@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from kvstore.client.txn.parts import Part
+from kvstore.client.txn.parts import TxnPart
 from kvstore.codec.command import OperationKind
 from kvstore.codec.record import Record, decode_record
 from kvstore.codec.results import Results, decode_results
@@ -20,7 +20,7 @@ class ProvisionalRevisions:
     They are provisional: the commit may shift all of them by the same amount.
     """
 
-    def __init__(self, part: Part, body: bytes) -> None:
+    def __init__(self, part: TxnPart, body: bytes) -> None:
         """`body` holds the results that the prepare returned."""
         self.records: dict[bytes, Record] = {}
         """The record that the part wrote, for each key whose last operation is a Get."""

@@ -9,8 +9,8 @@ from typing import Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import ProvisionalScans
-from kvstore.client.scan.ranges import Range
-from kvstore.client.txn.parts import Part, anchor_of, check_limit
+from kvstore.client.scan.ranges import ScanRange
+from kvstore.client.txn.parts import TxnPart, anchor_of, check_limit
 from kvstore.client.txn.write_buffer import WriteBuffer
 from kvstore.client.values import record_of
 from kvstore.cluster.ids import PartitionId
@@ -75,16 +75,16 @@ class RangeReads:
             _check_limits(len(checks), sum(each.count for each in checks), sum(checks.values()))
         self._checks |= added
 
-    def add_to(self, parts: dict[PartitionId, Part], partitions: int) -> None:
+    def add_to(self, parts: dict[PartitionId, TxnPart], partitions: int) -> None:
         """Adds the range checks to `parts` as conditions. `partitions` is the partition count."""
         for partition, checks in self._checks.items():
-            part = parts.setdefault(partition, Part(anchor=anchor_of(partition, partitions)))
+            part = parts.setdefault(partition, TxnPart(anchor=anchor_of(partition, partitions)))
             part.ranges = list(checks)
 
 
-def bounds_of(wanted: Range) -> tuple[bytes, bytes]:
+def bounds_of(key_range: ScanRange) -> tuple[bytes, bytes]:
     """Returns the start and end of `key_range`. An unbounded end becomes KEYS_END."""
-    return wanted.start, KEYS_END if wanted.end is None else min(wanted.end, KEYS_END)
+    return key_range.start, KEYS_END if key_range.end is None else min(key_range.end, KEYS_END)
 
 
 def records_in(pages: Sequence[RangePage]) -> Iterator[tuple[bytes, Record]]:
@@ -94,15 +94,15 @@ def records_in(pages: Sequence[RangePage]) -> Iterator[tuple[bytes, Record]]:
 
 
 async def read_pages(
-    dispatcher: Dispatcher, wanted: Range, writes: WriteBuffer, deadline_s: float
+    dispatcher: Dispatcher, key_range: ScanRange, writes: WriteBuffer, deadline_s: float
 ) -> list[RangePage]:
     """Reads `key_range` in all its partitions. The commit must validate the pages.
 
     With a limit, each partition stops after that many keys that `writes` do not affect.
     """
     reads = [
-        _read_partition(dispatcher, PartitionId(number), wanted, writes, deadline_s)
-        for number in wanted.partitions(dispatcher.partitions)
+        _read_partition(dispatcher, PartitionId(number), key_range, writes, deadline_s)
+        for number in key_range.partitions(dispatcher.partitions)
     ]
     pages: list[RangePage] = []
     for found in await gather(*reads, return_exceptions=True):
@@ -115,7 +115,7 @@ async def read_pages(
 async def _read_partition(
     dispatcher: Dispatcher,
     partition: PartitionId,
-    rest: Range,
+    rest: ScanRange,
     writes: WriteBuffer,
     deadline_s: float,
 ) -> list[RangePage]:
@@ -125,11 +125,11 @@ async def _read_partition(
         limit = _PAGE_KEYS_MAX if pages or rest.limit is None else min(rest.limit, _PAGE_KEYS_MAX)
         scan = Scan(rest.start, rest.end, limit, _PAGE_BYTES_MAX, reverse=rest.reverse)
         dispatcher._check_open()
-        page: Page = await dispatcher.ask(
+        page: Page = await dispatcher.query(
             ProvisionalScans, partition, encode_scan(scan), deadline_s, None
         )
         rows = zip(page.keys, page.records, strict=True)
-        covered = up_to(rest, page.keys[-1]) if page.more else rest
+        covered = range_up_to(rest, page.keys[-1]) if page.more else rest
         pages.append(
             RangePage(partition, *bounds_of(covered), {k: record_of(k, each) for k, each in rows})
         )
@@ -138,12 +138,16 @@ async def _read_partition(
             return pages
         keys, size = keys + len(page.keys), size + pages[-1].size
         _check_limits(len(pages), keys, size)
-        rest = rest.beyond(page.keys[-1])
+        rest = rest.rest_after(page.keys[-1])
 
 
-def up_to(wanted: Range, last: bytes) -> Range:
+def range_up_to(key_range: ScanRange, last: bytes) -> ScanRange:
     """Returns the part of `key_range` that a scan has covered once it reaches the key `last`."""
-    return replace(wanted, start=last) if wanted.reverse else replace(wanted, end=last + b"\0")
+    return (
+        replace(key_range, start=last)
+        if key_range.reverse
+        else replace(key_range, end=last + b"\0")
+    )
 
 
 def _check_limits(ranges: int, keys: int, size: int) -> None:

@@ -14,7 +14,7 @@ from kvstore.codec.steps import (
     Holder,
     TxnStatus,
     decode_holder,
-    decode_step_answer,
+    decode_step_result,
     decode_txn_status,
     encode_abort,
 )
@@ -28,13 +28,13 @@ if TYPE_CHECKING:
 class TxnStatusReads(ReadSection):
     """Reads the status of transactions by id, as one partition knows it."""
 
-    wire: ClassVar[int] = kv_pb2.SECTION_KIND_FATES
+    wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_FATES
 
 
 class HolderReads(ReadSection):
     """Reads which transaction has a lock (intent) on each key."""
 
-    wire: ClassVar[int] = kv_pb2.SECTION_KIND_HOLDERS
+    wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_HOLDERS
 
 
 async def holder_of(client: ClientView[Any], key: bytes) -> Holder | None:
@@ -42,30 +42,32 @@ async def holder_of(client: ClientView[Any], key: bytes) -> Holder | None:
     dispatcher, deadline_s = await client._core.begin(None)
     if dispatcher.routing.map.level < levels.ELASTIC:
         return None
-    held = await dispatcher.ask(HolderReads, dispatcher.partition_of(key), key, deadline_s)
+    held = await dispatcher.query(HolderReads, dispatcher.partition_of(key), key, deadline_s)
     return None if held is None else decode_holder(held)
 
 
 async def txn_statuses_of(
-    client: ClientView, key: bytes, names: Sequence[bytes], timeout_s: float
+    client: ClientView, key: bytes, txn_ids: Sequence[bytes], timeout_s: float
 ) -> list[TxnStatus | None]:
     """Returns the status of each of `txn_ids` in the partition of `key`; None if unknown."""
     dispatcher, deadline_s = await client._core.begin(timeout_s)
     partition = dispatcher.partition_of(key)
-    asked = [dispatcher.ask(TxnStatusReads, partition, name, deadline_s) for name in names]
-    return [None if each is None else decode_txn_status(each) for each in await gather(*asked)]
+    pending = [
+        dispatcher.query(TxnStatusReads, partition, txn_id, deadline_s) for txn_id in txn_ids
+    ]
+    return [None if each is None else decode_txn_status(each) for each in await gather(*pending)]
 
 
-async def abort(client: ClientView, primary: bytes, name: bytes, timeout_s: float) -> TxnStatus:
+async def abort(client: ClientView, primary: bytes, txn_id: bytes, timeout_s: float) -> TxnStatus:
     """Aborts transaction `txn_id` unless it is already decided, and returns its final status.
 
     `primary` is a key in the transaction's primary partition.
     """
     dispatcher, deadline_s = await client._core.begin(timeout_s)
-    step = encode_abort(name)
-    _, answer = await dispatcher.write(OperationKind.ABORT, primary, step, deadline_s)
+    step = encode_abort(txn_id)
+    _, result = await dispatcher.write(OperationKind.ABORT, primary, step, deadline_s)
     try:
-        return decode_txn_status(decode_step_answer(answer).rest)
+        return decode_txn_status(decode_step_result(result).rest)
     except CodecError as problem:
         raise Unavailable(
             f"the partition of {primary!r} cannot abort it now: {problem}"

@@ -7,37 +7,37 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Self, cast
 
-from kvstore.client.dispatch.core import Begun, Core
+from kvstore.client.dispatch.core import ClientCore, DispatcherAndDeadline
 from kvstore.client.dispatch.levels import require_versioned_rules
-from kvstore.client.scan.ranges import Range, asked_range
+from kvstore.client.scan.ranges import ScanRange, parse_range
 from kvstore.client.txn.compare import (
-    changed_key,
-    parts_read,
+    find_changed_key,
+    parts_validating,
     read_records,
     read_ttl_ms,
 )
-from kvstore.client.txn.key_queue import Turn
-from kvstore.client.txn.parts import Part, Parts, check_limits
+from kvstore.client.txn.key_queue import KeyQueueTurn
+from kvstore.client.txn.parts import TxnPart, TxnParts, check_limits
 from kvstore.client.txn.range_reads import (
     RangePage,
     RangeReads,
     bounds_of,
+    range_up_to,
     read_pages,
     records_in,
-    up_to,
 )
 from kvstore.client.txn.transaction_writes import TransactionWrites
-from kvstore.client.txn.two_phase import TwoPhase, not_applied, require_level
+from kvstore.client.txn.two_phase import TwoPhaseCommit, not_applied_error, require_two_phase_commit
 from kvstore.client.txn.write_buffer import WriteBuffer
 from kvstore.client.values import ByKey, V
 from kvstore.cluster.ids import PartitionId
-from kvstore.codec.change import decode_answer
+from kvstore.codec.change import decode_change_result
 from kvstore.codec.command import OperationKind
 from kvstore.codec.range_check import KEYS_END
 from kvstore.codec.record import Record
 from kvstore.codec.transaction import (
     Branch,
-    decode_transaction_answer,
+    decode_branch_result,
     encode_transaction,
 )
 from kvstore.errors import (
@@ -49,8 +49,8 @@ from kvstore.errors import (
 )
 from kvstore.operations import Append, Delete, Increment, Put, Touch
 from kvstore.operations.arguments import as_bytes, checked_flag
-from kvstore.operations.operation import Write, refusal
-from kvstore.operations.transaction import encoded_operation
+from kvstore.operations.operation import Write, rejection_error
+from kvstore.operations.transaction import encode_operation
 
 if TYPE_CHECKING:
     from kvstore.client.dispatch.dispatcher import Dispatcher
@@ -70,7 +70,7 @@ class AsyncTransaction(TransactionWrites[V]):
         client: ClientView[V],
         fence: Fence | None,
         timeout_s: float | None,
-        turn: Turn | None = None,
+        turn: KeyQueueTurn | None = None,
     ) -> None:
         """Called by `AsyncClient.begin` and `run`.
 
@@ -78,11 +78,11 @@ class AsyncTransaction(TransactionWrites[V]):
         transactions on the same keys.
         """
         self._client = client
-        self._core: Core = client._core
+        self._core: ClientCore = client._core
         self._fence = fence
         self._timeout_s = timeout_s
-        self._begun: Begun | None = None
-        self._found: dict[bytes, Record | None] = {}
+        self._begun: DispatcherAndDeadline | None = None
+        self._read_set: dict[bytes, Record | None] = {}
         """The records read from the cluster, by key."""
         self._ranges = RangeReads()
         self._range_starts: list[bytes] = []
@@ -96,12 +96,12 @@ class AsyncTransaction(TransactionWrites[V]):
         self._failure: Exception | None = None
         """The error of a failed commit, or OutcomeUnknown while the commit is in flight."""
         self._turn = turn
-        self._is_free: Future[None] | None = None
+        self._intents_released: Future[None] | None = None
         """Completes when the transaction's intents are released. None if it never had any."""
 
     def __repr__(self) -> str:
         state = "over" if self._is_over else "open"
-        done = f"{len(self._found)} keys read, {len(self._writes.operations)} writes"
+        done = f"{len(self._read_set)} keys read, {len(self._writes.operations)} writes"
         return f"<{type(self).__name__}, {state}: {done}>"
 
     async def __aenter__(self) -> Self:
@@ -125,15 +125,17 @@ class AsyncTransaction(TransactionWrites[V]):
 
     async def exists(self, key: bytes | str) -> bool:
         """Returns whether `key` exists. Like `get`, this conflicts with any change of the key."""
-        (full,) = (await self._read_named([key])).values()
-        return self._writes.value_of(full, self._found[full]) is not None
+        (full,) = (await self._read_missing([key])).values()
+        return self._writes.value_of(full, self._read_set[full]) is not None
 
     async def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:
         """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted."""
-        named = await self._read_named(keys)
+        named = await self._read_missing(keys)
         values: ByKey[V] = ByKey()
         for name, full in named.items():
-            value = self._client._as_value(name, self._writes.value_of(full, self._found[full]))
+            value = self._client._decode_value(
+                name, self._writes.value_of(full, self._read_set[full])
+            )
             if value is not None:
                 values[name] = value
         return values
@@ -143,8 +145,8 @@ class AsyncTransaction(TransactionWrites[V]):
 
         The records do not show the transaction's own writes, which have no revisions yet.
         """
-        named = await self._read_named(keys)
-        records = {name: self._found[full] for name, full in named.items()}
+        named = await self._read_missing(keys)
+        records = {name: self._read_set[full] for name, full in named.items()}
         return ByKey({name: record for name, record in records.items() if record is not None})
 
     async def ttl(self, key: bytes | str) -> float | None:
@@ -152,8 +154,8 @@ class AsyncTransaction(TransactionWrites[V]):
 
         Returns 0.0 if the key does not exist. A TTL that the transaction sets starts at the commit.
         """
-        (full,) = (await self._read_named([key])).values()
-        record = self._found[full]
+        (full,) = (await self._read_missing([key])).values()
+        record = self._read_set[full]
         if self._writes.value_of(full, record) is None:
             return 0.0
         setter = self._writes.ttl_setter(full, record)
@@ -161,7 +163,7 @@ class AsyncTransaction(TransactionWrites[V]):
             return None if setter.ttl_ms is None else setter.ttl_ms / 1000
         if record is None or not record.expiry_ms:
             return None
-        dispatcher, deadline_s = self._open()
+        dispatcher, deadline_s = self._require_open()
         return await read_ttl_ms(dispatcher, full, deadline_s) / 1000
 
     async def scan(
@@ -179,10 +181,10 @@ class AsyncTransaction(TransactionWrites[V]):
         The transaction commits only if no other write has changed, added or removed a key in the
         range. With `limit`, this applies only to the range up to the last key returned.
         """
-        wanted = asked_range(self._client._prefix, prefix, start, end, limit)
-        values = await self._scan(replace(wanted, reverse=checked_flag("reverse", reverse)))
-        named = [(self._named(key), value) for key, value in values]
-        return [(key, cast("V", self._client._as_value(key, value))) for key, value in named]
+        key_range = parse_range(self._client._prefix, prefix, start, end, limit)
+        values = await self._scan(replace(key_range, reverse=checked_flag("reverse", reverse)))
+        named = [(self._strip_prefix(key), value) for key, value in values]
+        return [(key, cast("V", self._client._decode_value(key, value))) for key, value in named]
 
     async def count(
         self,
@@ -192,54 +194,54 @@ class AsyncTransaction(TransactionWrites[V]):
         end: bytes | str | None = None,
     ) -> int:
         """Returns the number of keys that `scan` would return, and protects the range likewise."""
-        return len(await self._scan(asked_range(self._client._prefix, prefix, start, end)))
+        return len(await self._scan(parse_range(self._client._prefix, prefix, start, end)))
 
-    async def _scan(self, wanted: Range) -> list[tuple[bytes, bytes]]:
+    async def _scan(self, key_range: ScanRange) -> list[tuple[bytes, bytes]]:
         """Returns the keys and values in `key_range`, with the buffered writes applied.
 
         Also records the range, so that the commit validates it.
         """
-        self._open()
-        start, end = bounds_of(wanted)
-        if wanted.is_empty or start >= end:
+        self._require_open()
+        start, end = bounds_of(key_range)
+        if key_range.is_empty or start >= end:
             return []
         await self._queue_for([start])
-        pages = await self._read_pages(wanted)
-        self._open()  # another task may have committed meanwhile, without validating this read
+        pages = await self._read_pages(key_range)
+        self._require_open()  # another task may have committed without validating this read
         stored = dict(records_in(pages))
         keys = stored.keys() | self._writes.keys_between(start, end)
         rows: list[tuple[bytes, bytes]] = []
         try:
-            for key in sorted(keys, reverse=wanted.reverse):
+            for key in sorted(keys, reverse=key_range.reverse):
                 if (value := self._writes.value_of(key, stored.get(key))) is not None:
                     rows.append((key, value))
-                if len(rows) == wanted.limit:
-                    pages = [page.within(*bounds_of(up_to(wanted, key))) for page in pages]
+                if len(rows) == key_range.limit:
+                    pages = [page.within(*bounds_of(range_up_to(key_range, key))) for page in pages]
                     break
         finally:
             # Record the read even if a buffered write raises, since that error depends on it.
             self._ranges.add(pages)
         return rows
 
-    async def _read_pages(self, wanted: Range) -> list[RangePage]:
+    async def _read_pages(self, key_range: ScanRange) -> list[RangePage]:
         dispatcher, deadline_s = self._context
         await require_versioned_rules(dispatcher, deadline_s, "a range in a transaction")
-        self._range_starts.append(wanted.start)
-        return await read_pages(dispatcher, wanted, self._writes, deadline_s)
+        self._range_starts.append(key_range.start)
+        return await read_pages(dispatcher, key_range, self._writes, deadline_s)
 
-    async def _read_named(self, keys: Iterable[bytes | str]) -> dict[bytes, bytes]:
+    async def _read_missing(self, keys: Iterable[bytes | str]) -> dict[bytes, bytes]:
         """Reads the `keys` that were not read yet.
 
         Returns a dict from each key to its prefixed key.
         """
         if isinstance(keys, bytes | str):
             raise InvalidArgument(f"keys must be a list or another iterable, not {keys!r}")
-        named = {as_bytes("key", key): self._client._full(key) for key in keys}
-        await self._read([full for full in named.values() if full not in self._found])
+        named = {as_bytes("key", key): self._client._full_key(key) for key in keys}
+        await self._read([full for full in named.values() if full not in self._read_set])
         return named
 
     async def _read(self, keys: Iterable[bytes]) -> None:
-        dispatcher, deadline_s = self._open()
+        dispatcher, deadline_s = self._require_open()
         for key in keys:
             dispatcher.routing.limits.check_key(key)
         wanted = list(keys)
@@ -247,25 +249,25 @@ class AsyncTransaction(TransactionWrites[V]):
             return
         await self._queue_for(wanted)
         records = await read_records(dispatcher, wanted, deadline_s)
-        self._open()  # another task may have committed meanwhile, without validating these reads
+        self._require_open()  # another task may have committed without validating these reads
         for key, record in records.items():
-            self._found.setdefault(key, record)  # of two concurrent reads, keep the first
+            self._read_set.setdefault(key, record)  # of two concurrent reads, keep the first
 
     async def _queue_for(self, keys: list[bytes]) -> None:
         """Before the first read, waits for this client's other transactions on `keys`."""
-        is_first = not self._found and not self._ranges
-        if self._turn is not None and is_first and self._turn.is_wanted(keys):
+        is_first = not self._read_set and not self._ranges
+        if self._turn is not None and is_first and self._turn.is_contended(keys):
             dispatcher, deadline_s = self._context
             now_s = dispatcher.loop.time()
-            await self._turn.take(keys, now_s + (deadline_s - now_s) / 2)
+            await self._turn.wait_for_turn(keys, now_s + (deadline_s - now_s) / 2)
 
     @property
     def _keys(self) -> list[bytes]:
         """The keys that the transaction has read or will write, and its ranges' start keys."""
         deleted = [start for start, _end in self._writes.deleted_ranges]
-        return [*self._found, *self._writes.by_key, *self._range_starts, *deleted]
+        return [*self._read_set, *self._writes.by_key, *self._range_starts, *deleted]
 
-    def _named(self, key: bytes) -> bytes:
+    def _strip_prefix(self, key: bytes) -> bytes:
         """Returns `key` without the client's prefix."""
         return key[len(self._client._prefix) :]
 
@@ -273,7 +275,7 @@ class AsyncTransaction(TransactionWrites[V]):
 
     def do(self, operation: Write[Any]) -> None:
         """Adds a Put, Delete, Increment, Append or Touch to the transaction."""
-        dispatcher, _ = self._open()
+        dispatcher, _ = self._require_open()
         prefix = self._client._prefix
         if not isinstance(operation, Put | Delete | Increment | Append | Touch):
             raise InvalidArgument(
@@ -281,7 +283,7 @@ class AsyncTransaction(TransactionWrites[V]):
                 f"not {type(operation).__name__}"
             )
         limits = dispatcher.routing.limits
-        self._writes.add(*encoded_operation(prefix, operation, self._fence, limits), limits)
+        self._writes.add(*encode_operation(prefix, operation, self._fence, limits), limits)
 
     def delete_range(
         self,
@@ -295,19 +297,19 @@ class AsyncTransaction(TransactionWrites[V]):
         At least one of `prefix`, `start` and `end` is required. The commit reads the range as
         `scan` does, and each key that it finds counts as a write.
         """
-        dispatcher, _ = self._open()
+        dispatcher, _ = self._require_open()
         if prefix is None and start is None and end is None:
             raise InvalidArgument(
                 "delete_range needs prefix, start or end; to delete all keys, pass start=b''"
             )
-        first, last = bounds_of(asked_range(self._client._prefix, prefix, start, end))
+        first, last = bounds_of(parse_range(self._client._prefix, prefix, start, end))
         if first < last:
             self._writes.delete_range(first, last, dispatcher.routing.limits)
 
     async def _look_up_deleted_ranges(self, dispatcher: Dispatcher) -> None:
         """Reads the ranges of `delete_range`, and adds a delete for each stored key."""
         for start, end in self._writes.deleted_ranges:
-            pages = await self._read_pages(Range(start, None if end == KEYS_END else end))
+            pages = await self._read_pages(ScanRange(start, None if end == KEYS_END else end))
             self._ranges.add(pages)
             for key, _record in records_in(pages):
                 if key not in self._writes.by_key:
@@ -315,7 +317,7 @@ class AsyncTransaction(TransactionWrites[V]):
 
     # --- commit
 
-    def _open(self) -> Begun:
+    def _require_open(self) -> DispatcherAndDeadline:
         """Returns the dispatcher and deadline. Raises InvalidArgument unless still open."""
         if self._is_committed:
             raise InvalidArgument(
@@ -345,7 +347,7 @@ class AsyncTransaction(TransactionWrites[V]):
             raise self._failure
         if self._is_committed:
             return
-        self._open()
+        self._require_open()
         self._failure = OutcomeUnknown(
             "the commit was cancelled, or is still under way; the transaction may take effect"
         )
@@ -360,12 +362,12 @@ class AsyncTransaction(TransactionWrites[V]):
         self._failure, self._is_committed = None, True
 
     async def _commit_writes(self, *, in_order: bool) -> None:
-        dispatcher, deadline_s = self._open()
+        dispatcher, deadline_s = self._require_open()
         self._is_over = True
         await self._look_up_deleted_ranges(dispatcher)
-        parts = self._parts_read(dispatcher)
+        parts = self._validation_parts(dispatcher)
         for written in self._writes.operations:
-            parts.setdefault(dispatcher.partition_of(written[1]), Part()).add(*written)
+            parts.setdefault(dispatcher.partition_of(written[1]), TxnPart()).add(*written)
         check_limits(parts, dispatcher.routing.limits, len(self._client._prefix))
         if self._writes.keeps_ttl:
             await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
@@ -375,25 +377,27 @@ class AsyncTransaction(TransactionWrites[V]):
                 "larger `timeout_s`, or move slow work out of it"
             )
         self._has_sent_writes = True
-        await self._send(parts, in_order=in_order)
+        await self._commit_parts(parts, in_order=in_order)
 
-    def _parts_read(self, dispatcher: Dispatcher) -> dict[PartitionId, Part]:
+    def _validation_parts(self, dispatcher: Dispatcher) -> dict[PartitionId, TxnPart]:
         """Returns per-partition conditions that all keys and ranges read are unchanged."""
-        parts = parts_read(dispatcher, self._found)
+        parts = parts_validating(dispatcher, self._read_set)
         self._ranges.add_to(parts, dispatcher.partitions)
         return parts
 
-    async def _send(self, parts: Parts, *, in_order: bool) -> None:
+    async def _commit_parts(self, parts: TxnParts, *, in_order: bool) -> None:
         """Commits `parts`: a single partition with one log entry, several by two-phase commit."""
         dispatcher, deadline_s = self._context
         if len(parts) == 1:
             (part,) = parts.values()
-            await self._commit_here(part, dispatcher, deadline_s)
+            await self._commit_single_partition(part, dispatcher, deadline_s)
             return
-        require_level(dispatcher)
-        core, cut = self._core, len(self._client._prefix)
-        run = TwoPhase(dispatcher, core.random, parts, deadline_s, core.endings, cut)
-        self._is_free = run.is_free
+        require_two_phase_commit(dispatcher)
+        core, prefix_bytes = self._core, len(self._client._prefix)
+        run = TwoPhaseCommit(
+            dispatcher, core.random, parts, deadline_s, core.txn_cleanups, prefix_bytes
+        )
+        self._intents_released = run.intents_released
         await run.commit(in_order=in_order)
 
     async def _confirm_reads(self, *, in_order: bool) -> None:
@@ -403,33 +407,36 @@ class AsyncTransaction(TransactionWrites[V]):
         """
         self._is_over = True
         dispatcher, deadline_s = self._context
-        await self._released()  # a refused commit may still hold the keys that it was to write
+        # A refused commit may still hold the keys that it was to write.
+        await self._wait_until_released()
         states: set[tuple[int, int]] = set()
-        changed = await changed_key(dispatcher, self._found, deadline_s, states)
+        changed = await find_changed_key(dispatcher, self._read_set, deadline_s, states)
         if changed is not None:
-            raise _has_changed(self._named(changed))
-        if not self._ranges and (len(states) <= 1 or None not in self._found.values()):
+            raise _conflict_error(self._strip_prefix(changed))
+        if not self._ranges and (len(states) <= 1 or None not in self._read_set.values()):
             return
         # A key that is absent, or not in a range, may have been created and deleted between two
         # reads. Only a commit through the partitions can confirm the reads.
-        parts = self._parts_read(dispatcher)
+        parts = self._validation_parts(dispatcher)
         check_limits(parts, dispatcher.routing.limits, len(self._client._prefix))
         try:
-            await self._send(parts, in_order=in_order)
+            await self._commit_parts(parts, in_order=in_order)
         except OutcomeUnknown:
             problem = "the reads of the transaction could not be confirmed in time"
-            raise not_applied(dispatcher, problem) from None
+            raise not_applied_error(dispatcher, problem) from None
 
-    async def _released(self) -> None:
+    async def _wait_until_released(self) -> None:
         """Waits until the transaction's locks (intents) are released, or until its deadline."""
-        if self._is_free is not None and not self._is_free.done():
+        if self._intents_released is not None and not self._intents_released.done():
             dispatcher, deadline_s = self._context
-            await wait((self._is_free,), timeout=max(0.0, deadline_s - dispatcher.loop.time()))
+            await wait(
+                (self._intents_released,), timeout=max(0.0, deadline_s - dispatcher.loop.time())
+            )
 
     @property
-    def _context(self) -> Begun:
+    def _context(self) -> DispatcherAndDeadline:
         """The dispatcher and the deadline, available even after the transaction has ended."""
-        return self._begun or self._open()
+        return self._begun or self._require_open()
 
     async def changed(self) -> bytes | None:
         """Returns a key that has changed since the transaction read it, or None.
@@ -439,33 +446,35 @@ class AsyncTransaction(TransactionWrites[V]):
         if self._begun is None:
             return None
         dispatcher, deadline_s = self._begun
-        changed = await changed_key(dispatcher, self._found, deadline_s)
-        return None if changed is None else self._named(changed)
+        changed = await find_changed_key(dispatcher, self._read_set, deadline_s)
+        return None if changed is None else self._strip_prefix(changed)
 
-    async def _surely_changed(self) -> bytes | None:
+    async def _conflicting_key(self) -> bytes | None:
         """Returns the changed key that made the commit fail with a conflict; None if unknown."""
-        if len(self._found) == 1 and not self._ranges:
-            return self._named(*self._found)
+        if len(self._read_set) == 1 and not self._ranges:
+            return self._strip_prefix(*self._read_set)
         try:
             return await self.changed()
         except KVStoreError:
             return None  # this failure does not alter the outcome: nothing was applied
 
-    async def _commit_here(self, part: Part, dispatcher: Dispatcher, deadline_s: float) -> None:
+    async def _commit_single_partition(
+        self, part: TxnPart, dispatcher: Dispatcher, deadline_s: float
+    ) -> None:
         """Commits a single-partition transaction with one log entry."""
         dispatcher._check_open()
         argument = encode_transaction(part.transaction)
-        _, answered = await dispatcher.write(
+        _, encoded_result = await dispatcher.write(
             OperationKind.TRANSACTION, part.key, argument, deadline_s
         )
-        answer = decode_transaction_answer(answered)
-        if answer.branch is Branch.ELSE:
-            raise _has_changed(await self._surely_changed())
-        if answer.branch is Branch.FAILED:
-            key = self._named(part.key_at(answer.position))
-            raise refusal(f"key {key!r}", decode_answer(answer.body))
+        result = decode_branch_result(encoded_result)
+        if result.branch is Branch.ELSE:
+            raise _conflict_error(await self._conflicting_key())
+        if result.branch is Branch.FAILED:
+            key = self._strip_prefix(part.key_at(result.position))
+            raise rejection_error(f"key {key!r}", decode_change_result(result.body))
 
 
-def _has_changed(key: bytes | None) -> TransactionConflict:
+def _conflict_error(key: bytes | None) -> TransactionConflict:
     what = "a key" if key is None else f"key {key!r}"
     return TransactionConflict(f"{what} has changed since it was read; nothing was applied", key)

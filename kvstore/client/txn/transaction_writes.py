@@ -39,12 +39,12 @@ class TransactionWrites(ABC, Generic[V]):
         self.do(
             Put(
                 key,
-                client._data("value", value),
+                client._encode_value("value", value),
                 ttl,
                 keep_ttl=keep_ttl,
                 if_absent=if_absent,
                 if_revision=if_revision,
-                if_value=client._condition(if_value),
+                if_value=client._encode_if_value(if_value),
             )
         )
 
@@ -56,7 +56,7 @@ class TransactionWrites(ABC, Generic[V]):
         if_value: V | str | None = None,
     ) -> None:
         """Deletes `key`, if it exists."""
-        expected = self._client._condition(if_value)
+        expected = self._client._encode_if_value(if_value)
         self.do(Delete(key, if_revision=if_revision, if_value=expected))
 
     def increment(

@@ -8,8 +8,8 @@ from inspect import isawaitable
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from kvstore.client.txn.compare import ORDERED_FROM, REFUSALS, pause_s
-from kvstore.client.txn.key_queue import Turn
+from kvstore.client.txn.compare import PARALLEL_ATTEMPTS_MAX, REJECTION_ERRORS, conflict_backoff_s
+from kvstore.client.txn.key_queue import KeyQueueTurn
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.client.values import V
 from kvstore.errors import (
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class Tries(Generic[V]):
+class TxnAttempts(Generic[V]):
     """Retries one transaction until it commits.
 
     Begin each attempt with `begin_next`. End it with `commit`, or `should_retry` if it raised.
@@ -41,25 +41,26 @@ class Tries(Generic[V]):
         self._client = client
         self._fence = fence
         self._timeout_s = client._core.checked_timeout_s(timeout_s)
-        self._until_s = 0.0
+        self._deadline_s = 0.0
         self._count = 0
         self._began_s = 0.0
-        self._turn = Turn(client._core.lines)
+        self._turn = KeyQueueTurn(client._core.txn_queues)
         self._keys: dict[bytes, None] = {}
         """The keys that earlier attempts read or wrote."""
 
-    async def next(self) -> AsyncTransaction[V]:
+    async def begin_next(self) -> AsyncTransaction[V]:
         """Begins the next attempt."""
         loop = asyncio.get_running_loop()
         if not self._count:
-            self._until_s = loop.time() + self._timeout_s
+            self._deadline_s = loop.time() + self._timeout_s
         else:
             if self._last._ranges:
-                await self._last._released()  # its ranges would block the next attempt's writes
+                # Its ranges would block the next attempt's writes.
+                await self._last._wait_until_released()
             now_s = loop.time()
-            await self._turn.take(self._keys, now_s + (self._until_s - now_s) / 2)
+            await self._turn.wait_for_turn(self._keys, now_s + (self._deadline_s - now_s) / 2)
         self._began_s = loop.time()
-        left_s = max(self._until_s - self._began_s, 0.001)
+        left_s = max(self._deadline_s - self._began_s, 0.001)
         self._last = AsyncTransaction(self._client, self._fence, left_s, self._turn)
         self._count += 1
         return await self._last.__aenter__()
@@ -68,9 +69,9 @@ class Tries(Generic[V]):
         """Ends the last attempt. Queued transactions proceed once its locks are released."""
         if self._count:
             self._last._is_over = True
-            self._turn.end_after(self._last._is_free)
+            self._turn.leave_after(self._last._intents_released)
 
-    def check_finished(self, result: object, given: object) -> None:
+    def check_function_ran(self, result: object, transaction: object) -> None:
         """Raises InvalidArgument if the user's transaction function has not actually run.
 
         That happens if it returns a coroutine or generator. `result` is the function's return
@@ -85,7 +86,7 @@ class Tries(Generic[V]):
         else:
             return
         # A function may return a generator over values that it has read.
-        uses_it = frame is not None and any(each is given for each in frame.f_locals.values())
+        uses_it = frame is not None and any(each is transaction for each in frame.f_locals.values())
         if self._last._keys and not uses_it:
             return
         if isinstance(result, CoroutineType):
@@ -100,17 +101,17 @@ class Tries(Generic[V]):
         self._last._may_commit = True
         try:
             await self._last.commit(in_order=self._is_ordered)
-        except REFUSALS as refused:
-            if not self._last._has_sent_writes or not await self.retries(refused):
+        except REJECTION_ERRORS as refused:
+            if not self._last._has_sent_writes or not await self.should_retry(refused):
                 raise
             return False
         except TransactionConflict as conflict:
-            await self._make_way(conflict)
+            await self._back_off(conflict)
             return False
         self.close()
         return True
 
-    async def retries(self, problem: Exception) -> bool:
+    async def should_retry(self, problem: Exception) -> bool:
         """Ends the last attempt, which raised `problem`, and returns whether to retry.
 
         Returns True if the attempt's reads were inconsistent. If they cannot be validated, or no
@@ -122,7 +123,7 @@ class Tries(Generic[V]):
             try:
                 await self._last._confirm_reads(in_order=self._is_ordered)
             except TransactionConflict as conflict:
-                await self._make_way(conflict)
+                await self._back_off(conflict)
                 return True
         except KVStoreError as failure:
             failure.add_note(f"The last attempt raised {problem!r}; its reads are unconfirmed.")
@@ -131,9 +132,9 @@ class Tries(Generic[V]):
 
     @property
     def _is_ordered(self) -> bool:
-        return self._count > ORDERED_FROM
+        return self._count > PARALLEL_ATTEMPTS_MAX
 
-    async def _make_way(self, conflict: TransactionConflict) -> None:
+    async def _back_off(self, conflict: TransactionConflict) -> None:
         """Backs off before the next attempt, if the conflict was with another client.
 
         Raises TransactionConflict if another attempt is unlikely to finish before the deadline,
@@ -142,35 +143,39 @@ class Tries(Generic[V]):
         self._keys.update(dict.fromkeys(self._last._keys))
         now_s = asyncio.get_running_loop().time()
         took_s = now_s - self._began_s
-        wait_s = pause_s(self._count, took_s, self._client._core.random) if self._turn else 0.0
-        if now_s + wait_s + took_s >= self._until_s:
-            words = f"none of {self._count} attempts committed in time; the last: {conflict}"
-            raise TransactionConflict(words, conflict.key) from None
+        wait_s = (
+            conflict_backoff_s(self._count, took_s, self._client._core.random)
+            if self._turn
+            else 0.0
+        )
+        if now_s + wait_s + took_s >= self._deadline_s:
+            message = f"none of {self._count} attempts committed in time; the last: {conflict}"
+            raise TransactionConflict(message, conflict.key) from None
         await asyncio.sleep(wait_s)
 
 
-async def run_until_done(
+async def run_until_committed(
     client: ClientView[V],
     function: Callable[[AsyncTransaction[V]], Awaitable[T]],
     fence: Fence | None,
     timeout_s: float | None,
 ) -> T:
     """Implements `AsyncClient.run`: calls `function` until its transaction commits."""
-    tries = Tries(client, fence, timeout_s)
+    attempts = TxnAttempts(client, fence, timeout_s)
     try:
         while True:
-            transaction = await tries.next()
+            transaction = await attempts.begin_next()
             try:
                 result: T = await _awaitable(function(transaction))
-                tries.check_finished(result, transaction)
+                attempts.check_function_ran(result, transaction)
             except Exception as problem:
-                if not await tries.retries(problem):
+                if not await attempts.should_retry(problem):
                     raise
             else:
-                if await tries.commit():
+                if await attempts.commit():
                     return result
     except BaseException:
-        tries.close()
+        attempts.close()
         raise
 
 

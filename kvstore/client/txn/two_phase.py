@@ -18,12 +18,12 @@ from typing import Any, Final
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.transport.retry import closed
-from kvstore.client.txn.parts import Part, Parts, primary_of
+from kvstore.client.transport.retry import closed_error
+from kvstore.client.txn.parts import TxnPart, TxnParts, primary_of
 from kvstore.cluster import levels
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.change import ChangeStatus, decode_answer
+from kvstore.codec.change import ChangeStatus, decode_change_result
 from kvstore.codec.command import OperationKind
 from kvstore.codec.steps import (
     ID_BYTES,
@@ -31,41 +31,41 @@ from kvstore.codec.steps import (
     Commit,
     Prepare,
     Resolve,
-    StepAnswer,
+    StepResult,
     StepStatus,
-    decode_step_answer,
+    decode_step_result,
     encode_commit,
     encode_forget,
     encode_prepare,
     encode_resolve,
 )
 from kvstore.errors import KVStoreError, OutcomeUnknown, TransactionConflict, Unavailable
-from kvstore.operations.operation import refusal, unreadable
+from kvstore.operations.operation import rejection_error, undecodable_error
 
 TIMEOUT_MS_MAX = INTENT_MS_MAX
 """Other parties may abort a transaction that is undecided this long after its first step."""
 _FORGET_EVERY_S: Final = 0.25
 """How often primary partitions are told to forget finished transactions, in one batch."""
-_MANY: Final = 8
-"""With more open transactions than this, resolves are batched every _PARTS_EVERY_S. That saves
+_BATCH_RESOLVES_ABOVE: Final = 8
+"""With more open transactions than this, resolves are batched every _RESOLVE_EVERY_S. That saves
 calls and log entries, but keeps the keys locked for longer.
 """
-_PARTS_EVERY_S: Final = 0.01
-_END_S: Final = 5.0
+_RESOLVE_EVERY_S: Final = 0.01
+_RESOLVE_TIMEOUT_S: Final = 5.0
 """The timeout for resolving intents after the decision. After that, the nodes take over."""
 
 
-class TwoPhase:
+class TwoPhaseCommit:
     """One attempt at a two-phase commit: prepare, decide in the primary partition, then resolve."""
 
     def __init__(
         self,
         dispatcher: Dispatcher,
         random: Random,
-        parts: Parts,
+        parts: TxnParts,
         deadline_s: float,
-        endings: set[asyncio.Task[None]],
-        cut: int = 0,
+        cleanups: set[asyncio.Task[None]],
+        prefix_bytes: int = 0,
     ) -> None:
         """`parts` must have passed `check_limits`.
 
@@ -75,12 +75,12 @@ class TwoPhase:
         self._dispatcher = dispatcher
         self._parts = parts
         self._deadline_s = deadline_s
-        self._endings = endings
-        self._cut = cut
+        self._cleanups = cleanups
+        self._prefix_bytes = prefix_bytes
         self._id = random.randbytes(ID_BYTES)
         self._primary = primary_of(parts)
         self._others = sorted(parts.keys() - {self._primary})
-        self._asked: list[PartitionId] = []
+        self._maybe_prepared: list[PartitionId] = []
         """The partitions that may have prepared."""
         self._receipts: list[Receipt] | None = None
         """The receipts of all steps, in order. None if the caller wants none."""
@@ -88,12 +88,12 @@ class TwoPhase:
         """The revision of the last write in each prepared partition. It is 0 until this client has
         resolved that partition, and stays 0 if a node resolved it first.
         """
-        self.is_free: Future[None] = dispatcher.loop.create_future()
+        self.intents_released: Future[None] = dispatcher.loop.create_future()
         """Completes when all intents are resolved, or left for the nodes to resolve."""
 
     async def commit(
         self, *, in_order: bool = False, receipts: list[Receipt] | None = None
-    ) -> dict[PartitionId, StepAnswer]:
+    ) -> dict[PartitionId, StepResult]:
         """Commits the transaction, and returns the response of each partition.
 
         With `in_order`, the partitions prepare one at a time, so that one of several competing
@@ -108,44 +108,44 @@ class TwoPhase:
             return await self._commit(in_order)
         self._receipts = []
         try:
-            answers = await self._commit(in_order)
-            await self.resolved()
-            return answers
+            results = await self._commit(in_order)
+            await self.wait_until_resolved()
+            return results
         finally:
             receipts += {each.partition: each for each in self._receipts}.values()
 
-    async def resolved(self) -> None:
+    async def wait_until_resolved(self) -> None:
         """Waits until the prepared partitions have released their locks, or until the deadline."""
         left_s = self._deadline_s - self._dispatcher.loop.time()
-        await asyncio.wait((self.is_free,), timeout=max(0.0, left_s))
+        await asyncio.wait((self.intents_released,), timeout=max(0.0, left_s))
 
-    async def _commit(self, in_order: bool) -> dict[PartitionId, StepAnswer]:
+    async def _commit(self, in_order: bool) -> dict[PartitionId, StepResult]:
         ticket = self._dispatcher.routing.floors[self._primary]
-        answers: dict[PartitionId, StepAnswer] = {}
+        results: dict[PartitionId, StepResult] = {}
         try:
             if in_order:
                 for partition in self._others:
-                    answers |= await self._prepare([partition])
+                    results |= await self._prepare([partition])
             else:
-                answers = await self._prepare(self._others)
+                results = await self._prepare(self._others)
         except BaseException:
             if self._dispatcher.closed:
-                self.is_free.set_result(None)  # the nodes abort the transaction
+                self.intents_released.set_result(None)  # the nodes abort the transaction
             else:
-                self._begin(self._do_parts({}, 0, 0))
+                self._run_in_background(self._resolve_intents({}, 0, 0))
             raise
-        decided: Future[StepAnswer] = self._dispatcher.loop.create_future()
-        self._begin(self._decide(ticket, answers, decided))
+        decided: Future[StepResult] = self._dispatcher.loop.create_future()
+        self._run_in_background(self._decide(ticket, results, decided))
         # Cancelling the caller must not stop the transaction, which may have committed.
-        return answers | {self._primary: await asyncio.shield(decided)}
+        return results | {self._primary: await asyncio.shield(decided)}
 
-    async def _prepare(self, partitions: Sequence[PartitionId]) -> dict[PartitionId, StepAnswer]:
+    async def _prepare(self, partitions: Sequence[PartitionId]) -> dict[PartitionId, StepResult]:
         """Prepares the transaction in `partitions` concurrently, and returns their results."""
         left_ms = (self._deadline_s - self._dispatcher.loop.time()) * 1000
         timeout_ms = max(1, min(TIMEOUT_MS_MAX, int(left_ms)))
         primary = self._parts[self._primary].key
-        self._asked += partitions
-        asked = [
+        self._maybe_prepared += partitions
+        pending = [
             self._send(
                 OperationKind.PREPARE,
                 partition,
@@ -155,25 +155,25 @@ class TwoPhase:
             )
             for partition in partitions
         ]
-        found = await gather(*asked, return_exceptions=True)
-        answers: dict[PartitionId, StepAnswer] = {}
-        for partition, answer in zip(partitions, found, strict=True):
+        found = await gather(*pending, return_exceptions=True)
+        results: dict[PartitionId, StepResult] = {}
+        for partition, result in zip(partitions, found, strict=True):
             try:
-                if isinstance(answer, BaseException):
-                    raise answer
-                answers[partition] = self._checked(partition, answer)
+                if isinstance(result, BaseException):
+                    raise result
+                results[partition] = self._decode_result(partition, result)
             except OutcomeUnknown:
                 # A prepare applies nothing, and the primary will never be asked to commit.
-                raise not_applied(
+                raise not_applied_error(
                     self._dispatcher, f"partition {partition} did not prepare in time"
                 ) from None
-        return answers
+        return results
 
     async def _decide(
         self,
         ticket: int,
-        answers: Mapping[PartitionId, StepAnswer],
-        decided: Future[StepAnswer],
+        results: Mapping[PartitionId, StepResult],
+        decided: Future[StepResult],
     ) -> None:
         """Sends the commit to the primary partition, and reports the outcome to `decided`.
 
@@ -182,70 +182,74 @@ class TwoPhase:
         step = Commit(
             self._id,
             ticket,
-            sum(answer.writes for answer in answers.values()),
-            [answers[partition].number for partition in self._others],
+            sum(result.writes for result in results.values()),
+            [results[partition].number for partition in self._others],
             [self._parts[partition].key for partition in self._others],
             self._parts[self._primary].transaction,
         )
         try:
             commits = self._send(OperationKind.COMMIT, self._primary, encode_commit(step))
-            decision = self._checked(self._primary, await commits)
+            decision = self._decode_result(self._primary, await commits)
         except Exception as problem:
             if not decided.done():
                 decided.set_exception(problem)
                 decided.exception()  # mark as retrieved: the caller may be gone
             if isinstance(problem, OutcomeUnknown):
-                self.is_free.set_result(None)  # the nodes resolve the intents
+                self.intents_released.set_result(None)  # the nodes resolve the intents
             else:
-                await self._do_parts({}, 0, 0)
+                await self._resolve_intents({}, 0, 0)
             return
         if not decided.done():
             decided.set_result(decision)
-        await self._do_parts(answers, decision.writes, decision.number)
+        await self._resolve_intents(results, decision.writes, decision.number)
 
     def _send(self, kind: OperationKind, partition: PartitionId, step: bytes) -> Future[Any]:
         self._dispatcher._check_open()
         key = self._parts[partition].key
         return self._dispatcher.write(kind, key, step, self._deadline_s, self._receipts)
 
-    def _send_late(
-        self, kind: OperationKind, partition: PartitionId, step: bytes, beat_s: float
+    def _send_cleanup(
+        self, kind: OperationKind, partition: PartitionId, step: bytes, interval_s: float
     ) -> Future[Any]:
         """Sends a cleanup request to `partition`, after the transaction has been decided.
 
         The request has its own deadline. Such requests are batched, and sent every `interval_s`.
         """
         self._dispatcher._check_open()
-        deadline_s = self._dispatcher.loop.time() + _END_S
+        deadline_s = self._dispatcher.loop.time() + _RESOLVE_TIMEOUT_S
         key = self._parts[partition].key
         receipts = self._receipts if kind is OperationKind.RESOLVE else None
-        return self._dispatcher.write_late(kind, key, step, deadline_s, beat_s, receipts)
+        return self._dispatcher.write_in_background(
+            kind, key, step, deadline_s, interval_s, receipts
+        )
 
-    def _checked(self, partition: PartitionId, answered: tuple[int, bytes]) -> StepAnswer:
+    def _decode_result(self, partition: PartitionId, response: tuple[int, bytes]) -> StepResult:
         """Decodes the result of a prepare or commit in `partition`, or raises its error."""
         part = self._parts[partition]
         try:
-            answer = decode_step_answer(answered[1])
-            if answer.status is StepStatus.DONE:
-                return answer
-            if answer.status is StepStatus.FAILED:
-                change = decode_answer(answer.rest)
-                key = part.key_at(answer.number)[self._cut :]
+            result = decode_step_result(response[1])
+            if result.status is StepStatus.DONE:
+                return result
+            if result.status is StepStatus.FAILED:
+                change = decode_change_result(result.rest)
+                key = part.key_at(result.number)[self._prefix_bytes :]
                 if change.status is ChangeStatus.HELD:
                     raise TransactionConflict(f"key {key!r} is in use; nothing was applied", key)
-                raise refusal(f"key {key!r}", change)
+                raise rejection_error(f"key {key!r}", change)
         except (CodecError, IndexError) as problem:
-            raise unreadable(part.key[self._cut :], CodecError(str(problem))) from problem
-        raise _conflict(part, answer, self._cut)
+            raise undecodable_error(
+                part.key[self._prefix_bytes :], CodecError(str(problem))
+            ) from problem
+        raise _conflict_error(part, result, self._prefix_bytes)
 
-    def _begin(self, ending: Coroutine[Any, Any, None]) -> None:
+    def _run_in_background(self, cleanup: Coroutine[Any, Any, None]) -> None:
         """Runs `cleanup` as a task that the client waits for when it is closed."""
-        task = self._dispatcher.loop.create_task(ending)
-        self._endings.add(task)
-        task.add_done_callback(self._endings.discard)
+        task = self._dispatcher.loop.create_task(cleanup)
+        self._cleanups.add(task)
+        task.add_done_callback(self._cleanups.discard)
 
-    async def _do_parts(
-        self, answers: Mapping[PartitionId, StepAnswer], writes: int, index: int
+    async def _resolve_intents(
+        self, results: Mapping[PartitionId, StepResult], writes: int, index: int
     ) -> None:
         """Finishes a decided transaction in the partitions that have prepared it.
 
@@ -253,24 +257,30 @@ class TwoPhase:
         partition, which holds the decision, is told to forget the transaction.
         """
         with contextlib.suppress(KVStoreError):  # on failure, the nodes take over
-            ends: list[Awaitable[Any]] = []
-            beat_s = _PARTS_EVERY_S if len(self._endings) > _MANY else 0.0
+            resolves: list[Awaitable[Any]] = []
+            interval_s = _RESOLVE_EVERY_S if len(self._cleanups) > _BATCH_RESOLVES_ABOVE else 0.0
             try:
-                for partition in self._asked:
-                    number = answers[partition].number if answers else 0
+                for partition in self._maybe_prepared:
+                    number = results[partition].number if results else 0
                     step = encode_resolve(Resolve(self._id, number, writes))
-                    ends.append(self._send_late(OperationKind.RESOLVE, partition, step, beat_s))
-                for partition, (revision, _) in zip(self._asked, await gather(*ends), strict=True):
+                    resolves.append(
+                        self._send_cleanup(OperationKind.RESOLVE, partition, step, interval_s)
+                    )
+                for partition, (revision, _) in zip(
+                    self._maybe_prepared, await gather(*resolves), strict=True
+                ):
                     self.last_revisions[partition] = revision
             finally:
-                self.is_free.set_result(None)
-            if index and ends:
+                self.intents_released.set_result(None)
+            if index and resolves:
                 forget = encode_forget(self._id, index)
-                sent = self._send_late(OperationKind.FORGET, self._primary, forget, _FORGET_EVERY_S)
-                sent.add_done_callback(_ignore)
+                sent = self._send_cleanup(
+                    OperationKind.FORGET, self._primary, forget, _FORGET_EVERY_S
+                )
+                sent.add_done_callback(_ignore_result)
 
 
-def require_level(dispatcher: Dispatcher) -> None:
+def require_two_phase_commit(dispatcher: Dispatcher) -> None:
     """Raises Unavailable while any node's release lacks cross-partition transactions."""
     if dispatcher.routing.map.level < levels.ELASTIC:
         raise Unavailable(
@@ -279,31 +289,31 @@ def require_level(dispatcher: Dispatcher) -> None:
         )
 
 
-def not_applied(dispatcher: Dispatcher, problem: str) -> KVStoreError:
+def not_applied_error(dispatcher: Dispatcher, problem: str) -> KVStoreError:
     """Returns the error for an unanswered commit step that cannot have written anything."""
-    return closed() if dispatcher.closed else Unavailable(f"{problem}; nothing was applied")
+    return closed_error() if dispatcher.closed else Unavailable(f"{problem}; nothing was applied")
 
 
-def _ignore(done: Future[Any]) -> None:
+def _ignore_result(done: Future[Any]) -> None:
     """Retrieves a future's exception, so that asyncio does not log it."""
     if not done.cancelled():
         done.exception()
 
 
-def _conflict(part: Part, answer: StepAnswer, cut: int) -> TransactionConflict:
+def _conflict_error(part: TxnPart, result: StepResult, prefix_bytes: int) -> TransactionConflict:
     """Returns the TransactionConflict that explains why a two-phase commit request failed."""
     key: bytes | None = None
-    if answer.status is StepStatus.HELD:
-        key = answer.rest[cut:]
-        words = f"another transaction holds key {key!r}"
-    elif answer.status is StepStatus.CHANGED and answer.number >= len(part.comparisons):
-        start = part.ranges[answer.number - len(part.comparisons)].start[cut:]
-        words = f"the range that starts at {start!r} has changed since it was read"
-    elif answer.status is StepStatus.CHANGED:
-        key = part.comparisons[answer.number].key[cut:]
-        words = f"key {key!r} has changed since it was read"
-    elif answer.status is StepStatus.FULL:
-        words = f"the partition of key {part.key[cut:]!r} has too many transactions open"
+    if result.status is StepStatus.HELD:
+        key = result.rest[prefix_bytes:]
+        message = f"another transaction holds key {key!r}"
+    elif result.status is StepStatus.CHANGED and result.number >= len(part.comparisons):
+        start = part.ranges[result.number - len(part.comparisons)].start[prefix_bytes:]
+        message = f"the range that starts at {start!r} has changed since it was read"
+    elif result.status is StepStatus.CHANGED:
+        key = part.comparisons[result.number].key[prefix_bytes:]
+        message = f"key {key!r} has changed since it was read"
+    elif result.status is StepStatus.FULL:
+        message = f"the partition of key {part.key[prefix_bytes:]!r} has too many transactions open"
     else:
-        words = "it took too long, and was aborted"
-    return TransactionConflict(f"{words}; nothing was applied", key)
+        message = "it took too long, and was aborted"
+    return TransactionConflict(f"{message}; nothing was applied", key)

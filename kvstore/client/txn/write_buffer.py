@@ -7,23 +7,23 @@ from kvstore.codec.change import (
     ChangeStatus,
     Fence,
     Mutation,
-    changed_value,
+    apply_change,
     keeps_expiry,
 )
 from kvstore.codec.command import OperationKind
 from kvstore.codec.limits import Limits
 from kvstore.codec.record import Record
 from kvstore.codec.transaction import change_of
-from kvstore.operations.operation import encoded, refusal
+from kvstore.operations.operation import encode_mutation, rejection_error
 
 
 class WriteBuffer:
     """Buffered writes, in order and by key. All keys include the client's prefix."""
 
-    def __init__(self, fence: Fence | None, cut: int) -> None:
+    def __init__(self, fence: Fence | None, prefix_bytes: int) -> None:
         """`fence` applies to range deletes. Errors omit the first `prefix_bytes` bytes of keys."""
         self._delete = Mutation(Action.DELETE, fence=fence)
-        self._cut = cut
+        self._prefix_bytes = prefix_bytes
         self.operations: list[tuple[OperationKind, bytes, bytes]] = []
         """The kind, key and argument of each write."""
         self.by_key: dict[bytes, list[Mutation]] = {}
@@ -49,7 +49,7 @@ class WriteBuffer:
 
     def delete(self, key: bytes, limits: Limits) -> None:
         """Adds a delete for `key`, which was found in a range that the transaction deletes."""
-        kind, argument = encoded(key, self._delete, limits)
+        kind, argument = encode_mutation(key, self._delete, limits)
         self._append(kind, key, argument)
 
     def delete_range(self, start: bytes, end: bytes, limits: Limits) -> None:
@@ -71,9 +71,9 @@ class WriteBuffer:
             return None
         value = None if record is None else record.value
         for change in self.by_key.get(key, ()):
-            answer, value = changed_value(change, value)
-            if answer.status not in (ChangeStatus.DONE, ChangeStatus.ABSENT):
-                raise refusal(f"key {key[self._cut :]!r}", answer)
+            result, value = apply_change(change, value)
+            if result.status not in (ChangeStatus.DONE, ChangeStatus.ABSENT):
+                raise rejection_error(f"key {key[self._prefix_bytes :]!r}", result)
         return value
 
     def ttl_setter(self, key: bytes, record: Record | None) -> Mutation | None:
@@ -85,7 +85,7 @@ class WriteBuffer:
         for change in self.by_key.get(key, ()):
             if value is None or not keeps_expiry(change):
                 setter = change
-            value = changed_value(change, value)[1]
+            value = apply_change(change, value)[1]
         return setter
 
     @property

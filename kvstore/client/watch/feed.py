@@ -20,8 +20,13 @@ from typing import Any, Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.watch.long_poll import LongPoll
-from kvstore.client.watch.poll import PollRequests, history_gone
-from kvstore.client.watch.subscribers import Deliver, PartitionAnswer, Subscriber, Subscribers
+from kvstore.client.watch.poll import EventPoller, history_gone_error
+from kvstore.client.watch.subscribers import (
+    Deliver,
+    FeedSubscriber,
+    FeedSubscribers,
+    PartitionResponse,
+)
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.key_ranges import KeyRange, are_within
@@ -34,27 +39,29 @@ wait (pace.py), which a feed accepts unless a subscriber needs regular progress.
 INTERVAL_S: Final = 0.004
 """The minimum interval between polls of a node that has events, so that events arrive in
 batches."""
-PAST_READERS_MAX: Final = 8
+HISTORY_READERS_MAX: Final = 8
 """The number of subscribers that may read the history at the same time; the others wait."""
 
 
-class Following:
+class FeedSubscription:
     """A subscription to the changes in some key ranges, returned by `Feed.subscribe`."""
 
-    def __init__(self, feed: Feed, who: Subscriber, fail: Callable[[Exception], None]) -> None:
+    def __init__(
+        self, feed: Feed, subscriber: FeedSubscriber, fail: Callable[[Exception], None]
+    ) -> None:
         self._feed = feed
-        self.who = who
+        self.subscriber = subscriber
         self.fail = fail
         self.is_over = False
-        self.untold = set(who.seen)
+        self.unconfirmed = set(subscriber.seen)
         """Partitions for which no node has responded yet."""
         self.problem: Exception | None = None
         """The error that was passed to `fail`."""
-        self.is_in_doubt = False
+        self.may_be_denied = False
         """Whether the subscriber may lack permission, and so polls alone before it rejoins."""
         self._started: Future[None] = asyncio.get_running_loop().create_future()
 
-    async def started(self, timeout_s: float) -> None:
+    async def wait_started(self, timeout_s: float) -> None:
         """Waits until every partition has responded once, or the subscriber's buffer is full.
 
         Raises the error that ended the subscription, if any, and Unavailable after `timeout_s`.
@@ -65,28 +72,30 @@ class Following:
         if not done:
             raise Unavailable(f"no changes can be watched yet: {self._feed.problem}")
 
-    def note_start(self) -> None:
+    def check_started(self) -> None:
         """Ends `wait_started` if all partitions responded, or the subscriber is full or closed."""
-        if not self._started.done() and (not self.untold or self.who.is_full or self.is_over):
+        if not self._started.done() and (
+            not self.unconfirmed or self.subscriber.is_full or self.is_over
+        ):
             self._started.set_result(None)
 
     @property
     def progress(self) -> dict[int, int]:
         """For each partition, the revision up to which all events were delivered."""
-        return self._feed.subscribers.progress(self.who)
+        return self._feed.subscribers.progress(self.subscriber)
 
     def resume(self) -> None:
         """Resumes delivery, which paused when the subscriber's callback returned False."""
         self._feed.resume(self)
 
-    def hurry(self) -> None:
+    def request_progress(self) -> None:
         """Polls the partitions for their progress now, instead of waiting for an event."""
-        self._feed.subscribers.leave(self.who)
+        self._feed.subscribers.leave(self.subscriber)
         self.resume()
 
     def close(self) -> None:
         """Ends the subscription. Idempotent."""
-        self._feed.end(self)
+        self._feed.unsubscribe(self)
 
 
 class Feed:
@@ -98,29 +107,28 @@ class Feed:
     def __init__(
         self, dispatcher: Dispatcher, random: Random, *, keys_only: bool, previous: bool
     ) -> None:
-        self.subscribers = Subscribers(keys_only=keys_only)
+        self.subscribers = FeedSubscribers(keys_only=keys_only)
         self._dispatcher = dispatcher
         self._loop = dispatcher.loop
-        self._poll_requests = PollRequests(
-            dispatcher, random, keys_only=keys_only, previous=previous
-        )
-        self._sources = self._poll_requests.sources
-        self._pace = self._poll_requests.pace
+        self._poller = EventPoller(dispatcher, random, keys_only=keys_only, previous=previous)
+        self._sources = self._poller.sources
+        self._throttle = self._poller.throttle
         self._long_polls: dict[ReplicaId, LongPoll] = {}
-        self._arranging: TimerHandle | None = None
-        self._arranging_s = 0.0
-        """When the timer `_arranging` fires. uvloop's handles do not always report their time."""
-        self._followings: dict[Subscriber, Following] = {}
-        self._readers: dict[Subscriber, Task[None]] = {}
+        self._reconcile_timer: TimerHandle | None = None
+        self._reconcile_at_s = 0.0
+        """When the timer `_reconcile_timer` fires. uvloop's handles do not always report their
+        time."""
+        self._subscriptions: dict[FeedSubscriber, FeedSubscription] = {}
+        self._readers: dict[FeedSubscriber, Task[None]] = {}
         """The catch-up tasks of subscribers that are behind."""
-        self._turns = asyncio.Semaphore(PAST_READERS_MAX)
+        self._reader_slots = asyncio.Semaphore(HISTORY_READERS_MAX)
 
     @property
     def problem(self) -> str:
         """The cause of the most recent poll failure."""
         return self._sources.problem
 
-    def follow(
+    def subscribe(
         self,
         ranges: Sequence[KeyRange],
         positions: Mapping[int, int],
@@ -128,7 +136,7 @@ class Feed:
         fail: Callable[[Exception], None],
         *,
         events_only: bool = False,
-    ) -> Following:
+    ) -> FeedSubscription:
         """Subscribes to the changes in `ranges` after the revisions in `positions`.
 
         `positions` names the partitions to follow. With `events_only`, progress without events is
@@ -137,125 +145,138 @@ class Feed:
         error with which a node refused the poll.
         """
         ranges_max = self.subscribers.ranges_max
-        who = Subscriber(ranges, positions, deliver, events_only=events_only, ranges_max=ranges_max)
-        following = self._followings[who] = Following(self, who, fail)
-        self._pace.end_pause()
-        self._join(following)
-        self.resume(following)
-        self._arrange_soon()
-        return following
+        subscriber = FeedSubscriber(
+            ranges, positions, deliver, events_only=events_only, ranges_max=ranges_max
+        )
+        subscription = self._subscriptions[subscriber] = FeedSubscription(self, subscriber, fail)
+        self._throttle.end_pause()
+        self._join(subscription)
+        self.resume(subscription)
+        self._reconcile_soon()
+        return subscription
 
-    def _join(self, following: Following) -> None:
+    def _join(self, subscription: FeedSubscription) -> None:
         """Adds a subscriber to the shared stream of each partition in which it is not behind.
 
         A resumed subscriber that is ahead of the stream must first poll on its own, because the
         partition may have been rolled back.
         """
-        who, through = following.who, self.subscribers.through
-        for partition in () if following.is_in_doubt else who.behind & through.keys():
-            is_valid = partition in following.untold or who.seen[partition] == through[partition]
-            if is_valid and self.subscribers.join(who, partition):
-                following.untold.discard(partition)
+        subscriber, through = subscription.subscriber, self.subscribers.positions
+        for partition in () if subscription.may_be_denied else subscriber.behind & through.keys():
+            is_valid = (
+                partition in subscription.unconfirmed
+                or subscriber.seen[partition] == through[partition]
+            )
+            if is_valid and self.subscribers.join(subscriber, partition):
+                subscription.unconfirmed.discard(partition)
 
-    def resume(self, following: Following) -> None:
+    def resume(self, subscription: FeedSubscription) -> None:
         """Unpauses a subscription, and starts a task that reads the history if it is behind."""
-        who = following.who
-        who.is_full = False
-        following.note_start()
-        reader = self._readers.get(who)
-        if who.behind and not following.is_over and (reader is None or reader.done()):
-            self._readers[who] = self._start(self._catch_up(following))
+        subscriber = subscription.subscriber
+        subscriber.is_full = False
+        subscription.check_started()
+        reader = self._readers.get(subscriber)
+        if subscriber.behind and not subscription.is_over and (reader is None or reader.done()):
+            self._readers[subscriber] = self._start(self._catch_up(subscription))
 
-    def end(self, following: Following) -> None:
+    def unsubscribe(self, subscription: FeedSubscription) -> None:
         """Removes a subscription, and cancels the task that reads the history for it."""
-        if following.is_over:
+        if subscription.is_over:
             return
-        following.is_over = True
-        following.note_start()
-        del self._followings[following.who]
-        self.subscribers.leave(following.who)
+        subscription.is_over = True
+        subscription.check_started()
+        del self._subscriptions[subscription.subscriber]
+        self.subscribers.leave(subscription.subscriber)
         # Break the callbacks' reference cycles: a busy node rarely runs the garbage collector.
-        following.who.deliver, following.fail = lambda _news: True, lambda _problem: None
-        reader = self._readers.pop(following.who, None)
+        subscription.subscriber.deliver, subscription.fail = (
+            lambda _update: True,
+            lambda _problem: None,
+        )
+        reader = self._readers.pop(subscription.subscriber, None)
         if reader is not None:
             reader.cancel()
-        self._arrange_soon()
+        self._reconcile_soon()
 
     def close(self, problem: KVStoreError) -> list[Task[None]]:
         """Fails all subscriptions with `problem`, and returns the cancelled tasks to await."""
         tasks = [each.task for each in self._long_polls.values() if each.task is not None]
         tasks += self._readers.values()
-        for following in list(self._followings.values()):
-            self._fail(following, problem)
-        if self._arranging is not None:
-            self._arranging.cancel()
+        for subscription in list(self._subscriptions.values()):
+            self._fail(subscription, problem)
+        if self._reconcile_timer is not None:
+            self._reconcile_timer.cancel()
         for task in tasks:
             task.cancel()
         return tasks
 
-    def _fail(self, following: Following, problem: Exception) -> None:
-        if not following.is_over:
-            following.problem, fail = problem, following.fail
-            self.end(following)
+    def _fail(self, subscription: FeedSubscription, problem: Exception) -> None:
+        if not subscription.is_over:
+            subscription.problem, fail = problem, subscription.fail
+            self.unsubscribe(subscription)
             fail(problem)
 
     def _start(self, job: Coroutine[Any, Any, None]) -> Task[None]:
         task = self._loop.create_task(job)
-        task.add_done_callback(self._check)
+        task.add_done_callback(self._on_task_done)
         return task
 
-    def _check(self, task: Task[None]) -> None:
+    def _on_task_done(self, task: Task[None]) -> None:
         """Fails all subscriptions if a task crashed, so that no subscriber waits forever."""
         problem = None if task.cancelled() else task.exception()
         if isinstance(problem, Exception):
-            for following in list(self._followings.values()):
-                self._fail(following, problem)
+            for subscription in list(self._subscriptions.values()):
+                self._fail(subscription, problem)
 
-    def _take(
-        self, replica: ReplicaId, answer: PartitionAnswer, take: Callable[[PartitionAnswer], None]
+    def _deliver_or_skip(
+        self,
+        replica: ReplicaId,
+        response: PartitionResponse,
+        deliver: Callable[[PartitionResponse], None],
     ) -> None:
         """Passes `response` to `deliver`. If it is malformed, another replica is polled next."""
         try:
-            take(answer)
+            deliver(response)
         except (CodecError, CorruptionError) as problem:
-            self._sources.failed([answer.partition], replica, f"its changes are damaged: {problem}")
+            self._sources.record_failure(
+                [response.partition], replica, f"its changes are damaged: {problem}"
+            )
 
     # --- subscribers that are up to date
 
-    def _arrange_soon(self, delay_s: float = 0.0) -> None:
+    def _reconcile_soon(self, delay_s: float = 0.0) -> None:
         when_s = self._loop.time() + delay_s
-        if self._arranging is not None:
-            if self._arranging_s <= when_s:
+        if self._reconcile_timer is not None:
+            if self._reconcile_at_s <= when_s:
                 return
-            self._arranging.cancel()
-        self._arranging = self._loop.call_at(when_s, self._arrange)
-        self._arranging_s = when_s
+            self._reconcile_timer.cancel()
+        self._reconcile_timer = self._loop.call_at(when_s, self._reconcile_polls)
+        self._reconcile_at_s = when_s
 
-    def _arrange(self) -> None:
+    def _reconcile_polls(self) -> None:
         """Ensures that every partition is being polled, for all subscribed ranges."""
-        self._arranging = None
-        ready, paused_s = self._pace.ready(self.subscribers.through, self._loop.time())
-        wanted, waits_s = self._sources.of(ready)
+        self._reconcile_timer = None
+        ready, paused_s = self._throttle.ready(self.subscribers.positions, self._loop.time())
+        wanted, waits_s = self._sources.assign(ready)
         for replica in self._long_polls.keys() - wanted.keys():
             self._long_polls.pop(replica).drop()
         for replica, partitions in wanted.items():
             long_poll = self._long_polls.setdefault(replica, LongPoll())
             long_poll.partitions, long_poll.ranges = partitions, self.subscribers.ranges
-            is_too_slow = long_poll.is_paced and self.subscribers.want_progress
-            if is_too_slow or long_poll.lacks_something():
+            is_too_slow = long_poll.is_throttled and self.subscribers.want_progress
+            if is_too_slow or long_poll.is_outdated():
                 grace_s = long_poll.grace_s(self._loop.time())
                 if grace_s:
-                    self._arrange_soon(grace_s)
+                    self._reconcile_soon(grace_s)
                     continue
                 long_poll.drop()
             if long_poll.task is None:
-                long_poll.task = self._start(self._stream(replica, long_poll))
+                long_poll.task = self._start(self._poll_node(replica, long_poll))
         if waits_s:
-            self._arrange_soon(waits_s)
+            self._reconcile_soon(waits_s)
         if paused_s:
-            self._arrange_soon(paused_s)
+            self._reconcile_soon(paused_s)
 
-    async def _stream(self, replica: ReplicaId, long_poll: LongPoll) -> None:
+    async def _poll_node(self, replica: ReplicaId, long_poll: LongPoll) -> None:
         """Long-polls one node and delivers its events, until a poll fails or leaders move."""
         while True:
             began_s = self._loop.time()
@@ -264,120 +285,122 @@ class Feed:
                 *long_poll.partitions[1:],
                 *long_poll.partitions[:1],
             ]
-            through = self.subscribers.through
+            through = self.subscribers.positions
             positions = {each: through[each] for each in partitions if each in through}
             if not positions:
                 del self._long_polls[replica]
                 return
-            ranges = long_poll.ask(positions, began_s)
+            ranges = long_poll.record_send(positions, began_s)
             # Positions advance only with responses. If polls have gone unanswered for the whole
             # suggested wait, because they keep being restarted, use the short wait.
-            is_early = long_poll.unanswered_s(began_s) < self._pace.suggested_s
-            long_poll.is_paced = is_early and not self.subscribers.want_progress
+            is_early = long_poll.unanswered_s(began_s) < self._throttle.suggested_s
+            long_poll.is_throttled = is_early and not self.subscribers.want_progress
             try:
-                answers = await self._poll_requests.ask(
-                    replica, positions, ranges, WAIT_MS, is_paced=long_poll.is_paced
+                responses = await self._poller.poll(
+                    replica, positions, ranges, WAIT_MS, is_throttled=long_poll.is_throttled
                 )
             except KVStoreError:
                 del self._long_polls[replica]
-                self._doubt_all(positions)
+                self._on_shared_poll_refused(positions)
                 return
-            long_poll.answered()
+            long_poll.record_finish()
             if not are_within(self.subscribers.ranges, ranges):
                 long_poll.ranges = self.subscribers.ranges
-                for who in self.subscribers.part_with_new(positions, ranges):
-                    self._loop.call_soon(self.resume, self._followings[who])
-            for answer in answers:
-                if answer.gone:
-                    self._read_to_each(answer.partition)
+                for subscriber in self.subscribers.detach_uncovered(positions, ranges):
+                    self._loop.call_soon(self.resume, self._subscriptions[subscriber])
+            for response in responses:
+                if response.gone_reason:
+                    self._detach_all(response.partition)
                 else:
-                    self._take(replica, answer, self.subscribers.news)
-            self.subscribers.part_with_full()
-            untold = positions.keys() - {answer.partition for answer in answers}
-            if untold:
-                self.subscribers.lost(untold)
-                self._pace.pause(untold, self._loop.time())
-            if untold or not self._is_well_placed(replica, positions):
+                    self._deliver_or_skip(replica, response, self.subscribers.deliver_shared)
+            self.subscribers.detach_full()
+            unserved = positions.keys() - {response.partition for response in responses}
+            if unserved:
+                self.subscribers.report_interruption(unserved)
+                self._throttle.pause(unserved, self._loop.time())
+            if unserved or not self._leads_all(replica, positions):
                 del self._long_polls[replica]
-                self._arrange_soon()
+                self._reconcile_soon()
                 return
-            if any(answer.records for answer in answers):
+            if any(response.records for response in responses):
                 # Yield to other tasks, even if the interval has already passed.
                 await asyncio.sleep(max(0.0, began_s + INTERVAL_S - self._loop.time()))
 
-    def _is_well_placed(self, replica: ReplicaId, partitions: Mapping[int, int]) -> bool:
+    def _leads_all(self, replica: ReplicaId, partitions: Mapping[int, int]) -> bool:
         """Returns whether `replica` is still the presumed leader of all `partitions`."""
-        target = self._dispatcher.routing.target
+        target = self._dispatcher.routing.presumed_leader
         return all(target(PartitionId(each)).replica == replica for each in partitions)
 
-    def _doubt_all(self, partitions: Iterable[int]) -> None:
+    def _on_shared_poll_refused(self, partitions: Iterable[int]) -> None:
         """Finds out which subscribers made a node refuse the poll that they all share.
 
         The refusal may concern keys in the gaps between the subscribed ranges, or the keys of one
         subscriber. So the first refusal only narrows the polled ranges. After another refusal, each
         subscriber polls alone and gets its own error.
         """
-        if self.subscribers.narrow(self._followings):
-            self._arrange_soon()
+        if self.subscribers.narrow(self._subscriptions):
+            self._reconcile_soon()
             return
-        for following in self._followings.values():
-            following.is_in_doubt = True
+        for subscription in self._subscriptions.values():
+            subscription.may_be_denied = True
         for partition in partitions:
-            self._read_to_each(partition)
+            self._detach_all(partition)
 
-    def _read_to_each(self, partition: int) -> None:
+    def _detach_all(self, partition: int) -> None:
         """Takes all subscribers off the shared stream of `partition`, so that each polls alone.
 
         The partition's change history may no longer reach back to the shared position, but still
         contain a subscriber's own position.
         """
-        for who in self.subscribers.current(partition):
-            self.subscribers.leave(who, [partition])
-            self.resume(self._followings[who])
+        for subscriber in self.subscribers.up_to_date(partition):
+            self.subscribers.leave(subscriber, [partition])
+            self.resume(self._subscriptions[subscriber])
 
     # --- subscribers that are behind
 
-    async def _catch_up(self, following: Following) -> None:
+    async def _catch_up(self, subscription: FeedSubscription) -> None:
         """Reads the history for one subscriber until it is up to date or its buffer is full."""
-        who = following.who
-        while who.behind and not who.is_full:
-            before = who.seen.copy()
-            async with self._turns:
-                self._join(following)  # the shared stream may have started meanwhile
-                asked, waits_s = self._sources.of(who.behind)
-                jobs = [self._read_past(following, *each) for each in asked.items()]
+        subscriber = subscription.subscriber
+        while subscriber.behind and not subscriber.is_full:
+            before = subscriber.seen.copy()
+            async with self._reader_slots:
+                self._join(subscription)  # the shared stream may have started meanwhile
+                by_replica, waits_s = self._sources.assign(subscriber.behind)
+                jobs = [self._read_history(subscription, *each) for each in by_replica.items()]
                 await asyncio.gather(*jobs)
-            following.note_start()
-            if before == who.seen and who.behind:
+            subscription.check_started()
+            if before == subscriber.seen and subscriber.behind:
                 await asyncio.sleep(waits_s or INTERVAL_S)
-        self._arrange_soon()
+        self._reconcile_soon()
 
-    async def _read_past(
-        self, following: Following, replica: ReplicaId, partitions: list[int]
+    async def _read_history(
+        self, subscription: FeedSubscription, replica: ReplicaId, partitions: list[int]
     ) -> None:
         """Fetches one batch of missed changes from `replica`, and delivers it to one subscriber."""
-        who = following.who
-        positions = {partition: who.seen[partition] for partition in partitions}
+        subscriber = subscription.subscriber
+        positions = {partition: subscriber.seen[partition] for partition in partitions}
         try:
-            answers = await self._poll_requests.ask(replica, positions, who.asked, 0)
+            responses = await self._poller.poll(replica, positions, subscriber.polled_ranges, 0)
         except KVStoreError as problem:
             is_denied = isinstance(problem, PermissionDenied)
-            if not (is_denied and self.subscribers.narrow(self._followings)):
-                self._fail(following, problem)
+            if not (is_denied and self.subscribers.narrow(self._subscriptions)):
+                self._fail(subscription, problem)
             return
-        following.is_in_doubt &= not answers
-        for answer in answers:
-            if following.is_over:
+        subscription.may_be_denied &= not responses
+        for response in responses:
+            if subscription.is_over:
                 return
-            if not answer.gone:
-                self._take(replica, answer, partial(self.subscribers.past, who))
-                following.untold.discard(answer.partition)
-            elif answer.keeps_some or answer.partition not in following.untold:
-                self._fail(following, history_gone(answer.gone))
+            if not response.gone_reason:
+                self._deliver_or_skip(
+                    replica, response, partial(self.subscribers.deliver_history, subscriber)
+                )
+                subscription.unconfirmed.discard(response.partition)
+            elif response.has_history or response.partition not in subscription.unconfirmed:
+                self._fail(subscription, history_gone_error(response.gone_reason))
             else:
                 # A partition begins to keep a history when it is first polled.
-                self._sources.not_yet(answer.partition, answer.gone)
-        self.subscribers.part_with_full()
-        following.note_start()
-        if not who.behind.issuperset(positions):
-            self._arrange_soon()  # the poll in flight may lack this subscriber's keys
+                self._sources.record_no_history(response.partition, response.gone_reason)
+        self.subscribers.detach_full()
+        subscription.check_started()
+        if not subscriber.behind.issuperset(positions):
+            self._reconcile_soon()  # the poll in flight may lack this subscriber's keys

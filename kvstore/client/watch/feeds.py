@@ -9,31 +9,31 @@ from random import Random
 from typing import Any, Final
 
 from kvstore.client.consistency import Receipt
-from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import IndexScans
-from kvstore.client.dispatch.tokens import NOTHING
+from kvstore.client.dispatch.tokens import EMPTY_SCAN
 from kvstore.client.watch.feed import Feed
 from kvstore.cluster.ids import PartitionId
 from kvstore.errors import ClientClosed
 
-SNAPSHOTS_MAX: Final = 4
+INITIAL_SCANS_MAX: Final = 4
 """The limit on concurrent initial scans. Each keeps a snapshot of every partition open."""
-_SAME_S: Final = 0.05
+_DEADLINE_TOLERANCE_S: Final = 0.05
 """Deadlines that differ by less than this count as equal."""
 
 
-class Feeds:
+class ClientFeeds:
     """A client's shared change streams (feeds), created on demand. `feeds_of` returns them."""
 
     def __init__(self, dispatcher: Dispatcher, random: Random) -> None:
         self._random = random
         self._dispatcher = dispatcher
         self._feeds: dict[tuple[bool, bool], Feed] = {}
-        self._asked: dict[int, tuple[float, Future[Any], list[Receipt]]] = {}
+        self._requests: dict[int, tuple[float, Future[Any], list[Receipt]]] = {}
         """The requests made in this turn of the event loop, by partition, with their deadlines."""
         self._is_closed = False
-        self.snapshots = asyncio.Semaphore(SNAPSHOTS_MAX)
+        self.initial_scan_slots = asyncio.Semaphore(INITIAL_SCANS_MAX)
 
     def feed(self, *, keys_only: bool = False, previous: bool = False) -> Feed:
         """Returns the shared change stream with these options, creating it on first use.
@@ -49,30 +49,36 @@ class Feeds:
             )
         return self._feeds[kind]
 
-    async def now(self, partitions: Iterable[int], deadline_s: float) -> dict[int, int]:
+    async def current_revisions(
+        self, partitions: Iterable[int], deadline_s: float
+    ) -> dict[int, int]:
         """Returns the current revisions of `partitions`, which cover all acknowledged writes.
 
         Callers in the same turn of the event loop share the requests.
         """
-        asked = {partition: self._ask(partition, deadline_s) for partition in partitions}
-        await asyncio.wait([future for future, _ in asked.values()])
+        requests = {
+            partition: self._request_revision(partition, deadline_s) for partition in partitions
+        }
+        await asyncio.wait([future for future, _ in requests.values()])
         found: dict[int, int] = {}
-        for partition, (future, receipts) in asked.items():
+        for partition, (future, receipts) in requests.items():
             future.result()
             found[partition] = receipts[0].revision
         return found
 
-    def _ask(self, partition: int, deadline_s: float) -> tuple[Future[Any], list[Receipt]]:
-        if not self._asked:
-            self._dispatcher.loop.call_soon(self._asked.clear)
-        latest_s, future, receipts = self._asked.get(partition, (0.0, None, []))
-        if future is None or latest_s < deadline_s - _SAME_S:
+    def _request_revision(
+        self, partition: int, deadline_s: float
+    ) -> tuple[Future[Any], list[Receipt]]:
+        if not self._requests:
+            self._dispatcher.loop.call_soon(self._requests.clear)
+        latest_s, future, receipts = self._requests.get(partition, (0.0, None, []))
+        if future is None or latest_s < deadline_s - _DEADLINE_TOLERANCE_S:
             receipts = []
-            future = self._dispatcher.ask(
-                IndexScans, PartitionId(partition), NOTHING, deadline_s, receipts=receipts
+            future = self._dispatcher.query(
+                IndexScans, PartitionId(partition), EMPTY_SCAN, deadline_s, receipts=receipts
             )
-            future.add_done_callback(_look_at)
-            self._asked[partition] = (deadline_s, future, receipts)
+            future.add_done_callback(_ignore_result)
+            self._requests[partition] = (deadline_s, future, receipts)
         return future, receipts
 
     async def close(self) -> None:
@@ -84,12 +90,12 @@ class Feeds:
             await asyncio.wait(tasks)
 
 
-def _look_at(future: Future[Any]) -> None:
+def _ignore_result(future: Future[Any]) -> None:
     """Retrieves the exception, so that asyncio does not log it if all callers have gone."""
     if not future.cancelled():
         future.exception()
 
 
-def feeds_of(core: Core, dispatcher: Dispatcher) -> Feeds:
+def feeds_of(core: ClientCore, dispatcher: Dispatcher) -> ClientFeeds:
     """Returns the shared change streams (feeds) of a client, creating them on first use."""
-    return core.shared(Feeds, dispatcher, core.random)
+    return core.shared(ClientFeeds, dispatcher, core.random)

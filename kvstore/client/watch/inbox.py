@@ -22,58 +22,58 @@ CHANGE_COST_BYTES: Final = 256
 
 
 @dataclass(slots=True)
-class Place:
+class WatchPosition:
     """The position of a watch: a revision per partition and, during the initial scan, the last key
     returned (`covered`)."""
 
     revisions: dict[int, int] = field(default_factory=dict)
     covered: bytes | None = None
 
-    def copy(self) -> Place:
+    def copy(self) -> WatchPosition:
         """Returns an independent copy."""
-        return Place(self.revisions.copy(), self.covered)
+        return WatchPosition(self.revisions.copy(), self.covered)
 
 
-Item = tuple[Change[Any], int] | Place
+Item = tuple[Change[Any], int] | WatchPosition
 """A change with the log index given to `WatchInbox.put`, or a position marker."""
 
 
 @dataclass(slots=True)
-class Checkpoint:
+class InboxCheckpoint:
     """An earlier position of the reader, and the items that have left the inbox since."""
 
-    place: Place
+    position: WatchPosition
     taken_bytes: int
     items: list[Item] = field(default_factory=list)
 
 
-class Inbox:
+class WatchInbox:
     """The changes that a watch has received, but that its one reader has not yet consumed.
 
     The queue is bounded, and belongs to the event loop that created it.
     """
 
     def __init__(self) -> None:
-        self.place = Place()
+        self.position = WatchPosition()
         """The position after the last item taken."""
         self.problem: Exception | None = None
         """The error that ended the watch, if any."""
         self.is_closed = False
         self._is_open = False
-        self.on_room: Callable[[], None] | None = None
+        self.on_space: Callable[[], None] | None = None
         """Called when a full inbox has space again."""
-        self.note_index: Callable[[PartitionId, int], None] | None = None
+        self.raise_floor: Callable[[PartitionId, int], None] | None = None
         """A callback that records in the session the log index of each change that is read."""
         self._loop = asyncio.get_running_loop()
         self._items: deque[Item] = deque()
-        self._checkpoint: Checkpoint | None = None
+        self._checkpoint: InboxCheckpoint | None = None
         # Each is written by one thread only.
         self._put_bytes = self._taken_bytes = 0
         self._is_full = False
         self._is_paused = False
         """The writer was told that the inbox is full, and has not been resumed yet."""
-        self._has_news = asyncio.Event()
-        self._has_room = asyncio.Event()
+        self._has_updates = asyncio.Event()
+        self._has_space = asyncio.Event()
 
     def __len__(self) -> int:
         return len(self._items)
@@ -89,7 +89,7 @@ class Inbox:
         for change in changes:
             self._put_bytes += _cost_bytes(change)
             self._items.append((change, index))
-        self._has_news.set()
+        self._has_updates.set()
         if self._put_bytes - self._taken_bytes >= BYTES_MAX:
             self._is_full = True
             # The reader may have drained the inbox just before the flag was set.
@@ -98,16 +98,16 @@ class Inbox:
         self._is_paused |= self._is_full
         return not self._is_full
 
-    def mark(self, place: Place) -> None:
+    def put_position(self, position: WatchPosition) -> None:
         """Queues a marker that moves the reader to `position` after all queued items."""
-        self._items.append(place)
+        self._items.append(position)
 
     def open(self) -> None:
         """Lets the reader take changes, now that the starting position is fixed."""
         self._is_open = True
-        self._has_news.set()
+        self._has_updates.set()
 
-    def forget(self) -> None:
+    def clear(self) -> None:
         """Drops all items that have not been taken."""
         self._items.clear()
         self._put_bytes = self._taken_bytes
@@ -121,22 +121,22 @@ class Inbox:
         """
         if problem is None:
             self.is_closed = True
-            self._has_room.set()
+            self._has_space.set()
         elif self.problem is None:
             self.problem = problem
-        self._has_news.set()
+        self._has_updates.set()
 
-    async def room(self) -> None:
+    async def wait_for_space(self) -> None:
         """Waits until there is space for more changes, or the inbox is closed."""
         while self._is_full and not self.is_closed:
-            self._has_room.clear()
-            await self._has_room.wait()
+            self._has_space.clear()
+            await self._has_space.wait()
 
-    def _make_room(self) -> None:
+    def _resume_writer(self) -> None:
         self._is_paused = False
-        self._has_room.set()
-        if self.on_room is not None:
-            self.on_room()
+        self._has_space.set()
+        if self.on_space is not None:
+            self.on_space()
 
     async def wait(self) -> None:
         """Waits until a change is ready or the stream has ended."""
@@ -145,28 +145,28 @@ class Inbox:
                 "this watch began on another event loop, or before the process was forked; start"
                 " a new watch here, which can resume from its cursor"
             )
-        while self.first() is None and self.problem is None and not self.is_closed:
+        while self.peek() is None and self.problem is None and not self.is_closed:
             if not self._items:
-                self._recover()
-            self._has_news.clear()
-            await self._has_news.wait()
+                self._reset_byte_count()
+            self._has_updates.clear()
+            await self._has_updates.wait()
 
-    def _recover(self) -> None:
+    def _reset_byte_count(self) -> None:
         """Resets an empty inbox's byte count, which is wrong if Ctrl-C interrupted `consume`."""
         self._put_bytes, self._is_full = self._taken_bytes, False
         if self._is_paused:
-            self._make_room()
+            self._resume_writer()
 
     # --- for the reader
 
-    def first(self) -> Change[Any] | None:
+    def peek(self) -> Change[Any] | None:
         """Returns the next change without removing it, or None if none is ready."""
         items = self._items
         while items and self._is_open and not self.is_closed:
             item = items[0]
-            if not isinstance(item, Place):
+            if not isinstance(item, WatchPosition):
                 return item[0]
-            self.place = item.copy()
+            self.position = item.copy()
             self._pop()
         return None
 
@@ -175,34 +175,34 @@ class Inbox:
             self._checkpoint.items.append(self._items[0])
         self._items.popleft()
 
-    def checkpoint(self) -> Checkpoint:
+    def checkpoint(self) -> InboxCheckpoint:
         """Starts recording the items that the reader takes, for `roll_back` to restore."""
-        self._checkpoint = Checkpoint(self.place.copy(), self._taken_bytes)
+        self._checkpoint = InboxCheckpoint(self.position.copy(), self._taken_bytes)
         return self._checkpoint
 
-    def roll_back(self, checkpoint: Checkpoint) -> None:
+    def roll_back(self, checkpoint: InboxCheckpoint) -> None:
         """Restores the items taken since `checkpoint`, after the reader was interrupted."""
         taken = checkpoint.items
         if taken and self._items and taken[-1] is self._items[0]:
             taken.pop()  # the interrupt came in the middle of `_pop`
-        if any(not isinstance(each, Place) for each in taken):
+        if any(not isinstance(each, WatchPosition) for each in taken):
             self._items.extendleft(reversed(taken))
-            self.place, self._taken_bytes = checkpoint.place, checkpoint.taken_bytes
+            self.position, self._taken_bytes = checkpoint.position, checkpoint.taken_bytes
 
-    def took(self, change: Change[Any]) -> None:
+    def consume(self, change: Change[Any]) -> None:
         """Removes `change`, which `peek` returned, and advances the position past it."""
         _, index = cast("tuple[Change[Any], int]", self._items[0])
-        if self.note_index is not None:
-            self.note_index(PartitionId(change.partition), index)
+        if self.raise_floor is not None:
+            self.raise_floor(PartitionId(change.partition), index)
         self._pop()
         if change.is_snapshot:
-            self.place.covered = change.key
+            self.position.covered = change.key
         else:
-            self.place.revisions[change.partition] = change.revision
+            self.position.revisions[change.partition] = change.revision
         self._taken_bytes += _cost_bytes(change)
         if self._is_full and self._put_bytes - self._taken_bytes < BYTES_MAX // 2:
             self._is_full = False
-            self._loop.call_soon_threadsafe(self._make_room)
+            self._loop.call_soon_threadsafe(self._resume_writer)
 
 
 def _cost_bytes(change: Change[Any]) -> int:

@@ -15,23 +15,23 @@ from contextlib import aclosing, suppress
 from typing import Final
 
 from kvstore.client.consistency import Receipt
-from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import ScanSection
-from kvstore.client.scan.ranges import Range
+from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan import begin_scan
 from kvstore.client.values import record_of
 from kvstore.client.watch.change import Change, ChangeKind
 from kvstore.client.watch.feed import Feed
-from kvstore.client.watch.feeds import Feeds
-from kvstore.client.watch.inbox import Inbox, Place
-from kvstore.client.watch.poll import require_reached
+from kvstore.client.watch.feeds import ClientFeeds
+from kvstore.client.watch.inbox import WatchInbox, WatchPosition
+from kvstore.client.watch.poll import check_not_rolled_back
 from kvstore.client.watch.subscribers import PartitionProgress
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.scan import Page, Scan, encode_scan
 from kvstore.errors import ResourceExhausted, ScanExpired, Unavailable
 
-STINT_S: Final = 10.0
+LEG_S: Final = 10.0
 """How long the scan reads from one set of revisions before it moves on to newer ones."""
 PAUSE_S: Final = 0.2
 """The delay before an interrupted initial scan continues."""
@@ -42,18 +42,18 @@ Row = tuple[bytes, bytes]
 """A key and its stored record, which is empty with `keys_only`."""
 
 
-class Snapshot:
+class InitialScan:
     """The initial scan of `snapshot_and_watch`: puts the existing keys of a range into an inbox."""
 
     def __init__(
         self,
-        core: Core,
+        core: ClientCore,
         dispatcher: Dispatcher,
-        feeds: Feeds,
+        feeds: ClientFeeds,
         feed: Feed,
-        inbox: Inbox,
-        wanted: Range,
-        place: Place,
+        inbox: WatchInbox,
+        key_range: ScanRange,
+        position: WatchPosition,
         partitions: Sequence[int],
     ) -> None:
         """Resumes at `position`. `partitions` are those that may have keys in `key_range`."""
@@ -62,8 +62,8 @@ class Snapshot:
         self._feeds = feeds
         self._feed = feed
         self._inbox = inbox
-        self._wanted = wanted
-        self._place = place
+        self._range = key_range
+        self._position = position
         self._partitions = partitions
         self._is_small = True
         """True until the range turns out to need more than one page per partition."""
@@ -80,36 +80,36 @@ class Snapshot:
             has_begun = True
             on_begin()
 
-        while self._place.covered is not None:
+        while self._position.covered is not None:
             try:
-                await self._stint(timeout_s, begin)
+                await self._scan_leg(timeout_s, begin)
             except (ScanExpired, Unavailable, ResourceExhausted):
                 if not has_begun:
                     raise
                 self._dispatcher.routing.require_own_cluster()
                 await asyncio.sleep(PAUSE_S)
-            await self._inbox.room()
-        return self._place.revisions
+            await self._inbox.wait_for_space()
+        return self._position.revisions
 
-    async def _stint(self, timeout_s: float, on_begin: Callable[[], None]) -> None:
+    async def _scan_leg(self, timeout_s: float, on_begin: Callable[[], None]) -> None:
         """Delivers more keys, all read at one revision per partition, for up to LEG_S."""
-        rest = self._wanted
-        if self._place.covered:
-            rest = rest.beyond(self._place.covered)
+        rest = self._range
+        if self._position.covered:
+            rest = rest.rest_after(self._position.covered)
         if rest.is_empty or (self._is_small and await self._read_small(rest, timeout_s, on_begin)):
-            self._move(self._place.revisions, None)
+            self._set_position(self._position.revisions, None)
         else:
             self._is_small = False
-            async with self._feeds.snapshots:
+            async with self._feeds.initial_scan_slots:
                 if await self._read_large(rest, timeout_s, on_begin):
-                    self._move(self._place.revisions, None)
+                    self._set_position(self._position.revisions, None)
 
-    def _move(self, revisions: dict[int, int], covered: bytes | None) -> None:
-        self._place = Place(revisions, covered)
-        self._inbox.mark(Place(revisions.copy(), covered))
+    def _set_position(self, revisions: dict[int, int], covered: bytes | None) -> None:
+        self._position = WatchPosition(revisions, covered)
+        self._inbox.put_position(WatchPosition(revisions.copy(), covered))
 
     async def _read_small(
-        self, rest: Range, timeout_s: float, on_begin: Callable[[], None]
+        self, rest: ScanRange, timeout_s: float, on_begin: Callable[[], None]
     ) -> bool:
         """Delivers the remaining keys at once, if they fit in one page per partition.
 
@@ -119,9 +119,9 @@ class Snapshot:
         query = encode_scan(Scan(rest.start, rest.end, 0, bytes_max, rest.keys_only))
         deadline_s = self._dispatcher.loop.time() + timeout_s
         receipts: dict[int, list[Receipt]] = {each: [] for each in self._partitions}
-        pages = await _if_small(
+        pages = await _pages_if_small(
             [
-                self._dispatcher.ask(
+                self._dispatcher.query(
                     ScanSection, PartitionId(each), query, deadline_s, receipts=receipts[each]
                 )
                 for each in self._partitions
@@ -130,14 +130,14 @@ class Snapshot:
         if pages is None:
             return False
         revisions = {each: receipt.revision for each, (receipt,) in receipts.items()}
-        await self._go_to(revisions, timeout_s, on_begin)
-        self._inbox.put([self._change(row) for row in sorted(_rows(pages))])
+        await self._catch_up_to(revisions, timeout_s, on_begin)
+        self._inbox.put([self._as_change(row) for row in sorted(_rows(pages))])
         return True
 
     async def _read_large(
-        self, rest: Range, timeout_s: float, on_begin: Callable[[], None]
+        self, rest: ScanRange, timeout_s: float, on_begin: Callable[[], None]
     ) -> bool:
-        """Delivers keys from a consistent scan, for up to STINT_S. Returns False if keys remain."""
+        """Delivers keys from a consistent scan, for up to LEG_S. Returns False if keys remain."""
         loop = self._dispatcher.loop
         scan = begin_scan(
             self._core,
@@ -150,25 +150,25 @@ class Snapshot:
         async with aclosing(scan):
             row = await anext(scan, None)
             revisions = {each: scan.revisions[each] for each in self._partitions}
-            await self._go_to(revisions, timeout_s, on_begin)
-            until_s = loop.time() + STINT_S
+            await self._catch_up_to(revisions, timeout_s, on_begin)
+            until_s = loop.time() + LEG_S
             while row is not None:
-                has_room = self._inbox.put((self._change(row),))
-                self._place.covered = row[0]
-                if not has_room:
+                has_space = self._inbox.put((self._as_change(row),))
+                self._position.covered = row[0]
+                if not has_space:
                     with suppress(TimeoutError):
                         async with asyncio.timeout_at(until_s):
-                            await self._inbox.room()
+                            await self._inbox.wait_for_space()
                 if loop.time() > until_s:
                     return False
                 row = await anext(scan, None)
         return True
 
-    def _change(self, row: Row) -> Change[bytes]:
+    def _as_change(self, row: Row) -> Change[bytes]:
         key, stored = row
         partition = self._dispatcher.partition_of(key)
         if not stored:
-            revision = self._place.revisions[partition]
+            revision = self._position.revisions[partition]
             return Change(ChangeKind.PUT, key, None, revision, partition, is_snapshot=True)
         record = record_of(key, stored)
         revision = record.mod_revision
@@ -176,62 +176,62 @@ class Snapshot:
 
     # --- from one leg to the next
 
-    async def _go_to(
+    async def _catch_up_to(
         self, revisions: dict[int, int], timeout_s: float, on_begin: Callable[[], None]
     ) -> None:
         """Delivers the changes up to `revisions` of the keys that were delivered earlier."""
-        before, covered = self._place.revisions, self._place.covered
-        require_reached(before, revisions)
+        before, covered = self._position.revisions, self._position.covered
+        check_not_rolled_back(before, revisions)
         left = {each for each, at in revisions.items() if covered and before[each] < at}
         if covered and left:
             done = self._dispatcher.loop.create_future()
 
-            def deliver(news: PartitionProgress) -> bool:
-                latest = revisions[news.partition]
-                has_room = self._inbox.put([x for x in news.events if x.revision <= latest])
-                if news.through_revision >= latest:
-                    left.discard(news.partition)
+            def deliver(update: PartitionProgress) -> bool:
+                latest = revisions[update.partition]
+                has_space = self._inbox.put([x for x in update.events if x.revision <= latest])
+                if update.through_revision >= latest:
+                    left.discard(update.partition)
                 if not left and not done.done():
                     done.set_result(None)
-                return has_room
+                return has_space
 
             def fail(problem: Exception) -> None:
                 if not done.done():
                     done.set_exception(problem)
-                    done.exception()  # mark as retrieved: `started` may raise it first
+                    done.exception()  # mark as retrieved: `wait_started` may raise it first
 
-            given = (self._wanted.start, covered + b"\0")
+            delivered_range = (self._range.start, covered + b"\0")
             positions = {each: before[each] for each in left}
-            following = self._feed.follow([given], positions, deliver, fail)
-            self._inbox.on_room = following.resume
+            subscription = self._feed.subscribe([delivered_range], positions, deliver, fail)
+            self._inbox.on_space = subscription.resume
             try:
-                await following.started(timeout_s)
+                await subscription.wait_started(timeout_s)
                 on_begin()
                 await done
             finally:
-                self._inbox.on_room = None
-                following.close()
+                self._inbox.on_space = None
+                subscription.close()
         on_begin()
-        self._move(revisions, covered)
+        self._set_position(revisions, covered)
 
 
-async def _if_small(asked: list[asyncio.Future[Page]]) -> list[Page] | None:
+async def _pages_if_small(pending: list[asyncio.Future[Page]]) -> list[Page] | None:
     """Waits for the `pending` pages. Returns None as soon as they show that the range is large.
 
     The other pages are then cancelled, because each may hold a large value.
     """
     try:
         while True:
-            pages = [each.result() for each in asked if each.done()]
+            pages = [each.result() for each in pending if each.done()]
             size = sum([len(record) for page in pages for record in page.records])
             if size > 2 * SMALL_BYTES or any(page.more for page in pages):
                 return None
-            if len(pages) == len(asked):
+            if len(pages) == len(pending):
                 return pages
-            waiting = [each for each in asked if not each.done()]
+            waiting = [each for each in pending if not each.done()]
             await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        for each in asked:
+        for each in pending:
             if not each.cancel() and not each.cancelled():
                 each.exception()  # marks it as retrieved
 

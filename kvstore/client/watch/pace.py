@@ -12,9 +12,9 @@ from random import Random
 from typing import Final
 
 SUGGESTED_MS_MAX: Final = 60_000
-LATE_S: Final = 1.0
+TIMEOUT_MARGIN_S: Final = 1.0
 """A poll times out at least this long after its requested wait has passed."""
-_LATE_SHARE: Final = 1 / 8
+_MARGIN_SHARE: Final = 1 / 8
 """The fraction of the suggested wait that is added to LATE_S. Otherwise all polls to a node that
 falls behind would time out and be resent."""
 _SHORTEST_SHARE: Final = 3 / 4
@@ -24,7 +24,7 @@ _PAUSE_SHARE: Final = 1 / 4
 """The longest pause after a failure, as a fraction of the suggested wait."""
 
 
-class Pace:
+class PollThrottle:
     """Tracks how long nodes ask long polls to wait, and which partitions' polls are paused."""
 
     def __init__(self, random: Random) -> None:
@@ -34,7 +34,7 @@ class Pace:
         self._paused_until_s = 0.0
 
     @property
-    def is_slow(self) -> bool:
+    def is_active(self) -> bool:
         """Whether the latest response asked this client to poll less often."""
         return self._suggested_ms > 0
 
@@ -43,26 +43,28 @@ class Pace:
         """How long the nodes ask a long poll to wait for events; 0 if they have no preference."""
         return self._suggested_ms / 1000
 
-    def note(self, suggested_ms: int) -> None:
+    def record_suggestion(self, suggested_ms: int) -> None:
         """Records the long-poll wait that a node suggested in its response; 0 for none."""
         self._suggested_ms = min(suggested_ms, SUGGESTED_MS_MAX)
 
-    def wait_ms(self, least_ms: int) -> int:
+    def wait_ms(self, wait_ms_min: int) -> int:
         """Returns how long a poll waits for events: about as suggested, at least `wait_ms_min`."""
-        return max(least_ms, round(self._suggested_ms * self._random.uniform(_SHORTEST_SHARE, 1)))
+        return max(
+            wait_ms_min, round(self._suggested_ms * self._random.uniform(_SHORTEST_SHARE, 1))
+        )
 
-    def timeout_s(self, wait_ms: int, *, is_paced: bool) -> float:
+    def timeout_s(self, wait_ms: int, *, is_throttled: bool) -> float:
         """Returns the RPC timeout for a poll that waits `wait_ms` for events.
 
         All polls that follow the nodes' suggested wait (`is_throttled`) get the same timeout, as
         nodes decode equal headers only once.
         """
-        longest_ms = max(wait_ms, self._suggested_ms) if is_paced else wait_ms
-        return (longest_ms + self._suggested_ms * _LATE_SHARE) / 1000 + LATE_S
+        longest_ms = max(wait_ms, self._suggested_ms) if is_throttled else wait_ms
+        return (longest_ms + self._suggested_ms * _MARGIN_SHARE) / 1000 + TIMEOUT_MARGIN_S
 
     def pause(self, partitions: Iterable[int], now_s: float) -> None:
         """Pauses `partitions` after a failed poll, if the nodes have very many watchers."""
-        if not self.is_slow:
+        if not self.is_active:
             return
         if now_s >= self._paused_until_s:
             self._paused.clear()

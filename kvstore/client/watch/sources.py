@@ -13,11 +13,11 @@ from kvstore.client.dispatch.routing import Routing
 from kvstore.client.transport.retry import backoff_s
 from kvstore.cluster.ids import PartitionId, ReplicaId
 
-AT_ONCE: Final = 2
+IMMEDIATE_RETRIES: Final = 2
 """After a failure, this many other replicas are tried before the backoff begins."""
 
 
-class Sources:
+class PollTargets:
     """Chooses the replica to poll for each partition, and backs off after failures."""
 
     def __init__(self, routing: Routing, random: Random, now_s: Callable[[], float]) -> None:
@@ -30,7 +30,7 @@ class Sources:
         self.problem = "no node has answered yet"
         """The cause of the most recent poll failure."""
 
-    def of(self, partitions: Iterable[int]) -> tuple[dict[ReplicaId, list[int]], float]:
+    def assign(self, partitions: Iterable[int]) -> tuple[dict[ReplicaId, list[int]], float]:
         """Groups `partitions` by the replica to poll, leaving out those that are backing off.
 
         Also returns the seconds until the first backoff ends, or 0 if there is none.
@@ -43,35 +43,35 @@ class Sources:
             if left_s > 0:
                 waits_s = min(waits_s or left_s, left_s)
             else:
-                node = self._routing.target(PartitionId(partition))
+                node = self._routing.presumed_leader(PartitionId(partition))
                 found.setdefault(node.replica, []).append(partition)
         return found, waits_s
 
-    def served(self, partition: int) -> None:
+    def record_success(self, partition: int) -> None:
         """Records a successful poll of `partition`, which ends its backoff."""
         if partition in self._failures:
             del self._failures[partition]
             self._not_before_s.pop(partition, None)
 
-    def is_in_doubt(self, partition: int) -> bool:
+    def is_failing(self, partition: int) -> bool:
         """Returns whether the last poll of `partition` failed."""
         return partition in self._failures
 
-    def failed(self, partitions: Iterable[int], replica: ReplicaId, problem: str) -> None:
+    def record_failure(self, partitions: Iterable[int], replica: ReplicaId, problem: str) -> None:
         """Records that `replica` did not serve `partitions`, so that others are tried first."""
         self.problem = problem
         for partition in partitions:
-            self._routing.blame(PartitionId(partition), replica)
-            self._pause(partition, AT_ONCE)
+            self._routing.avoid_replica(PartitionId(partition), replica)
+            self._back_off(partition, IMMEDIATE_RETRIES)
 
-    def not_yet(self, partition: int, problem: str) -> None:
+    def record_no_history(self, partition: int, problem: str) -> None:
         """Backs off because `partition` keeps no history yet. No replica is marked as failed."""
         self.problem = problem
-        self._pause(partition, 0)
+        self._back_off(partition, 0)
 
-    def _pause(self, partition: int, free: int) -> None:
+    def _back_off(self, partition: int, immediate_retries: int) -> None:
         """Counts a failure, and backs off increasingly after the first `immediate_retries`."""
         failures = self._failures[partition] = self._failures.get(partition, 0) + 1
-        if failures > free:
-            pause_s = backoff_s(failures - free, self._random)
+        if failures > immediate_retries:
+            pause_s = backoff_s(failures - immediate_retries, self._random)
             self._not_before_s[partition] = self._now_s() + pause_s

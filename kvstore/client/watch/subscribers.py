@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from kvstore.client.values import record_of
 from kvstore.client.watch.change import Change, ChangeKind
-from kvstore.client.watch.key_index import KeyIndex, united
+from kvstore.client.watch.key_index import SubscriberIndex, covering_ranges
 from kvstore.codec.command import OperationKind
 from kvstore.codec.key_ranges import KeyRange, KeyRangeSet, are_within
 from kvstore.codec.watch.events import Events, TransactionEvents, decode_events
@@ -62,7 +62,7 @@ Returning False accepts the update, but pauses further updates until `resume`.
 
 
 @dataclass(slots=True)
-class PartitionAnswer:
+class PartitionResponse:
     """The part of a poll response that concerns one partition."""
 
     partition: int
@@ -72,18 +72,18 @@ class PartitionAnswer:
     through: int
     index: int
     """The log index up to which the events are complete, or 0 if more events follow at once."""
-    gone: str = ""
+    gone_reason: str = ""
     """Why the next events are missing from the partition's history; empty if they are present."""
-    keeps_some: bool = True
+    has_history: bool = True
     """Whether the partition keeps any history."""
     applied_index: int = 0
     """A session that has seen this index reads nothing older than the events in `records`."""
 
 
-class Subscriber:
+class FeedSubscriber:
     """One consumer of a shared change stream: its key ranges, its positions and its callback."""
 
-    __slots__ = ("asked", "behind", "deliver", "events_only", "is_full", "ranges", "seen")
+    __slots__ = ("behind", "deliver", "events_only", "is_full", "polled_ranges", "ranges", "seen")
 
     def __init__(
         self,
@@ -98,8 +98,8 @@ class Subscriber:
 
         A new subscriber counts as behind in every partition, until it joins the shared stream.
         """
-        self.ranges = united(ranges, at_most=len(ranges))
-        self.asked = united(ranges, ranges_max)
+        self.ranges = covering_ranges(ranges, at_most=len(ranges))
+        self.polled_ranges = covering_ranges(ranges, ranges_max)
         """The ranges to request, which may be wider than `ranges`."""
         self.deliver = deliver
         self.events_only = events_only
@@ -113,47 +113,47 @@ class Subscriber:
         """The subscriber accepts no updates until it resumes."""
 
 
-class Subscribers:
+class FeedSubscribers:
     """The subscribers of one shared change stream (feed), and the position of that stream."""
 
     def __init__(self, *, keys_only: bool) -> None:
         self._keys_only = keys_only
-        self.through: dict[int, int] = {}
+        self.positions: dict[int, int] = {}
         """The feed's revision in each partition that has up-to-date subscribers."""
-        self._numbers: dict[int, int] = {}
+        self._counts: dict[int, int] = {}
         """The number of up-to-date subscribers in each partition."""
-        self._current: dict[Subscriber, None] = {}
+        self._current: dict[FeedSubscriber, None] = {}
         """The subscribers that are up to date in at least one partition."""
-        self._eager: dict[Subscriber, None] = {}
+        self._wanting_progress: dict[FeedSubscriber, None] = {}
         """The subscribers in `_current` that also want progress without events."""
-        self._full: list[Subscriber] = []
-        self._index: KeyIndex[Subscriber] = KeyIndex()
+        self._full: list[FeedSubscriber] = []
+        self._index: SubscriberIndex[FeedSubscriber] = SubscriberIndex()
         """Maps keys to the subscribers in `_current`."""
         self.ranges_max = RANGES_MAX
         self._ranges: tuple[KeyRange, ...] | None = None
         """The merged ranges of `_current`; None if they must be recomputed."""
         self._added: list[KeyRange] = []
         """The ranges of subscribers that have joined, and are not in `_ranges` yet."""
-        self._left = 0
+        self._departures = 0
         """How many subscribers have left since `_ranges` was recomputed."""
 
     @property
     def ranges(self) -> tuple[KeyRange, ...]:
         """Ranges that cover the keys of all up-to-date subscribers, and possibly more."""
         if self._ranges is None:
-            asked = [each for who in self._current for each in who.asked]
-            self._ranges, self._left = united(asked, self.ranges_max), 0
+            polled = [each for subscriber in self._current for each in subscriber.polled_ranges]
+            self._ranges, self._departures = covering_ranges(polled, self.ranges_max), 0
         elif self._added:
-            self._ranges = united([*self._ranges, *self._added], self.ranges_max)
+            self._ranges = covering_ranges([*self._ranges, *self._added], self.ranges_max)
         self._added.clear()
         return self._ranges
 
     @property
     def want_progress(self) -> bool:
         """Whether an up-to-date subscriber wants progress reports while its keys do not change."""
-        return bool(self._eager)
+        return bool(self._wanting_progress)
 
-    def narrow(self, everybody: Iterable[Subscriber]) -> bool:
+    def narrow(self, subscribers: Iterable[FeedSubscriber]) -> bool:
         """Makes polls stop covering the gaps between subscribed ranges, as far as possible.
 
         Returns False if that was done before.
@@ -161,15 +161,15 @@ class Subscribers:
         if self.ranges_max == NARROW_RANGES_MAX:
             return False
         self.ranges_max, self._ranges = NARROW_RANGES_MAX, None
-        for who in everybody:
-            who.asked = united(who.ranges, self.ranges_max)
+        for subscriber in subscribers:
+            subscriber.polled_ranges = covering_ranges(subscriber.ranges, self.ranges_max)
         return True
 
-    def progress(self, who: Subscriber) -> dict[int, int]:
+    def progress(self, subscriber: FeedSubscriber) -> dict[int, int]:
         """Returns, by partition, the revision up to which the subscriber has all events."""
         # Copy first: other threads call this too, and must not count a delivery in progress.
-        through, seen = self.through.copy(), who.seen.copy()
-        behind = who.behind.copy()
+        through, seen = self.positions.copy(), subscriber.seen.copy()
+        behind = subscriber.behind.copy()
         return {
             partition: at if partition in behind else max(at, through.get(partition, at))
             for partition, at in seen.items()
@@ -177,180 +177,197 @@ class Subscribers:
 
     # --- joining and leaving
 
-    def join(self, who: Subscriber, partition: int) -> bool:
+    def join(self, subscriber: FeedSubscriber, partition: int) -> bool:
         """Adds a subscriber to the shared stream of `partition`. Returns False if it is behind."""
-        seen = who.seen[partition]
-        if seen < self.through.setdefault(partition, seen):
+        seen = subscriber.seen[partition]
+        if seen < self.positions.setdefault(partition, seen):
             return False
-        who.behind.discard(partition)
-        self._numbers[partition] = self._numbers.get(partition, 0) + 1
-        if who not in self._current:
-            self._current[who] = None
-            self._index.add(who, who.ranges)
-            if self._ranges is not None and not are_within(who.asked, self._ranges):
-                self._added += who.asked
-            if not who.events_only:
-                self._eager[who] = None
+        subscriber.behind.discard(partition)
+        self._counts[partition] = self._counts.get(partition, 0) + 1
+        if subscriber not in self._current:
+            self._current[subscriber] = None
+            self._index.add(subscriber, subscriber.ranges)
+            if self._ranges is not None and not are_within(subscriber.polled_ranges, self._ranges):
+                self._added += subscriber.polled_ranges
+            if not subscriber.events_only:
+                self._wanting_progress[subscriber] = None
         return True
 
-    def leave(self, who: Subscriber, partitions: Iterable[int] | None = None) -> None:
+    def leave(self, subscriber: FeedSubscriber, partitions: Iterable[int] | None = None) -> None:
         """Removes a subscriber from the shared stream of `partitions`, or of all partitions."""
-        progress = self.progress(who)
+        progress = self.progress(subscriber)
         for partition in list(progress if partitions is None else partitions):
-            if partition in who.behind:
+            if partition in subscriber.behind:
                 continue
-            who.seen[partition] = progress[partition]
-            who.behind.add(partition)
-            self._numbers[partition] -= 1
-            if not self._numbers[partition]:
-                del self._numbers[partition], self.through[partition]
-        if who in self._current and len(who.behind) == len(who.seen):
-            del self._current[who]
-            self._eager.pop(who, None)
-            self._index.remove(who, who.ranges)
-            self._left += 1
-            if self._left * _SUBSCRIBERS_PER_REMOVED > len(self._current):
+            subscriber.seen[partition] = progress[partition]
+            subscriber.behind.add(partition)
+            self._counts[partition] -= 1
+            if not self._counts[partition]:
+                del self._counts[partition], self.positions[partition]
+        if subscriber in self._current and len(subscriber.behind) == len(subscriber.seen):
+            del self._current[subscriber]
+            self._wanting_progress.pop(subscriber, None)
+            self._index.remove(subscriber, subscriber.ranges)
+            self._departures += 1
+            if self._departures * _SUBSCRIBERS_PER_REMOVED > len(self._current):
                 self._ranges = None
 
-    def part_with_full(self) -> None:
+    def detach_full(self) -> None:
         """Removes subscribers with full buffers from the shared stream.
 
         They catch up after `resume`.
         """
         full, self._full = self._full, []
-        for who in full:
-            self.leave(who)
+        for subscriber in full:
+            self.leave(subscriber)
 
-    def part_with_new(
+    def detach_uncovered(
         self, partitions: Iterable[int], ranges: Sequence[KeyRange]
-    ) -> list[Subscriber]:
+    ) -> list[FeedSubscriber]:
         """Removes from the shared stream, and returns, the subscribers that a poll did not cover.
 
         Their keys are outside the polled `ranges` because they joined after the request was sent,
         so the response may lack their changes.
         """
-        new = [who for who in self._current if not are_within(who.asked, ranges)]
-        for who in new:
-            self.leave(who, who.seen.keys() & partitions)
+        new = [
+            subscriber
+            for subscriber in self._current
+            if not are_within(subscriber.polled_ranges, ranges)
+        ]
+        for subscriber in new:
+            self.leave(subscriber, subscriber.seen.keys() & partitions)
         return new
 
-    def current(self, partition: int) -> list[Subscriber]:
+    def up_to_date(self, partition: int) -> list[FeedSubscriber]:
         """Returns the subscribers that are up to date in `partition`."""
-        return [who for who in self._current if _is_current(who, partition)]
+        return [subscriber for subscriber in self._current if _is_current(subscriber, partition)]
 
     # --- delivery
 
-    def news(self, answer: PartitionAnswer) -> None:
+    def deliver_shared(self, response: PartitionResponse) -> None:
         """Delivers a response to all subscribers that are up to date in its partition.
 
         Raises CodecError if the events are malformed.
         """
-        partition, through = answer.partition, answer.through
-        stands = self.through.get(partition)
-        if stands is None or not answer.after <= stands <= through:
+        partition, through = response.partition, response.through
+        position = self.positions.get(partition)
+        if position is None or not response.after <= position <= through:
             return  # no subscriber is left, or another response was newer
-        found = self._events(answer, stands, self._index.at)
-        for who, events in found.items():
-            if _is_current(who, partition):
-                self._deliver(who, answer, events, through)
-        for who in list(self._eager):
-            if who not in found and _is_current(who, partition):
-                self._deliver(who, answer, (), through)
-        if partition in self.through:  # unless all have left meanwhile
-            self.through[partition] = through
+        found = self._events_by_subscriber(response, position, self._index.subscribers_of)
+        for subscriber, events in found.items():
+            if _is_current(subscriber, partition):
+                self._deliver(subscriber, response, events, through)
+        for subscriber in list(self._wanting_progress):
+            if subscriber not in found and _is_current(subscriber, partition):
+                self._deliver(subscriber, response, (), through)
+        if partition in self.positions:  # unless all have left meanwhile
+            self.positions[partition] = through
 
-    def past(self, who: Subscriber, answer: PartitionAnswer) -> None:
+    def deliver_history(self, subscriber: FeedSubscriber, response: PartitionResponse) -> None:
         """Delivers a response to a subscriber that is behind, and adds it to the shared stream if
         it has now caught up. Raises CodecError if the events are malformed."""
-        partition, seen = answer.partition, who.seen[answer.partition]
-        if partition not in who.behind or answer.after != seen:
+        partition, seen = response.partition, subscriber.seen[response.partition]
+        if partition not in subscriber.behind or response.after != seen:
             return
-        keys = KeyRangeSet(who.ranges)
-        found = self._events(answer, seen, lambda key: (who,) if keys.has(key) else ())
-        through = max(seen, answer.through)
-        self._deliver(who, answer, found.get(who, ()), through)
-        who.seen[partition] = through
-        if answer.index:
-            self.join(who, partition)
+        keys = KeyRangeSet(subscriber.ranges)
+        found = self._events_by_subscriber(
+            response, seen, lambda key: (subscriber,) if keys.has(key) else ()
+        )
+        through = max(seen, response.through)
+        self._deliver(subscriber, response, found.get(subscriber, ()), through)
+        subscriber.seen[partition] = through
+        if response.index:
+            self.join(subscriber, partition)
 
-    def lost(self, partitions: Iterable[int]) -> None:
+    def report_interruption(self, partitions: Iterable[int]) -> None:
         """Tells the subscribers that want progress reports that polling `partitions` failed."""
         for partition in partitions:
-            for who in list(self._eager):
-                if _is_current(who, partition):
-                    through = max(who.seen[partition], self.through[partition])
-                    who.deliver(PartitionProgress(partition, (), through, 0, is_lost=True))
+            for subscriber in list(self._wanting_progress):
+                if _is_current(subscriber, partition):
+                    through = max(subscriber.seen[partition], self.positions[partition])
+                    subscriber.deliver(PartitionProgress(partition, (), through, 0, is_lost=True))
 
     def _deliver(
         self,
-        who: Subscriber,
-        answer: PartitionAnswer,
+        subscriber: FeedSubscriber,
+        response: PartitionResponse,
         events: Sequence[Change[bytes]],
         through: int,
     ) -> None:
         """Passes a subscriber the `events` that it has not seen. Marks it if its buffer is full."""
-        seen = who.seen[answer.partition]
+        seen = subscriber.seen[response.partition]
         if events and events[0].revision <= seen:
             events = [each for each in events if each.revision > seen]
-        if events or not who.events_only:
+        if events or not subscriber.events_only:
             # A subscriber that has just joined may be ahead of the others.
             through = max(seen, through)
-            news = PartitionProgress(
-                answer.partition, events, through, answer.index, applied_index=answer.applied_index
+            update = PartitionProgress(
+                response.partition,
+                events,
+                through,
+                response.index,
+                applied_index=response.applied_index,
             )
-            if not who.deliver(news) and not who.is_full:
-                who.is_full = True
-                self._full.append(who)
+            if not subscriber.deliver(update) and not subscriber.is_full:
+                subscriber.is_full = True
+                self._full.append(subscriber)
         if events:
-            who.seen[answer.partition] = events[-1].revision
+            subscriber.seen[response.partition] = events[-1].revision
 
-    def _events(
-        self, answer: PartitionAnswer, after: int, whose: Callable[[bytes], tuple[Subscriber, ...]]
-    ) -> dict[Subscriber, list[Change[bytes]]]:
+    def _events_by_subscriber(
+        self,
+        response: PartitionResponse,
+        after: int,
+        subscribers_of: Callable[[bytes], tuple[FeedSubscriber, ...]],
+    ) -> dict[FeedSubscriber, list[Change[bytes]]]:
         """Returns the events after revision `after`, by subscriber.
 
         `subscribers_of` finds a key's subscribers.
         """
-        found: dict[Subscriber, list[Change[bytes]]] = {}
-        for record in answer.records:
+        found: dict[FeedSubscriber, list[Change[bytes]]] = {}
+        for record in response.records:
             events = decode_events(record)
-            transactions = _by_place(events.transactions)
-            for place, revision in enumerate(events.revisions):
-                if revision > after and (subscribers := whose(events.keys[place])):
-                    made_by = transactions.get(place)
-                    change = _change(answer.partition, events, place, made_by, self._keys_only)
-                    for who in subscribers:
-                        found.setdefault(who, []).append(change)
+            transactions = _transactions_by_position(events.transactions)
+            for position, revision in enumerate(events.revisions):
+                if revision > after and (subscribers := subscribers_of(events.keys[position])):
+                    made_by = transactions.get(position)
+                    change = _build_change(
+                        response.partition, events, position, made_by, self._keys_only
+                    )
+                    for subscriber in subscribers:
+                        found.setdefault(subscriber, []).append(change)
         return found
 
 
-def _is_current(who: Subscriber, partition: int) -> bool:
-    return partition in who.seen and partition not in who.behind
+def _is_current(subscriber: FeedSubscriber, partition: int) -> bool:
+    return partition in subscriber.seen and partition not in subscriber.behind
 
 
-def _by_place(transactions: Iterable[TransactionEvents]) -> dict[int, TransactionEvents]:
+def _transactions_by_position(
+    transactions: Iterable[TransactionEvents],
+) -> dict[int, TransactionEvents]:
     return {
-        place: each
+        position: each
         for each in transactions
-        for place in range(each.first, each.first + each.events)
+        for position in range(each.first, each.first + each.events)
     }
 
 
-def _change(
+def _build_change(
     partition: int,
     events: Events,
-    place: int,
+    position: int,
     transaction: TransactionEvents | None,
     keys_only: bool,
 ) -> Change[bytes]:
-    kind, key = _KINDS[events.kinds[place]], events.keys[place]
+    kind, key = _KINDS[events.kinds[position]], events.keys[position]
     has_value = kind is ChangeKind.PUT and not keys_only
-    previous = events.previous[place] if events.previous is not None else None
+    previous = events.previous[position] if events.previous is not None else None
     return Change(
         kind,
         key,
-        events.arguments[place] if has_value else None,
-        events.revisions[place],
+        events.arguments[position] if has_value else None,
+        events.revisions[position],
         partition,
         None if previous is None else record_of(key, previous),
         None if transaction is None else transaction.id.hex(),

@@ -8,22 +8,26 @@ from dataclasses import replace
 from typing import Final, Literal, Protocol, get_args
 
 from kvstore.client.consistency import Answer, Receipt
-from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.watch.change import Change, ChangeKind
-from kvstore.client.watch.watch import asked_watch, make_watch
-from kvstore.client.watch.watch_run import AGAIN_S
+from kvstore.client.watch.watch import make_watch, parse_watch_arguments
+from kvstore.client.watch.watch_run import HISTORY_RETRY_S
 from kvstore.codec.record import Record
 from kvstore.errors import ClientClosed, DeadlineExceeded, HistoryGone, InvalidArgument
 from kvstore.operations.arguments import optional_revision
 
 Until = Literal["exists", "gone", "changed"]
-_SAYS: Final = {"exists": "does not exist", "gone": "is still there", "changed": "has not changed"}
+_TIMEOUT_PHRASES: Final = {
+    "exists": "does not exist",
+    "gone": "is still there",
+    "changed": "has not changed",
+}
 
 
 class KeyReader(Protocol):
     """The part of AsyncClient that `wait_until` uses."""
 
-    _core: Core
+    _core: ClientCore
     _prefix: bytes
 
     async def read(self, key: bytes | str, *, timeout_s: float) -> Answer:
@@ -52,36 +56,36 @@ async def wait_until(
             return await _wait(client, key, until, known, effective_timeout_s)
     except TimeoutError as problem:
         raise DeadlineExceeded(
-            f"key {key!r} {_SAYS[until]} after {effective_timeout_s:g} s"
+            f"key {key!r} {_TIMEOUT_PHRASES[until]} after {effective_timeout_s:g} s"
         ) from problem
 
 
 async def _wait(
     client: KeyReader, key: bytes | str, until: Until, known: int | None, timeout_s: float
 ) -> Record | None:
-    look = await client.read(key, timeout_s=timeout_s)
-    first = look.record
+    last_read = await client.read(key, timeout_s=timeout_s)
+    first = last_read.record
     if known is None:
         known = 0 if first is None else first.mod_revision
     while True:
-        record = look.record
+        record = last_read.record
         if until == "changed":
-            is_so = known != (0 if record is None else record.mod_revision)
+            is_met = known != (0 if record is None else record.mod_revision)
         else:
-            is_so = (record is not None) == (until == "exists")
-        if is_so:
+            is_met = (record is not None) == (until == "exists")
+        if is_met:
             return record
         if until == "gone" and record and first and record.create_revision > first.create_revision:
             return None  # the key was deleted and created again
         # The partition may have only just begun to keep a history, which then lacks some changes.
         with suppress(HistoryGone):
-            return await _happens(client, key, until, look.receipt, timeout_s)
-        await asyncio.sleep(AGAIN_S)
-        look = await client.read(key, timeout_s=timeout_s)
+            return await _watch_until(client, key, until, last_read.receipt, timeout_s)
+        await asyncio.sleep(HISTORY_RETRY_S)
+        last_read = await client.read(key, timeout_s=timeout_s)
 
 
-async def _happens(
-    client: KeyReader, key: bytes | str, until: Until, behind: Receipt, timeout_s: float
+async def _watch_until(
+    client: KeyReader, key: bytes | str, until: Until, receipt: Receipt, timeout_s: float
 ) -> Record | None:
     """Watches `key` until it exists, is gone or has changed, as `until` says.
 
@@ -89,8 +93,8 @@ async def _happens(
     revision. Returns the key's record, or None if the key was deleted and `until` is "gone" or
     "changed".
     """
-    since = asked_watch(client._prefix, key, None, None, None, None)
-    since = replace(since, revisions={behind.partition: behind.revision})
+    since = parse_watch_arguments(client._prefix, key, None, None, None, None)
+    since = replace(since, revisions={receipt.partition: receipt.revision})
     async with make_watch(client._core, client._prefix, None, since, False, False, None) as changes:
         async for change in changes:
             is_put = change.kind is ChangeKind.PUT
@@ -98,10 +102,10 @@ async def _happens(
                 return None
             if until == "changed" or (until == "exists" and is_put):
                 record = await client.get_record(key, timeout_s=timeout_s)
-                return record or (_created(change) if until == "exists" else None)
+                return record or (_record_from_change(change) if until == "exists" else None)
     raise ClientClosed("the client was closed while it waited")
 
 
-def _created(change: Change[bytes]) -> Record:
+def _record_from_change(change: Change[bytes]) -> Record:
     """Reconstructs the record of a key that was deleted again before it could be read."""
     return Record(change.value or b"", 1, change.revision, change.revision)

@@ -10,16 +10,16 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Generic, Self
 
-from kvstore.client.dispatch.core import Core
-from kvstore.client.scan.ranges import asked_range, is_within
+from kvstore.client.dispatch.core import ClientCore
+from kvstore.client.scan.ranges import is_within, parse_range
 from kvstore.client.values import Codec, V
 from kvstore.client.watch.change import Change
-from kvstore.client.watch.watch_run import Watched, WatchRun
+from kvstore.client.watch.watch_run import WatchOptions, WatchRun
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.limits import KEY_BYTES_MAX
 from kvstore.codec.tokens import WatchCursor, decode_watch_cursor, encode_watch_cursor
 from kvstore.errors import InvalidArgument
-from kvstore.operations.arguments import as_bytes, checked_flag, checked_whole
+from kvstore.operations.arguments import as_bytes, checked_flag, checked_int
 
 TAKEN_MAX: Final = 1 << 20
 
@@ -45,24 +45,24 @@ class AsyncWatch(Generic[V]):
     taken the place of the original one.
     """
 
-    def __init__(self, core: Core, watched: Watched, convert: Convert[V] | None) -> None:
+    def __init__(self, core: ClientCore, watched: WatchOptions, convert: Convert[V] | None) -> None:
         """`convert` strips the prefix and decodes the value; None leaves changes as stored."""
         self._core = core
-        self._watched = watched
+        self._options = watched
         self._convert = convert
         self._run: WatchRun | None = None
         """None until the watch has started."""
 
-    def _begun(self) -> WatchRun:
+    def _ensure_started(self) -> WatchRun:
         if self._run is None:
-            self._run = WatchRun(self._core, self._watched)
+            self._run = WatchRun(self._core, self._options)
             # A weak reference: a raised error's traceback links the run to the caller, who may hold
             # this watch and would keep it alive.
-            weakref.finalize(self, _let_go, weakref.ref(self._run)).atexit = False
+            weakref.finalize(self, _close_abandoned, weakref.ref(self._run)).atexit = False
         return self._run
 
     async def __aenter__(self) -> Self:
-        await self._begun().begun()
+        await self._ensure_started().wait_started()
         return self
 
     async def __aexit__(self, *_error: object) -> None:
@@ -74,7 +74,7 @@ class AsyncWatch(Generic[V]):
     async def __anext__(self) -> Change[V]:
         change = self._next()
         if change is None:
-            await self._begun().inbox.wait()
+            await self._ensure_started().inbox.wait()
             change = self._next()
             if change is None:
                 raise StopAsyncIteration
@@ -86,7 +86,7 @@ class AsyncWatch(Generic[V]):
         Use this method to process changes in batches. The list is empty if nothing changes within
         `wait_s`, or if the watch is closed. Cancelling the call loses no changes.
         """
-        checked_whole("limit", limit, 1, TAKEN_MAX)
+        checked_int("limit", limit, 1, TAKEN_MAX)
         if changes := self.there(limit):
             return changes
         await self.wait(wait_s)
@@ -99,7 +99,7 @@ class AsyncWatch(Generic[V]):
         """Returns when a change is ready, the watch closes or fails, or `wait_s` has passed."""
         try:
             async with asyncio.timeout(wait_s):
-                await self._begun().inbox.wait()
+                await self._ensure_started().inbox.wait()
         except TimeoutError:
             return
 
@@ -119,7 +119,7 @@ class AsyncWatch(Generic[V]):
         if self._run is None:
             return None
         inbox = self._run.inbox
-        stored = inbox.first()
+        stored = inbox.peek()
         if stored is None:
             if is_first and inbox.problem is not None and not inbox.is_closed:
                 raise inbox.problem
@@ -130,10 +130,10 @@ class AsyncWatch(Generic[V]):
                 change = self._convert(stored)
             except InvalidArgument:
                 if is_first:
-                    inbox.took(stored)
+                    inbox.consume(stored)
                     raise
                 return None
-        inbox.took(stored)
+        inbox.consume(stored)
         return change
 
     @property
@@ -143,7 +143,7 @@ class AsyncWatch(Generic[V]):
 
     async def aclose(self) -> None:
         """Closes the watch and ends any loops over it. Calling it again has no effect."""
-        await self._begun().closed()
+        await self._ensure_started().close_and_wait()
 
     @property
     def cursor(self) -> str:
@@ -152,10 +152,10 @@ class AsyncWatch(Generic[V]):
         `watch(cursor=…)` resumes from this position, even in another process or with another client
         of the same cluster. Save the cursor after you have handled the change.
         """
-        place = self._watched.since if self._run is None else self._run.place
-        if not place.cluster_id:
+        position = self._options.since if self._run is None else self._run.position
+        if not position.cluster_id:
             raise InvalidArgument("the watch has not begun: it has a cursor inside of `async with`")
-        return encode_watch_cursor(place)
+        return encode_watch_cursor(position)
 
     @property
     def progress(self) -> dict[int, int]:
@@ -164,26 +164,26 @@ class AsyncWatch(Generic[V]):
         The revisions also advance when unwatched keys change. To tell whether the watch has caught
         up with a write, compare them with the write's revision, which its `Receipt` has.
         """
-        place = self._watched.since if self._run is None else self._run.place
-        return dict(place.revisions)
+        position = self._options.since if self._run is None else self._run.position
+        return dict(position.revisions)
 
     @property
     def is_in_snapshot(self) -> bool:
         """Whether `snapshot_and_watch` may still return keys that existed when it began."""
-        place = self._watched.since if self._run is None else self._run.place
-        return place.covered is not None
+        position = self._options.since if self._run is None else self._run.position
+        return position.covered is not None
 
 
-def _let_go(known: weakref.ref[WatchRun]) -> None:
+def _close_abandoned(run_ref: weakref.ref[WatchRun]) -> None:
     """Stops the background work of a garbage-collected watch. May be called on any thread."""
-    run = known()
+    run = run_ref()
     if run is not None:  # otherwise the run has ended, and there is nothing to close
         with suppress(RuntimeError):  # the event loop has ended, too
             run.loop.call_soon_threadsafe(run.close)
 
 
-def asked_watch(
-    within: bytes,
+def parse_watch_arguments(
+    client_prefix: bytes,
     key: object,
     prefix: object,
     start: object,
@@ -198,7 +198,7 @@ def asked_watch(
     """
     for name, bound in (("key", key), ("prefix", prefix), ("start", start), ("end", end)):
         if bound is not None:
-            _check_size(name, len(within) + len(as_bytes(name, bound)))
+            _check_size(name, len(client_prefix) + len(as_bytes(name, bound)))
     has_range = prefix is not None or start is not None or end is not None
     covered = b"" if snapshot else None
     if cursor is not None:
@@ -207,22 +207,22 @@ def asked_watch(
                 "cursor is given together with key, prefix, start or end; a cursor has the keys of "
                 "its watch: give it alone"
             )
-        return _decoded(within, cursor)
+        return _decoded_cursor(client_prefix, cursor)
     if key is not None:
         if has_range:
             raise InvalidArgument(
                 "key is given together with prefix, start or end; key names one key, and the "
                 "others a range: give one of the two"
             )
-        full = within + as_bytes("key", key)
+        full = client_prefix + as_bytes("key", key)
         return WatchCursor("", full, full + b"\0", covered)
-    wanted = asked_range(within, prefix, start, end)
-    if wanted.is_empty:
+    key_range = parse_range(client_prefix, prefix, start, end)
+    if key_range.is_empty:
         raise InvalidArgument(
             f"no key can be watched: the range with prefix {prefix!r}, start {start!r} "
             f"and end {end!r} is empty"
         )
-    return WatchCursor("", wanted.start, wanted.end, covered)
+    return WatchCursor("", key_range.start, key_range.end, covered)
 
 
 def _check_size(name: str, size: int) -> None:
@@ -234,7 +234,7 @@ def _check_size(name: str, size: int) -> None:
         raise InvalidArgument(f"{name} has {size} bytes; the limit is {least}{size_max}")
 
 
-def _decoded(within: bytes, cursor: object) -> WatchCursor:
+def _decoded_cursor(client_prefix: bytes, cursor: object) -> WatchCursor:
     if not isinstance(cursor, str):
         raise InvalidArgument(f"cursor must be a str, not {type(cursor).__name__}")
     try:
@@ -242,13 +242,15 @@ def _decoded(within: bytes, cursor: object) -> WatchCursor:
     except CodecError as problem:
         raise InvalidArgument(f"the cursor cannot be used: {problem}") from problem
     _check_size("a key in the cursor", max(map(len, (found.start, found.end or b""))))
-    if not is_within(within, found.start, found.end):
-        raise InvalidArgument(f"the cursor's watch covers keys outside the prefix {within!r}")
+    if not is_within(client_prefix, found.start, found.end):
+        raise InvalidArgument(
+            f"the cursor's watch covers keys outside the prefix {client_prefix!r}"
+        )
     return found
 
 
 def make_watch(
-    core: Core,
+    core: ClientCore,
     prefix: bytes,
     codec: Codec[Any] | None,
     since: WatchCursor,
@@ -258,17 +260,17 @@ def make_watch(
 ) -> AsyncWatch[Any]:
     """Creates the watch for `AsyncClient.watch`. `prefix` is stripped from the keys of changes."""
     core.checked_timeout_s(timeout_s)
-    watched = Watched(
+    options = WatchOptions(
         since, checked_flag("previous", previous), checked_flag("keys_only", keys_only), timeout_s
     )
     if codec is None and not prefix:
-        return AsyncWatch(core, watched, None)
-    return AsyncWatch(core, watched, partial(_converted, codec, len(prefix)))
+        return AsyncWatch(core, options, None)
+    return AsyncWatch(core, options, partial(_converted, codec, len(prefix)))
 
 
-def _converted(codec: Codec[Any] | None, cut: int, change: Change[bytes]) -> Change[Any]:
+def _converted(codec: Codec[Any] | None, prefix_bytes: int, change: Change[bytes]) -> Change[Any]:
     """Returns `change` with the client's key prefix removed, and its value decoded by `codec`."""
-    key, value = change.key[cut:], change.value
+    key, value = change.key[prefix_bytes:], change.value
     if codec is None or value is None:
         return replace(change, key=key)
     return replace(change, key=key, value=codec.decoded(key, value))

@@ -9,24 +9,24 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.scan.ranges import Range
-from kvstore.client.watch.feed import Feed, Following
-from kvstore.client.watch.feeds import Feeds, feeds_of
-from kvstore.client.watch.inbox import Inbox, Place
-from kvstore.client.watch.initial_scan import Snapshot
-from kvstore.client.watch.poll import require_reached
+from kvstore.client.scan.ranges import ScanRange
+from kvstore.client.watch.feed import Feed, FeedSubscription
+from kvstore.client.watch.feeds import ClientFeeds, feeds_of
+from kvstore.client.watch.inbox import WatchInbox, WatchPosition
+from kvstore.client.watch.initial_scan import InitialScan
+from kvstore.client.watch.poll import check_not_rolled_back
 from kvstore.client.watch.subscribers import PartitionProgress
 from kvstore.codec.tokens import WatchCursor
 from kvstore.errors import HistoryGone, InvalidArgument
 
-AGAIN_S: Final = 0.01
+HISTORY_RETRY_S: Final = 0.01
 """The delay before retrying a partition that has only just begun to keep a history."""
 
 
 @dataclass(frozen=True, slots=True)
-class Watched:
+class WatchOptions:
     """The parameters of a watch."""
 
     since: WatchCursor
@@ -46,50 +46,50 @@ class WatchRun:
     """The background work of one watch. It has no reference to the AsyncWatch that reads from it,
     so an abandoned watch can be garbage collected, which closes the run."""
 
-    def __init__(self, core: Core, watched: Watched) -> None:
-        self.inbox = Inbox()
+    def __init__(self, core: ClientCore, options: WatchOptions) -> None:
+        self.inbox = WatchInbox()
         self.loop = asyncio.get_running_loop()
         self._core = core
-        self._watched = watched
-        self._since = watched.since
-        self._following: Following | None = None
+        self._options = options
+        self._since = options.since
+        self._subscription: FeedSubscription | None = None
         self._has_begun: Future[None] = self.loop.create_future()
         self._task = self.loop.create_task(self._run())
 
-    async def begun(self) -> None:
+    async def wait_started(self) -> None:
         """Waits until the starting position is fixed. Raises if the watch could not start."""
         await asyncio.wait((self._has_begun,))
-        if self.inbox.problem is not None and self.inbox.first() is None:
+        if self.inbox.problem is not None and self.inbox.peek() is None:
             raise self.inbox.problem
 
     @property
-    def place(self) -> WatchCursor:
+    def position(self) -> WatchCursor:
         """The position after the last change taken. It has no revisions until the watch starts."""
         # Order matters: changes delivered after the feed's progress is read must not count as
         # taken.
-        ahead = {} if self._following is None else self._following.progress
-        is_all = self.inbox.first() is None and not len(self.inbox)
-        place = self.inbox.place
-        revisions = place.revisions.copy()
-        if is_all and ahead and place.covered is None:
+        ahead = {} if self._subscription is None else self._subscription.progress
+        is_drained = self.inbox.peek() is None and not len(self.inbox)
+        position = self.inbox.position
+        revisions = position.revisions.copy()
+        if is_drained and ahead and position.covered is None:
             revisions = {each: max(at, ahead[each]) for each, at in revisions.items()}
         if not revisions:
             return self._since
-        return replace(self._since, covered=place.covered, revisions=revisions)
+        return replace(self._since, covered=position.covered, revisions=revisions)
 
     def close(self) -> None:
         """Stops the watch. Idempotent."""
         self.inbox.end()
         self._task.cancel()
-        if self._following is not None:
-            self._following.close()
+        if self._subscription is not None:
+            self._subscription.close()
 
-    async def closed(self) -> None:
+    async def close_and_wait(self) -> None:
         """Stops the watch and waits for its task to finish."""
         self.close()
         await asyncio.wait((self._task,))
 
-    def _begin(self) -> None:
+    def _mark_started(self) -> None:
         if not self._has_begun.done():
             self._has_begun.set_result(None)
             self.inbox.open()
@@ -98,75 +98,83 @@ class WatchRun:
         if self._has_begun.done():
             self.inbox.end(problem)
 
-    def _deliver(self, news: PartitionProgress) -> bool:
-        return self.inbox.put(news.events, news.applied_index)
+    def _deliver(self, update: PartitionProgress) -> bool:
+        return self.inbox.put(update.events, update.applied_index)
 
     async def _run(self) -> None:
         try:
-            await self._find_beginning()
+            await self._start()
         except Exception as problem:  # passed on to the reader
-            if self._following is not None:
-                self._following.close()
+            if self._subscription is not None:
+                self._subscription.close()
             if not self._has_begun.done():
-                self.inbox.forget()
+                self.inbox.clear()
             self.inbox.end(problem)
         finally:
-            self._begin()
+            self._mark_started()
 
-    async def _find_beginning(self) -> None:
+    async def _start(self) -> None:
         """Finds the starting revisions, runs any initial scan, and subscribes to the changes."""
-        core, watched, since = self._core, self._watched, self._since
-        dispatcher, deadline_s = await core.begin(watched.timeout_s)
-        self.inbox.note_index = dispatcher.routing.note_index
+        core, options, since = self._core, self._options, self._since
+        dispatcher, deadline_s = await core.begin(options.timeout_s)
+        self.inbox.raise_floor = dispatcher.routing.raise_floor
         feeds = feeds_of(core, dispatcher)
-        feed = feeds.feed(keys_only=watched.keys_only, previous=watched.previous)
-        wanted = Range(since.start, since.end, keys_only=watched.keys_only)
-        partitions = list(since.revisions or wanted.partitions(dispatcher.partitions))
-        self._since = since = _checked(since, dispatcher)
-        if watched.is_from_cursor:
-            require_reached(since.revisions, await feeds.now(partitions, deadline_s))
+        feed = feeds.feed(keys_only=options.keys_only, previous=options.previous)
+        key_range = ScanRange(since.start, since.end, keys_only=options.keys_only)
+        partitions = list(since.revisions or key_range.partitions(dispatcher.partitions))
+        self._since = since = _checked_cursor(since, dispatcher)
+        if options.is_from_cursor:
+            check_not_rolled_back(
+                since.revisions, await feeds.current_revisions(partitions, deadline_s)
+            )
         if not since.revisions:
             is_snapshot = since.covered is not None
-            follow = partial(self._probe if is_snapshot else self._follow, feed)
-            following = await _from_now(feeds, partitions, deadline_s, follow)
+            subscribe = partial(self._probe if is_snapshot else self._subscribe, feed)
+            subscription = await _subscribe_from_now(feeds, partitions, deadline_s, subscribe)
             if not is_snapshot:
                 return
-            following.close()
+            subscription.close()
         if since.covered is None:
-            following = self._follow(feed, since.revisions)
-            await following.started(deadline_s - self.loop.time())
+            subscription = self._subscribe(feed, since.revisions)
+            await subscription.wait_started(deadline_s - self.loop.time())
             return
-        place = Place(dict(since.revisions), since.covered)
+        position = WatchPosition(dict(since.revisions), since.covered)
         if since.revisions:  # changes to keys that were already returned come first
-            self.inbox.mark(Place(dict(since.revisions), since.covered))
-        snapshot = Snapshot(core, dispatcher, feeds, feed, self.inbox, wanted, place, partitions)
-        self._follow(feed, await snapshot.read(deadline_s - self.loop.time(), self._begin))
+            self.inbox.put_position(WatchPosition(dict(since.revisions), since.covered))
+        snapshot = InitialScan(
+            core, dispatcher, feeds, feed, self.inbox, key_range, position, partitions
+        )
+        self._subscribe(
+            feed, await snapshot.read(deadline_s - self.loop.time(), self._mark_started)
+        )
 
-    def _follow(self, feed: Feed, positions: Mapping[int, int]) -> Following:
+    def _subscribe(self, feed: Feed, positions: Mapping[int, int]) -> FeedSubscription:
         if not self._has_begun.done():
-            self.inbox.forget()  # drop the events of a failed attempt: a gap follows them
-        self.inbox.mark(Place(dict(positions)))
+            self.inbox.clear()  # drop the events of a failed attempt: a gap follows them
+        self.inbox.put_position(WatchPosition(dict(positions)))
         keys = (self._since.start, self._since.end)
-        following = feed.follow([keys], positions, self._deliver, self._fail, events_only=True)
-        self._following = following
-        self.inbox.on_room = following.resume
-        return following
+        subscription = feed.subscribe(
+            [keys], positions, self._deliver, self._fail, events_only=True
+        )
+        self._subscription = subscription
+        self.inbox.on_space = subscription.resume
+        return subscription
 
-    def _probe(self, feed: Feed, positions: Mapping[int, int]) -> Following:
+    def _probe(self, feed: Feed, positions: Mapping[int, int]) -> FeedSubscription:
         """Opens a subscription that discards its events.
 
         It checks that the partitions keep a change history, and makes them start one if not.
         """
         keys = (self._since.start, self._since.end)
-        return feed.follow([keys], positions, lambda _news: True, lambda _problem: None)
+        return feed.subscribe([keys], positions, lambda _update: True, lambda _problem: None)
 
 
-async def _from_now(
-    feeds: Feeds,
+async def _subscribe_from_now(
+    feeds: ClientFeeds,
     partitions: Sequence[int],
     deadline_s: float,
-    follow: Callable[[Mapping[int, int]], Following],
-) -> Following:
+    subscribe: Callable[[Mapping[int, int]], FeedSubscription],
+) -> FeedSubscription:
     """Subscribes at the current revisions with `subscribe`, and waits for that to start.
 
     A partition begins to keep a history when it is first polled. Writes until then count as
@@ -174,21 +182,21 @@ async def _from_now(
     """
     loop = asyncio.get_running_loop()
     while True:
-        following = follow(await feeds.now(partitions, deadline_s))
+        subscription = subscribe(await feeds.current_revisions(partitions, deadline_s))
         try:
-            await following.started(deadline_s - loop.time())
+            await subscription.wait_started(deadline_s - loop.time())
         except HistoryGone:
             if loop.time() > deadline_s:
                 raise
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(HISTORY_RETRY_S)
         except BaseException:
-            following.close()
+            subscription.close()
             raise
         else:
-            return following
+            return subscription
 
 
-def _checked(since: WatchCursor, dispatcher: Dispatcher) -> WatchCursor:
+def _checked_cursor(since: WatchCursor, dispatcher: Dispatcher) -> WatchCursor:
     """Returns `since` with this cluster's id. Raises InvalidArgument for a mismatched cursor."""
     cluster_id = dispatcher.routing.header[0]
     if since.cluster_id not in ("", cluster_id):

@@ -27,7 +27,7 @@ class UnfitToLead:
 
     sender: MemberId
     to: MemberId
-    takes_entries: bool
+    accepts_entries: bool
     """Whether the sender can still store entries."""
 
 
@@ -44,7 +44,7 @@ class KeepAliveReply:
 # 6.4). But a node that leads many groups has reads for many of them in each round, and a heartbeat
 # per group would cost more than the reads. So one request covers all groups.
 
-ROW: Final = 4
+ROW_LENGTH: Final = 4
 """The number of integers per group in a leadership check: group id, term, read round
 (cluster/raft/reads.py), and the commit index, capped at what the receiver has persisted."""
 
@@ -106,7 +106,7 @@ class ReadIndexResponse:
 
 
 @dataclass(slots=True)
-class StateChunk:
+class SnapshotChunk:
     """One chunk of the snapshot that a leader streams to a follower (codec/peer/snapshot.py)."""
 
     sender: MemberId
@@ -133,7 +133,7 @@ class StateChunk:
 
 
 @dataclass(slots=True)
-class StateAck:
+class SnapshotAck:
     """A follower's acknowledgement of the snapshot chunks that it has received so far."""
 
     sender: MemberId
@@ -180,7 +180,7 @@ class ScrubReply:
     outcome: Outcome
     hash: int | None
     """The hash of the majority's state, or None if there is none or it is not known yet."""
-    is_named: bool
+    is_suspect: bool
     """Whether the comparison found the receiver damaged or possibly damaged (cluster/scrub.py)."""
 
 
@@ -198,8 +198,8 @@ class TracedEntry:
 
 
 HostMessage = (
-    StateChunk
-    | StateAck
+    SnapshotChunk
+    | SnapshotAck
     | ScrubHash
     | ScrubReply
     | UnfitToLead

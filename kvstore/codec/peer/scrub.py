@@ -18,12 +18,12 @@ from kvstore.codec.byteslist import CodecError
 
 MARK_FORMAT: Final = 2
 _MARK_BYTES: Final = 2
-_FULL_PACE: Final = 1
+_FULL_SPEED: Final = 1
 
 
-def encode_mark(*, at_full_pace: bool) -> bytes:
+def encode_mark(*, at_full_speed: bool) -> bytes:
     """Returns the payload of a scrub mark: the log entry at which replicas hash their states."""
-    return bytes((MARK_FORMAT, _FULL_PACE if at_full_pace else 0))
+    return bytes((MARK_FORMAT, _FULL_SPEED if at_full_speed else 0))
 
 
 def is_mark(entry: Entry) -> bool:
@@ -35,12 +35,12 @@ def is_mark(entry: Entry) -> bool:
     return len(data) == _MARK_BYTES and data[0] == MARK_FORMAT and entry.kind is EntryKind.NORMAL
 
 
-def is_at_full_pace(mark: bytes) -> bool:
+def is_at_full_speed(mark: bytes) -> bool:
     """Returns whether the scrub that the log entry payload `mark` starts should read the state
     as fast as allowed. Raises CodecError."""
-    if len(mark) != _MARK_BYTES or mark[0] != MARK_FORMAT or mark[1] not in (0, _FULL_PACE):
+    if len(mark) != _MARK_BYTES or mark[0] != MARK_FORMAT or mark[1] not in (0, _FULL_SPEED):
         raise CodecError(f"{mark.hex()} is not a known scrub mark")
-    return mark[1] == _FULL_PACE
+    return mark[1] == _FULL_SPEED
 
 
 def split_after_marks(entries: Sequence[Entry]) -> list[Sequence[Entry]]:

@@ -42,17 +42,17 @@ _KEY_LENGTH: Final = Struct("<I")
 _HASH_BYTES: Final = 8
 
 
-def encode_records(cut: int, keys: Sequence[bytes], values: Sequence[bytes]) -> bytes:
+def encode_records(prefix_length: int, keys: Sequence[bytes], values: Sequence[bytes]) -> bytes:
     """Encodes the parallel `keys` and `values` as snapshot records, dropping the first
     `prefix_length` bytes of each key."""
     pack = _LENGTHS.pack
     parts: list[bytes] = []
     for key, value in zip(keys, values, strict=True):
-        parts += (pack(len(key) - cut, len(value)), key[cut:], value)
+        parts += (pack(len(key) - prefix_length, len(value)), key[prefix_length:], value)
     return b"".join(parts)
 
 
-def whole_records(buffer: bytearray) -> tuple[list[bytes], list[bytes], int]:
+def decode_complete_records(buffer: bytearray) -> tuple[list[bytes], list[bytes], int]:
     """Returns the keys, values and end offset of the complete records at the start of `buffer`.
 
     Raises CodecError if the first record exceeds RECORD_BYTES_MAX.
@@ -78,7 +78,7 @@ def whole_records(buffer: bytearray) -> tuple[list[bytes], list[bytes], int]:
 
 
 def record_hashes(
-    cut: int, keys: Sequence[bytes], values: Sequence[bytes], stream: int
+    prefix_length: int, keys: Sequence[bytes], values: Sequence[bytes], stream: int
 ) -> list[bytes]:
     """Returns a hash of each key and value, by which a resumed snapshot transfer finds the records
     that the receiver already has.
@@ -87,7 +87,7 @@ def record_hashes(
     the hashes.
     """
     return [
-        xxh3_64_digest(value, xxh3_64_intdigest(key[cut:], stream))
+        xxh3_64_digest(value, xxh3_64_intdigest(key[prefix_length:], stream))
         for key, value in zip(keys, values, strict=True)
     ]
 

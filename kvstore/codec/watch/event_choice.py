@@ -8,30 +8,32 @@ from collections.abc import Sequence
 from kvstore.codec.watch.events import Events, TransactionEvents, encode_events
 
 
-def encode_some(events: Events, places: Sequence[int], *, keys_only: bool, previous: bool) -> bytes:
+def encode_selected_events(
+    events: Events, positions: Sequence[int], *, keys_only: bool, previous: bool
+) -> bytes:
     """Encodes only the events at the ascending `positions`. `keys_only` omits the values.
     `previous` includes the replaced records, if they were kept."""
     replaced = events.previous if previous else None
     return encode_events(
         Events(
-            [events.revisions[place] for place in places],
-            bytes([events.kinds[place] for place in places]),
-            [events.keys[place] for place in places],
-            [b"" if keys_only else events.arguments[place] for place in places],
-            None if replaced is None else [replaced[place] for place in places],
-            _transactions(events.transactions, places),
+            [events.revisions[position] for position in positions],
+            bytes([events.kinds[position] for position in positions]),
+            [events.keys[position] for position in positions],
+            [b"" if keys_only else events.arguments[position] for position in positions],
+            None if replaced is None else [replaced[position] for position in positions],
+            _transactions(events.transactions, positions),
         )
     )
 
 
 def _transactions(
-    transactions: Sequence[TransactionEvents], places: Sequence[int]
+    transactions: Sequence[TransactionEvents], positions: Sequence[int]
 ) -> list[TransactionEvents]:
     """Returns the transactions that have events at `positions`, renumbered for that subset."""
     left: list[TransactionEvents] = []
     for each in transactions:
-        first = bisect_left(places, each.first)
-        end = bisect_left(places, each.first + each.events)
+        first = bisect_left(positions, each.first)
+        end = bisect_left(positions, each.first + each.events)
         if first < end:
             left.append(TransactionEvents(first, end - first, each.writes, each.id))
     return left

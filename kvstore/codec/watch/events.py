@@ -139,7 +139,7 @@ def _decode_transactions(data: bytes, position: int) -> tuple[list[TransactionEv
     if len(ids) != count:
         raise CodecError(f"{len(ids)} ids go with {count} transactions")
     transactions: list[TransactionEvents] = []
-    for place, each in enumerate(ids):
-        numbers = _TRANSACTION.unpack_from(data, position + place * _TRANSACTION.size)
+    for index, each in enumerate(ids):
+        numbers = _TRANSACTION.unpack_from(data, position + index * _TRANSACTION.size)
         transactions.append(TransactionEvents(numbers[0], numbers[1], numbers[2], each))
     return transactions, end

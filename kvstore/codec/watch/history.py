@@ -21,18 +21,18 @@ from typing import Final
 from kvstore.codec.byteslist import CodecError
 
 HISTORY_FORMAT: Final = 1
-_KEEPS: Final = 1
+_ENABLED: Final = 1
 _PREVIOUS: Final = 2
-_ORDER: Final = Struct("<BBQ")
+_RETENTION: Final = Struct("<BBQ")
 _HEAD: Final = Struct("<BBI")
 _POINT: Final = Struct("<QQQ")
 
 
 @dataclass(frozen=True, slots=True)
-class HistoryOrder:
+class RetentionCommand:
     """A leader's command that turns a partition's watch history on or off, or trims it."""
 
-    keeps: bool
+    is_enabled: bool
     """If False, the partition keeps no history and deletes what it has."""
     trim_through: int = 0
     """The revision of the point at which the history should start, or 0 to trim nothing."""
@@ -66,21 +66,21 @@ class HistoryHead:
         return self.points[0].revision
 
 
-def encode_order(order: HistoryOrder) -> bytes:
+def encode_retention(command: RetentionCommand) -> bytes:
     """Encodes a history retention `command` as the argument of a HISTORY operation."""
-    flags = _KEEPS * order.keeps | _PREVIOUS * order.previous
-    return _ORDER.pack(HISTORY_FORMAT, flags, order.trim_through)
+    flags = _ENABLED * command.is_enabled | _PREVIOUS * command.previous
+    return _RETENTION.pack(HISTORY_FORMAT, flags, command.trim_through)
 
 
-def decode_order(data: bytes) -> HistoryOrder:
+def decode_retention(data: bytes) -> RetentionCommand:
     """Decodes the argument of a HISTORY operation. Raises CodecError."""
     try:
-        number, flags, trim_through = _ORDER.unpack(data)
+        number, flags, trim_through = _RETENTION.unpack(data)
     except error as problem:
         raise CodecError(f"{len(data)} bytes are not a history retention command") from problem
-    if number != HISTORY_FORMAT or flags & ~(_KEEPS | _PREVIOUS):
+    if number != HISTORY_FORMAT or flags & ~(_ENABLED | _PREVIOUS):
         raise CodecError(f"an order of format {number}, flags {flags} is not known here")
-    return HistoryOrder(bool(flags & _KEEPS), trim_through, bool(flags & _PREVIOUS))
+    return RetentionCommand(bool(flags & _ENABLED), trim_through, bool(flags & _PREVIOUS))
 
 
 def encode_head(head: HistoryHead) -> bytes:

@@ -29,7 +29,7 @@ _SETTINGS: Final = (
 _WINDOW_REFILL: Final = frames.WINDOW_MAX // 2
 
 
-class NoAnswer(Exception):
+class NoResponse(Exception):
     """The server ended a call with only a status, and no response message."""
 
     def __init__(self, trailers: bytes) -> None:
@@ -91,7 +91,7 @@ class BlockingConnection:
         self.is_usable = False
         self._socket.close()
 
-    def hang_up(self) -> None:
+    def interrupt(self) -> None:
         """Interrupts another thread's call. That thread then closes the connection."""
         self.is_usable = False
         try:
@@ -99,27 +99,27 @@ class BlockingConnection:
         except OSError:
             return  # the socket is already closed
 
-    def call(self, opening: bytes, message: bytes, timeout_s: float) -> bytes:
+    def call(self, header_block: bytes, message: bytes, timeout_s: float) -> bytes:
         """Makes a unary call with the encoded request headers `header_block` and the request
         `message`, and returns the encoded response.
 
         Raises OSError if the connection ends or times out, and NoResponse if the call fails.
         """
-        self._send(opening, message, timeout_s)
-        return self._answer()
+        self._send(header_block, message, timeout_s)
+        return self._read_response()
 
-    def _send(self, opening: bytes, message: bytes, timeout_s: float) -> None:
+    def _send(self, header_block: bytes, message: bytes, timeout_s: float) -> None:
         """Sends the request headers `header_block` and `message` on a new stream. `_read_response`
         reads the response."""
         self.is_usable = False
         self._stream += 2
         data = b"\0" + len(message).to_bytes(4, "big") + message
-        room = min(self._window, self._request_bytes_max)
-        if len(data) > room or self._stream > frames.STREAM_MAX:
+        capacity = min(self._window, self._request_bytes_max)
+        if len(data) > capacity or self._stream > frames.STREAM_MAX:
             raise ConnectionError("this connection has no capacity for the request")
         self._window -= len(data)
         size = frames.FRAME_BYTES_DEFAULT
-        parts = [frames.headers(self._stream, opening)]
+        parts = [frames.headers(self._stream, header_block)]
         for start in range(0, len(data), size):
             flags = frames.END_STREAM if start + size >= len(data) else 0
             part = data[start : start + size]
@@ -127,14 +127,14 @@ class BlockingConnection:
         self._socket.settimeout(timeout_s)
         self._socket.sendall(b"".join(parts))
 
-    def _answer(self) -> bytes:
-        """Waits for the response to the last request sent. Raises OSError or NoAnswer."""
-        answer = trailers = b""
+    def _read_response(self) -> bytes:
+        """Waits for the response to the last request sent. Raises OSError or NoResponse."""
+        response = trailers = b""
         while True:
-            kind, flags, stream, payload = self._frame()
+            kind, flags, stream, payload = self._read_frame()
             if stream == self._stream:
                 if kind == FrameType.DATA:
-                    answer += frames.without_padding(flags & frames.PADDED, payload)
+                    response += frames.without_padding(flags & frames.PADDED, payload)
                 elif kind == FrameType.HEADERS:
                     trailers = frames.without_padding(flags, payload)
                 elif kind == FrameType.RST_STREAM:
@@ -142,16 +142,20 @@ class BlockingConnection:
                 if flags & frames.END_STREAM and kind in (FrameType.DATA, FrameType.HEADERS):
                     break
             elif not stream:
-                self._take_control(kind, flags, payload)
-        if not answer:
+                self._on_control_frame(kind, flags, payload)
+        if not response:
             self.is_usable = not self._is_going_away
-            raise NoAnswer(trailers)
-        if len(answer) < 5 or len(answer) != 5 + int.from_bytes(answer[1:5], "big") or answer[0]:
+            raise NoResponse(trailers)
+        if (
+            len(response) < 5
+            or len(response) != 5 + int.from_bytes(response[1:5], "big")
+            or response[0]
+        ):
             raise ConnectionError("the response is not a valid gRPC message")
         self.is_usable = not self._is_going_away
-        return answer[5:]
+        return response[5:]
 
-    def _take_control(self, kind: int, flags: int, payload: bytes) -> None:
+    def _on_control_frame(self, kind: int, flags: int, payload: bytes) -> None:
         """Processes a connection-level frame: GOAWAY, WINDOW_UPDATE, PING or SETTINGS."""
         if kind == FrameType.GOAWAY:
             # Proxies end a connection after some number of calls, and still answer the last one.
@@ -168,7 +172,7 @@ class BlockingConnection:
                 self._request_bytes_max = min(window, REQUEST_BYTES_MAX)
             self._socket.sendall(frames.frame(kind, frames.ACK, 0))
 
-    def _frame(self) -> tuple[int, int, int, bytes]:
+    def _read_frame(self) -> tuple[int, int, int, bytes]:
         """Reads the next frame, and returns its type, flags, stream id and payload."""
         upper, lower, kind, flags, stream = frames.HEADER.unpack(self._read(frames.HEADER_BYTES))
         payload = self._read(upper << 16 | lower)

@@ -7,7 +7,13 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, Generic, TypeVar, cast
 
 from kvstore.net.http2 import frames
-from kvstore.net.http2.endings import NOT_READ, Status, is_interim, page_status, reset_status
+from kvstore.net.http2.endings import (
+    NOT_READ_TRAILERS,
+    CallStatus,
+    is_interim,
+    non_grpc_status,
+    reset_status,
+)
 from kvstore.net.http2.frames import ErrorCode
 from kvstore.net.http2.headers import Headers, HeadersTooLarge, decode, details_of, request_block
 from kvstore.net.http2.link import Link
@@ -22,7 +28,7 @@ _UNREAD_BYTES_MAX: Final = 4 << 20
 R = TypeVar("R")
 
 
-def status_in(trailers: Mapping[str, str]) -> Status:
+def status_in(trailers: Mapping[str, str]) -> CallStatus:
     """Returns the status in the trailers of a call."""
     code = _CODES.get(trailers.get("grpc-status", ""), Code.UNKNOWN)
     return code, details_of(trailers), trailers
@@ -38,29 +44,29 @@ class CallStream(Stream):
         self._link = link
         self._response: bytes | None = None
         self._has_headers = False
-        self._status: Status | None = None
+        self._status: CallStatus | None = None
 
     def on_headers(self, block: bytes, *, is_last: bool) -> None:
         """Reads the status from the response's headers or trailers, which may be a proxy's."""
         try:
             headers = decode(block)
         except HeadersTooLarge as problem:
-            self.on_unusable(CallFailed(Code.INTERNAL, str(problem)))
+            self.on_message_error(CallFailed(Code.INTERNAL, str(problem)))
             return
-        said = headers.get("grpc-status")
+        grpc_status = headers.get("grpc-status")
         if not self._has_headers:
             if not is_last and is_interim(headers):
                 return
             self._has_headers = True
-            page = None if said is not None else page_status(headers)
-            if page is not None:
-                self._status = page
+            http_error = None if grpc_status is not None else non_grpc_status(headers)
+            if http_error is not None:
+                self._status = http_error
                 if not is_last:
                     # The body is an error page, which would be misread as a message.
                     self._link.reset(self, ErrorCode.CANCEL)
-                    self.end(page)
+                    self.end(http_error)
                     return
-        if said is not None:
+        if grpc_status is not None:
             self._status = status_in(headers)
         if is_last:
             self.on_end()
@@ -73,7 +79,7 @@ class CallStream(Stream):
 
     def on_end(self) -> None:
         """Ends the call with the status received, and resets the stream if it is still sending."""
-        self._link.forget(self.number)
+        self._link.remove_stream(self.number)
         if self.unsent or not self.is_sending_done:
             self._link.outflow.write(frames.reset_stream(self.number, ErrorCode.CANCEL))
         status = self._status
@@ -81,7 +87,7 @@ class CallStream(Stream):
             status = (Code.UNKNOWN, "the peer ended the call without a status", {})
         self.end(status)
 
-    def on_unusable(self, problem: CallFailed) -> None:
+    def on_message_error(self, problem: CallFailed) -> None:
         """Resets the stream, and ends the call with `problem`."""
         self._link.reset(self, ErrorCode.CANCEL)
         self.end((problem.code, problem.details, NO_TRAILERS))
@@ -98,13 +104,13 @@ class CallStream(Stream):
     def on_refused(self, reason: str) -> None:
         """Ends the call as UNAVAILABLE, marked as safe to retry: the peer has not read the request,
         and never will."""
-        self.end((Code.UNAVAILABLE, reason, NOT_READ))
+        self.end((Code.UNAVAILABLE, reason, NOT_READ_TRAILERS))
 
     def cancel(self) -> None:
         """Resets the stream without notifying the call's owner."""
         self._link.reset(self, ErrorCode.CANCEL)
 
-    def end(self, status: Status) -> None:
+    def end(self, status: CallStatus) -> None:
         """Reports the final status to the call's owner. Subclasses implement this."""
 
 
@@ -124,7 +130,7 @@ class UnaryCall(CallStream):
             None if timeout_s is None else link.loop.call_later(timeout_s, self._on_deadline)
         )
 
-    def end(self, status: Status) -> None:
+    def end(self, status: CallStatus) -> None:
         """Resolves `future` with the decoded response, or with CallFailed."""
         future = self.future
         if future.done():
@@ -161,31 +167,31 @@ class ReadStream(CallStream, Generic[R]):
     def __init__(self, link: ClientLink, number: int, decode: Callable[[bytes], R]) -> None:
         super().__init__(link, number)
         self._decode = decode
-        self._inbox: asyncio.Queue[bytes | Status] = asyncio.Queue()
+        self._inbox: asyncio.Queue[bytes | CallStatus] = asyncio.Queue()
         self._unread_bytes = 0
 
     async def read(self) -> R | None:
         """Returns the next message, or None after the last one. Raises CallFailed."""
-        next_one = await self._inbox.get()
-        if isinstance(next_one, bytes):
-            self._count(-len(next_one))
-            return self._decode(next_one)
-        self.end(next_one)  # put the status back for later reads
-        code, details, headers = next_one
+        item = await self._inbox.get()
+        if isinstance(item, bytes):
+            self._add_unread(-len(item))
+            return self._decode(item)
+        self.end(item)  # put the status back for later reads
+        code, details, headers = item
         if code is Code.OK:
             return None
         raise CallFailed(code, details, headers)
 
     def on_message(self, message: bytes) -> None:
         """Queues a message for `read`, and pauses the connection if too many are unread."""
-        self._count(len(message))
+        self._add_unread(len(message))
         self._inbox.put_nowait(message)
 
-    def end(self, status: Status) -> None:
+    def end(self, status: CallStatus) -> None:
         """Queues the final status, which `read` reports after the remaining messages."""
         self._inbox.put_nowait(status)
 
-    def _count(self, more_bytes: int) -> None:
+    def _add_unread(self, more_bytes: int) -> None:
         self._unread_bytes += more_bytes
         self._link.pause(is_paused=self._unread_bytes > _UNREAD_BYTES_MAX)
 
@@ -193,29 +199,31 @@ class ReadStream(CallStream, Generic[R]):
 class MessageStream(CallStream):
     """A client-streaming call. `on_closed` is called with its final status code and message."""
 
-    __slots__ = ("_on_over", "is_over")
+    __slots__ = ("_on_closed", "is_closed")
 
-    def __init__(self, link: ClientLink, number: int, on_over: Callable[[Code, str], None]) -> None:
+    def __init__(
+        self, link: ClientLink, number: int, on_closed: Callable[[Code, str], None]
+    ) -> None:
         super().__init__(link, number)
-        self._on_over = on_over
-        self.is_over = False
+        self._on_closed = on_closed
+        self.is_closed = False
 
     def write(self, message: bytes) -> None:
         """Sends a message. Does nothing once the call has ended."""
-        if not self.is_over:
+        if not self.is_closed:
             self._link.outflow.send(self, message)
 
     def cancel(self) -> None:
-        """Resets the stream without calling `on_over`."""
-        self.is_over = True
+        """Resets the stream without calling `on_closed`."""
+        self.is_closed = True
         super().cancel()
 
-    def end(self, status: Status) -> None:
-        """Calls `on_over` with the final status, at most once."""
-        if not self.is_over:
-            self.is_over = True
+    def end(self, status: CallStatus) -> None:
+        """Calls `on_closed` with the final status, at most once."""
+        if not self.is_closed:
+            self.is_closed = True
             code, details, _headers = status
-            self._on_over(code, details)
+            self._on_closed(code, details)
 
 
 class ClientLink(Link):
@@ -228,9 +236,9 @@ class ClientLink(Link):
         self.opened: asyncio.Future[None] = self.loop.create_future()
         self._authority = authority
         self._scheme = scheme
-        self._next = 1
+        self._next_stream_id = 1
         self._is_going_away = False
-        self.farewell = ""
+        self.goaway_reason = ""
         """The reason in the peer's GOAWAY, if one has arrived."""
         self.is_retired = False
         """Whether another connection has replaced this one. A retired connection closes after its
@@ -246,8 +254,10 @@ class ClientLink(Link):
         stream to spare."""
         if self.is_closed or self._is_going_away or not self.opened.done():
             return False
-        most = self.peer_streams_max
-        return self._next <= frames.STREAM_MAX and (most is None or len(self.streams) < most)
+        limit = self.peer_streams_max
+        return self._next_stream_id <= frames.STREAM_MAX and (
+            limit is None or len(self.streams) < limit
+        )
 
     def unary(
         self,
@@ -260,13 +270,13 @@ class ClientLink(Link):
         """Starts a unary call with extra `headers`. Cancelling the future cancels the call."""
         if not self.is_open:
             future: asyncio.Future[Any] = self.loop.create_future()
-            closed = CallFailed(Code.UNAVAILABLE, "the connection is closed", NOT_READ)
+            closed = CallFailed(Code.UNAVAILABLE, "the connection is closed", NOT_READ_TRAILERS)
             future.set_exception(closed)
             return future
-        call = UnaryCall(self, self._number(), timeout_s, decode)
+        call = UnaryCall(self, self._allocate_stream_id(), timeout_s, decode)
         self.streams[call.number] = call
-        opening = self._opening_of(call, method, timeout_s, headers)
-        self.outflow.send(call, request, is_last=True, before=opening)
+        headers_frame = self._headers_frame(call, method, timeout_s, headers)
+        self.outflow.send(call, request, is_last=True, before=headers_frame)
         return call.future
 
     def read_stream(
@@ -277,17 +287,17 @@ class ClientLink(Link):
         headers: Headers = (),
     ) -> ReadStream[R]:
         """Starts a server-streaming call. The link must be open."""
-        call = ReadStream(self, self._number(), decode)
+        call = ReadStream(self, self._allocate_stream_id(), decode)
         self.streams[call.number] = call
-        opening = self._opening_of(call, method, None, headers)
-        self.outflow.send(call, request, is_last=True, before=opening)
+        headers_frame = self._headers_frame(call, method, None, headers)
+        self.outflow.send(call, request, is_last=True, before=headers_frame)
         return call
 
-    def open_stream(self, method: str, on_over: Callable[[Code, str], None]) -> MessageStream:
+    def open_stream(self, method: str, on_closed: Callable[[Code, str], None]) -> MessageStream:
         """Starts a client-streaming call. The link must be open."""
-        call = MessageStream(self, self._number(), on_over)
+        call = MessageStream(self, self._allocate_stream_id(), on_closed)
         self.streams[call.number] = call
-        self.outflow.write(self._opening_of(call, method, None))
+        self.outflow.write(self._headers_frame(call, method, None))
         return call
 
     def pause(self, *, is_paused: bool) -> None:
@@ -299,7 +309,7 @@ class ClientLink(Link):
             else:
                 self.transport.resume_reading()
 
-    def is_deaf(self) -> bool:
+    def is_reading_paused(self) -> bool:
         """Returns whether reading is paused, so that a reply to a ping would not be seen."""
         return self._is_paused
 
@@ -310,28 +320,30 @@ class ClientLink(Link):
             call.cancel()
             call.end((Code.CANCELLED, "the client closed the connection", NO_TRAILERS))
 
-    def _opening_of(
+    def _headers_frame(
         self, call: CallStream, method: str, timeout_s: float | None, headers: Headers = ()
     ) -> bytes:
-        timeout_ms = None if timeout_s is None else _coarse(max(1, round(timeout_s * 1000)))
+        timeout_ms = (
+            None if timeout_s is None else _round_down_timeout(max(1, round(timeout_s * 1000)))
+        )
         block = request_block(method, self._authority, timeout_ms, headers, self._scheme)
         return frames.headers(call.number, block)
 
-    def _number(self) -> int:
-        number, self._next = self._next, self._next + 2
+    def _allocate_stream_id(self) -> int:
+        number, self._next_stream_id = self._next_stream_id, self._next_stream_id + 2
         return number
 
-    def is_new(self, number: int) -> bool:
+    def is_unopened(self, number: int) -> bool:
         """Returns whether this end has never opened stream `number`."""
-        return number >= self._next or number % 2 == 0
+        return number >= self._next_stream_id or number % 2 == 0
 
-    def is_spent(self) -> bool:
+    def is_drained(self) -> bool:
         """Returns whether another connection has replaced this one, and its last call has ended."""
         return self.is_retired and not self.streams
 
     def on_new_stream(self, number: int, block: bytes, *, is_last: bool) -> None:
         """Ignores late headers of a finished call. Raises ValueError for an unopened stream."""
-        if not number or self.is_new(number):
+        if not number or self.is_unopened(number):
             raise ValueError(f"headers on stream {number}, which is not open")
 
     def on_settings(self) -> None:
@@ -344,21 +356,21 @@ class ClientLink(Link):
         """Stops new calls after a GOAWAY, and fails the calls with stream ids above `last`, which
         the peer has not read."""
         self._is_going_away = True
-        sentence = f"the peer ends the connection: {reason}" if reason else "the peer is ending"
-        self.farewell = reason or sentence
+        description = f"the peer ends the connection: {reason}" if reason else "the peer is ending"
+        self.goaway_reason = reason or description
         for number in [each for each in self.streams if each > last]:
-            stream = self.forget(number)
+            stream = self.remove_stream(number)
             if stream is not None:
-                cast("CallStream", stream).on_refused(sentence)
+                cast("CallStream", stream).on_refused(description)
 
-    def on_over(self, reason: str) -> None:
+    def on_closed(self, reason: str) -> None:
         """Fails `opened` if the connection closed before the peer's settings arrived."""
         if not self.opened.done():
             self.opened.set_exception(ConnectionError(reason))
             self.opened.exception()  # mark as retrieved: the waiter may be gone
 
 
-def _coarse(timeout_ms: int) -> int:
+def _round_down_timeout(timeout_ms: int) -> int:
     """Rounds a timeout down by at most 1.6%, so that header blocks repeat and can be cached.
     Decoding a block takes longer than all other work for a small call."""
     shift = max(0, timeout_ms.bit_length() - _TIMEOUT_BITS)

@@ -17,25 +17,25 @@ from weakref import WeakKeyDictionary
 from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.encrypted import EncryptedTransport
 from kvstore.net.http2.names import authority, server_name
-from kvstore.security.tls import Credentials
-from kvstore.security.tls_contexts import objection_to_node
+from kvstore.security.tls import TlsCredentials
+from kvstore.security.tls_contexts import node_certificate_error
 
 STAGGER_S: Final = 0.25
 """The next address of a host is tried after this long without a response."""
 _READ_BYTES: Final = 64 << 10
 """asyncio allocates this much before each read. With its default of 256 KiB, allocating takes four
 times as long as the read."""
-FAILURES: Final = (OSError, ValueError, OverflowError)
+CONNECT_ERRORS: Final = (OSError, ValueError, OverflowError)
 """`connect` raises one of these. TimeoutError is an OSError."""
 
-Place = tuple[str, int]
+SocketAddress = tuple[str, int]
 """An IP address and a port."""
 
 
-Hosts = tuple[str, ...]
+IpAddresses = tuple[str, ...]
 """The IP addresses of one name, best first."""
 
-_under_way: Final[dict[tuple[int, str], Future[Hosts]]] = {}
+_pending_lookups: Final[dict[tuple[int, str], Future[IpAddresses]]] = {}
 """DNS lookups in progress, by process and name: a forked child lacks its parent's threads."""
 
 
@@ -43,14 +43,14 @@ Attempt = Callable[[], Coroutine[Any, Any, bool]]
 """An attempt that returns whether it succeeded."""
 
 
-class _Here(threading.local):
+class _ThreadConnections(threading.local):
     """The open connections of one thread's event loops."""
 
     def __init__(self) -> None:
-        self.places: WeakKeyDictionary[ClientLink, Place] = WeakKeyDictionary()
+        self.addresses: WeakKeyDictionary[ClientLink, SocketAddress] = WeakKeyDictionary()
 
 
-_here: Final = _Here()
+_connections: Final = _ThreadConnections()
 
 
 async def connect(
@@ -58,7 +58,7 @@ async def connect(
     timeout_s: float,
     *,
     is_direct: bool = True,
-    tls: Credentials | None = None,
+    tls: TlsCredentials | None = None,
     is_peer: bool = False,
 ) -> ClientLink:
     """Opens an HTTP/2 connection to `address` ("host:port"), and waits for the server's SETTINGS.
@@ -74,81 +74,86 @@ async def connect(
     problems: dict[str, None] = {}
     opened: list[ClientLink] = []
 
-    async def attempt(place: Place) -> bool:
+    async def attempt(target: SocketAddress) -> bool:
         try:
-            opened.append(await _open(host, place, tls, is_direct=is_direct, is_peer=is_peer))
-        except FAILURES as problem:
+            opened.append(await _open(host, target, tls, is_direct=is_direct, is_peer=is_peer))
+        except CONNECT_ERRORS as problem:
             problems[str(problem)] = None
             return False
         return True
 
-    waits_for = f"the DNS lookup of {host} did not finish"
+    timeout_reason = f"the DNS lookup of {host} did not finish"
     try:
         async with asyncio.timeout(timeout_s):
-            found = await addresses_of(host)
-            waits_for = "no answer"
-            places = _least_used_first([(each, int(port)) for each in found])
-            stagger_s = min(STAGGER_S, timeout_s / (len(places) + 1))
-            await any_succeeds([partial(attempt, place) for place in places], stagger_s)
+            found = await resolve_host(host)
+            timeout_reason = "no answer"
+            targets = _least_used_first([(each, int(port)) for each in found])
+            stagger_s = min(STAGGER_S, timeout_s / (len(targets) + 1))
+            await any_succeeds([partial(attempt, target) for target in targets], stagger_s)
             if opened:
                 return opened.pop(0)
     except TimeoutError:
-        raise TimeoutError(f"{waits_for} within {timeout_s:g} s") from None
+        raise TimeoutError(f"{timeout_reason} within {timeout_s:g} s") from None
     finally:
         for link in opened:
-            link.lose("another one is used")
+            link.disconnect("another one is used")
     raise ConnectionError("; ".join(problems))
 
 
-def _least_used_first(places: Sequence[Place]) -> Sequence[Place]:
+def _least_used_first(targets: Sequence[SocketAddress]) -> Sequence[SocketAddress]:
     """Sorts addresses by their number of open connections, so that every node behind a name is
     reached."""
-    if len(places) == 1:
-        return places
-    used = [place for link, place in _here.places.items() if not link.is_closed]
-    return sorted(places, key=used.count)
+    if len(targets) == 1:
+        return targets
+    used = [target for link, target in _connections.addresses.items() if not link.is_closed]
+    return sorted(targets, key=used.count)
 
 
 async def _open(
-    host: str, place: Place, tls: Credentials | None, *, is_direct: bool, is_peer: bool
+    host: str, target: SocketAddress, tls: TlsCredentials | None, *, is_direct: bool, is_peer: bool
 ) -> ClientLink:
     """Connects to one IP address of `host`. If TLS is optional and the server does not speak it,
     connects again without."""
-    make = partial(ClientLink, authority(host, place[1]), is_direct=is_direct)
+    make = partial(ClientLink, authority(host, target[1]), is_direct=is_direct)
     if tls is not None:
         link = make(scheme="https")
         encrypted = EncryptedTransport(
-            link, tls.calling(is_peer=is_peer), objection_to_node, server_name=server_name(host)
+            link,
+            tls.client_context(is_peer=is_peer),
+            node_certificate_error,
+            server_name=server_name(host),
         )
         try:
-            return await _begin(link, encrypted, place)
-        except FAILURES:
-            if not (tls.files.is_optional and encrypted.has_met_plain):
+            return await _establish(link, encrypted, target)
+        except CONNECT_ERRORS:
+            if not (tls.files.is_optional and encrypted.is_peer_plaintext):
                 raise
     link = make()
-    return await _begin(link, link, place)
+    return await _establish(link, link, target)
 
 
-async def _begin(link: ClientLink, protocol: asyncio.Protocol, place: Place) -> ClientLink:
+async def _establish(
+    link: ClientLink, protocol: asyncio.Protocol, target: SocketAddress
+) -> ClientLink:
     loop = asyncio.get_running_loop()
-    transport, _ = await loop.create_connection(lambda: protocol, *place)
+    transport, _ = await loop.create_connection(lambda: protocol, *target)
     if hasattr(transport, "max_size"):
         transport.max_size = _READ_BYTES
     try:
-        if _is_own_end(transport):
+        if _is_self_connected(transport):
             transport.abort()
             raise ConnectionRefusedError("connection refused")
         await link.opened
-        if link.farewell:
-            raise ConnectionError(link.farewell)
+        if link.goaway_reason:
+            raise ConnectionError(link.goaway_reason)
     except BaseException:
-        link.lose("the connection attempt was abandoned")
+        link.disconnect("the connection attempt was abandoned")
         raise
-    _here.places[link] = place
+    _connections.addresses[link] = target
     return link
 
 
-def _is_own_end(transport: asyncio.Transport) -> bool:
+def _is_self_connected(transport: asyncio.Transport) -> bool:
     """Returns whether the socket is connected to itself. TCP does that if nothing listens on the
     target port and the same port is picked as the source port."""
     try:
@@ -158,7 +163,7 @@ def _is_own_end(transport: asyncio.Transport) -> bool:
         return False
 
 
-async def addresses_of(name: str) -> Hosts:
+async def resolve_host(name: str) -> IpAddresses:
     """Resolves `name`, which may itself be an IP address. Raises OSError or ValueError.
 
     An unresponsive name server blocks a thread for tens of seconds. The event loop has few threads,
@@ -168,27 +173,27 @@ async def addresses_of(name: str) -> Hosts:
     with contextlib.suppress(ValueError):
         ipaddress.ip_address(name)
         return (name,)
-    answer: Future[Hosts] = Future()
+    lookup: Future[IpAddresses] = Future()
     key = (os.getpid(), name)
-    asked = _under_way.setdefault(key, answer)
-    if asked is answer:
-        answer.set_running_or_notify_cancel()  # one waiter must not cancel it for the others
+    pending = _pending_lookups.setdefault(key, lookup)
+    if pending is lookup:
+        lookup.set_running_or_notify_cancel()  # one waiter must not cancel it for the others
         work = threading.Thread(
-            target=_look_up, args=(key, answer), name="kvstore-names", daemon=True
+            target=_look_up, args=(key, lookup), name="kvstore-names", daemon=True
         )
         work.start()
-    return await asyncio.wrap_future(asked)
+    return await asyncio.wrap_future(pending)
 
 
-def _look_up(key: tuple[int, str], answer: Future[Hosts]) -> None:
+def _look_up(key: tuple[int, str], lookup: Future[IpAddresses]) -> None:
     try:
         found = socket.getaddrinfo(key[1], None, type=socket.SOCK_STREAM)
     except Exception as problem:  # any error is passed on to the waiters
-        del _under_way[key]
-        answer.set_exception(problem)
+        del _pending_lookups[key]
+        lookup.set_exception(problem)
     else:
-        del _under_way[key]
-        answer.set_result(tuple(dict.fromkeys(str(where[0]) for *_, where in found)))
+        del _pending_lookups[key]
+        lookup.set_result(tuple(dict.fromkeys(str(where[0]) for *_, where in found)))
 
 
 async def any_succeeds(attempts: Iterable[Attempt], stagger_s: float = 0.0) -> bool:

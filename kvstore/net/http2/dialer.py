@@ -7,9 +7,9 @@ from functools import partial
 from typing import Any, Final
 
 from kvstore.net.http2.calls import ClientLink
-from kvstore.net.http2.connecting import FAILURES, connect
-from kvstore.net.http2.keep_alive import Watch
-from kvstore.security.tls import Credentials
+from kvstore.net.http2.connecting import CONNECT_ERRORS, connect
+from kvstore.net.http2.keep_alive import ClientKeepAlive
+from kvstore.security.tls import TlsCredentials
 
 _GRACE_S: Final = 0.1
 """A multithreaded peer may accept a new connection before it responds on an old one."""
@@ -29,8 +29,8 @@ class Dialer:
         backoff_s_min: float,
         backoff_s_max: float,
         idle_s: float,
-        answer_s: float,
-        tls: Credentials | None = None,
+        ping_timeout_s: float,
+        tls: TlsCredentials | None = None,
         is_peer: bool = False,
     ) -> None:
         """An unused connection is checked every `idle_s`, and one that ignores a ping for
@@ -42,10 +42,10 @@ class Dialer:
         self._backoff_s_min = backoff_s_min
         self._backoff_s_max = backoff_s_max
         self._idle_s = idle_s
-        self._answer_s = answer_s
+        self._ping_timeout_s = ping_timeout_s
         self._link: ClientLink | None = None
-        self._watch: Watch | None = None
-        self._comparing: asyncio.Task[None] | None = None
+        self._keep_alive: ClientKeepAlive | None = None
+        self._probe_task: asyncio.Task[None] | None = None
         self._connecting: asyncio.Task[None] | None = None
         self._retiring: dict[ClientLink, None] = {}
         self._failures = 0
@@ -74,18 +74,18 @@ class Dialer:
             if loop.time() >= self._retry_s:
                 self._connecting = loop.create_task(self._dial())
 
-    def expect(self) -> None:
+    def on_request_sent(self) -> None:
         """Pings the peer if the connection was idle, to detect a dead connection quickly. Call this
         after sending a request."""
-        watch = self._watch
-        if watch is not None and watch.is_resting:
-            watch.wake()
+        keep_alive = self._keep_alive
+        if keep_alive is not None and keep_alive.is_idle:
+            keep_alive.wake()
 
-    def expect_slow(self, response: asyncio.Future[Any], timeout_s: float) -> None:
+    def on_slow_request_sent(self, response: asyncio.Future[Any], timeout_s: float) -> None:
         """Tells the keep-alive about a request, such as a long poll, whose `response` may take most
         of `timeout_s`. A connection with only such calls is pinged rarely."""
-        if self._watch is not None:
-            self._watch.add_slow_call(response, timeout_s)
+        if self._keep_alive is not None:
+            self._keep_alive.add_slow_call(response, timeout_s)
 
     async def connected(self, timeout_s: float) -> bool:
         """Connects if necessary, and returns whether the connection is open. Gives up when an
@@ -102,39 +102,43 @@ class Dialer:
         """Closes the connection and cancels its calls in flight."""
         self._is_closed = True
         self.problem = "the connection is closed"
-        for task in (self._connecting, self._comparing):
+        for task in (self._connecting, self._probe_task):
             if task is not None:
                 task.cancel()
                 await asyncio.wait((task,))
         self._connecting = None
-        if self._watch is not None:
-            self._watch.end()
+        if self._keep_alive is not None:
+            self._keep_alive.end()
         for link in (*self._retiring, self._link):
             if link is not None:
                 link.cancel_all()
-                link.lose("the connection was closed here")
+                link.disconnect("the connection was closed here")
         self._link = None
         self._retiring.clear()
 
     async def _dial(self) -> None:
         try:
             link = await self._connect()
-        except FAILURES as problem:
-            self._failed(str(problem))
+        except CONNECT_ERRORS as problem:
+            self._record_failure(str(problem))
         else:
             self._retire()
             self._link = link
             self._failures = 0
             self._retry_s = 0.0
-            self._watch = Watch(link, self._idle_s, self._answer_s, partial(self._doubt, link))
+            self._keep_alive = ClientKeepAlive(
+                link, self._idle_s, self._ping_timeout_s, partial(self._start_probe, link)
+            )
         finally:
             self._connecting = None
 
-    def _doubt(self, link: ClientLink) -> None:
-        if self._comparing is None and not self._is_closed:
-            self._comparing = asyncio.get_running_loop().create_task(self._compare(link))
+    def _start_probe(self, link: ClientLink) -> None:
+        if self._probe_task is None and not self._is_closed:
+            self._probe_task = asyncio.get_running_loop().create_task(
+                self._probe_with_new_connection(link)
+            )
 
-    async def _compare(self, link: ClientLink) -> None:
+    async def _probe_with_new_connection(self, link: ClientLink) -> None:
         """Tests whether the silent `link` is dead by opening a second connection, and drops it if
         so.
 
@@ -143,16 +147,16 @@ class Dialer:
         """
         try:
             other = await self._connect()
-            other.lose("it was only to see whether the peer answers")
+            other.disconnect("it was only to see whether the peer answers")
             await asyncio.sleep(_GRACE_S)
-        except FAILURES:
+        except CONNECT_ERRORS:
             return
         finally:
-            self._comparing = None
-        if not link.has_heard:
-            link.lose("the peer answers on new connections only", abort=True)
+            self._probe_task = None
+        if not link.has_received:
+            link.disconnect("the peer answers on new connections only", abort=True)
 
-    def _failed(self, problem: str) -> None:
+    def _record_failure(self, problem: str) -> None:
         self.problem = f"cannot connect to {self._address}: {problem}"
         self._failures += 1
         wait_s = self._backoff_s_min * 2.0 ** min(self._failures - 1, 16)
@@ -165,7 +169,7 @@ class Dialer:
             self._link.is_retired = True
             self._retiring[self._link] = None
         for link in list(self._retiring):
-            if link.is_spent():
-                link.lose("another connection has taken its place")
+            if link.is_drained():
+                link.disconnect("another connection has taken its place")
             if link.is_closed:
                 del self._retiring[link]

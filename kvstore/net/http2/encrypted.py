@@ -13,10 +13,10 @@ from contextlib import suppress
 from typing import Any, Final
 
 from kvstore.net.http2.link import Link
-from kvstore.security.refusals import NO_TLS, sentence_of
+from kvstore.security.refusals import NO_TLS, describe_tls_error
 
 _RECORD_BYTES_MAX: Final = 1 << 14
-TLS_BEGINS: Final = (21, 22)
+TLS_FIRST_BYTES: Final = (21, 22)
 """The possible first bytes from a TLS peer: the record types of an alert and a handshake."""
 
 
@@ -44,13 +44,13 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
         self._is_server = is_server
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._ssl = context.wrap_bio(self._incoming, self._outgoing, is_server, server_name)
-        self._below: asyncio.Transport
+        self._socket_transport: asyncio.Transport
         self._is_open = False
         self._is_closing = False
-        self._early: list[bytes] = []
+        self._early_writes: list[bytes] = []
         """Data written before the handshake completed."""
-        self._has_heard_tls = False
-        self.has_met_plain = False
+        self._has_received_tls = False
+        self.is_peer_plaintext = False
         """Whether the server turned out not to speak TLS."""
 
     # --- the socket's side
@@ -58,22 +58,22 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Stores the socket's transport, and connects the link without waiting for the TLS
         handshake. A client also starts the handshake."""
-        self._below = transport  # type: ignore[assignment]
+        self._socket_transport = transport  # type: ignore[assignment]
         self._link.connection_made(self)
         if not self._is_server:
-            self._shake_hands()
+            self._continue_handshake()
 
     def data_received(self, data: bytes) -> None:
         """Continues the handshake, or decrypts `data` and passes it to the link."""
-        if not self._has_heard_tls:
-            if not self._is_server and data[0] not in TLS_BEGINS:
-                self.has_met_plain = True
-                self._link.lose(NO_TLS)
+        if not self._has_received_tls:
+            if not self._is_server and data[0] not in TLS_FIRST_BYTES:
+                self.is_peer_plaintext = True
+                self._link.disconnect(NO_TLS)
                 return
-            self._has_heard_tls = True
+            self._has_received_tls = True
         incoming = self._incoming
         incoming.write(data)
-        if not self._is_open and not self._shake_hands():
+        if not self._is_open and not self._continue_handshake():
             return
         parts: list[bytes] = []
         try:
@@ -87,17 +87,17 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
             self._fail(problem)
             return
         if self._outgoing.pending:
-            self._below.write(self._outgoing.read())
-        is_over = bool(parts) and not parts[-1]
+            self._socket_transport.write(self._outgoing.read())
+        is_eof = bool(parts) and not parts[-1]
         if text := parts[0] if len(parts) == 1 else b"".join(parts):
             self._link.data_received(text)
-        if is_over:
+        if is_eof:
             self._link.connection_lost(None)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Tells the link that the connection is lost."""
         self._is_closing = True
-        self.has_met_plain = not self._has_heard_tls
+        self.is_peer_plaintext = not self._has_received_tls
         self._link.connection_lost(exc)
         del self._link, self._check, self._report  # they form reference cycles with the link
 
@@ -109,40 +109,40 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
         """Tells the link that the socket's write buffer has drained."""
         self._link.resume_writing()
 
-    def _shake_hands(self) -> bool:
+    def _continue_handshake(self) -> bool:
         """Continues the handshake, and returns whether the connection is now open."""
         try:
             self._ssl.do_handshake()
         except ssl.SSLWantReadError:
-            self._below.write(self._outgoing.read())
+            self._socket_transport.write(self._outgoing.read())
             return False
         except ssl.SSLError as problem:
             self._fail(problem)
             return False
         if refusal := self._check(self._ssl):
-            self._link.lose(refusal)
+            self._link.disconnect(refusal)
             return False
         self._is_open = True
-        early, self._early = self._early, []
+        early, self._early_writes = self._early_writes, []
         self.write(b"".join(early))
         return True
 
     def _fail(self, problem: ssl.SSLError) -> None:
-        if said := self._outgoing.read():  # an alert, which tells the peer why
-            self._below.write(said)
-        sentence = sentence_of(problem, is_server=self._is_server)
-        self._report(sentence)
-        self._link.lose(sentence)
+        if alert := self._outgoing.read():  # an alert, which tells the peer why
+            self._socket_transport.write(alert)
+        reason = describe_tls_error(problem, is_server=self._is_server)
+        self._report(reason)
+        self._link.disconnect(reason)
 
     # --- the link's side
 
     def write(self, data: Any) -> None:
         """Encrypts and sends `data`, or buffers it until the handshake completes."""
         if not self._is_open:
-            self._early.append(bytes(data))
+            self._early_writes.append(bytes(data))
         elif data and not self._is_closing:
             self._ssl.write(data)
-            self._below.write(self._outgoing.read())
+            self._socket_transport.write(self._outgoing.read())
 
     def close(self) -> None:
         """Closes the connection with a close_notify, so the peer knows nothing was truncated."""
@@ -152,13 +152,13 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
         if self._is_open:
             with suppress(ssl.SSLError):  # do not wait for the peer's close_notify
                 self._ssl.unwrap()
-            self._below.write(self._outgoing.read())
-        self._below.close()
+            self._socket_transport.write(self._outgoing.read())
+        self._socket_transport.close()
 
     def abort(self) -> None:
         """Closes the socket at once, discarding unsent data."""
         self._is_closing = True
-        self._below.abort()
+        self._socket_transport.abort()
 
     def is_closing(self) -> bool:
         """Returns whether the connection is closing or closed."""
@@ -166,20 +166,20 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
 
     def pause_reading(self) -> None:
         """Pauses reading from the socket."""
-        self._below.pause_reading()
+        self._socket_transport.pause_reading()
 
     def resume_reading(self) -> None:
         """Resumes reading from the socket."""
-        self._below.resume_reading()
+        self._socket_transport.resume_reading()
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         """Sets the limits of the socket's write buffer."""
-        self._below.set_write_buffer_limits(high, low)
+        self._socket_transport.set_write_buffer_limits(high, low)
 
     def get_write_buffer_size(self) -> int:
         """Returns the number of encrypted bytes that wait in the socket's write buffer."""
-        return self._below.get_write_buffer_size()
+        return self._socket_transport.get_write_buffer_size()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         """Returns information about the underlying socket."""
-        return self._below.get_extra_info(name, default)
+        return self._socket_transport.get_extra_info(name, default)

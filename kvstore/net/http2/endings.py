@@ -14,10 +14,10 @@ from kvstore.errors import Outcome
 from kvstore.net.http2.frames import ErrorCode
 from kvstore.net.status import NO_TRAILERS, OUTCOME_KEY, Code
 
-Status = tuple[Code, str, Mapping[str, str]]
+CallStatus = tuple[Code, str, Mapping[str, str]]
 """The final status of a call: its code, its message and the trailers."""
 
-NOT_READ: Final[Mapping[str, str]] = {OUTCOME_KEY: Outcome.DEFINITE.value}
+NOT_READ_TRAILERS: Final[Mapping[str, str]] = {OUTCOME_KEY: Outcome.DEFINITE.value}
 """The trailers of a call whose request no handler has seen."""
 
 # https://github.com/grpc/grpc/blob/master/doc/http-grpc-status-mapping.md; UNKNOWN for others.
@@ -31,7 +31,7 @@ _HTTP_CODES: Final = {
     503: Code.UNAVAILABLE,
     504: Code.UNAVAILABLE,
 }
-_NOT_PASSED_ON: Final = frozenset(
+_NOT_FORWARDED: Final = frozenset(
     (301, 302, 303, 307, 308, 400, 401, 403, 404, 405, 411, 413, 414, 415, 417, 421, 426, 429, 431)
 )
 """A proxy returns these codes without forwarding the request. With other codes, a node may have
@@ -48,23 +48,25 @@ def is_interim(headers: Mapping[str, str]) -> bool:
     return headers.get(":status", "").startswith("1")
 
 
-def page_status(headers: Mapping[str, str]) -> Status | None:
+def non_grpc_status(headers: Mapping[str, str]) -> CallStatus | None:
     """Maps the headers of a non-gRPC response, such as a proxy's error page, to a gRPC status.
     Returns None for a gRPC response."""
-    said, kind = headers.get(":status", ""), headers.get("content-type", "application/grpc")
-    if said == "200" and kind.startswith("application/grpc"):
+    http_status, kind = headers.get(":status", ""), headers.get("content-type", "application/grpc")
+    if http_status == "200" and kind.startswith("application/grpc"):
         return None
-    number = int(said) if len(said) == 3 and said.isdecimal() else 0
-    known = said != "200" and number in set(HTTPStatus)
+    number = int(http_status) if len(http_status) == 3 and http_status.isdecimal() else 0
+    known = http_status != "200" and number in set(HTTPStatus)
     phrase = HTTPStatus(number).phrase if known else kind
-    by = headers.get("server", "a proxy or web server")
-    sentence = f"HTTP status {said or 'missing'} ({phrase}), from {by}: no node has answered"
-    trailers = NOT_READ if number in _NOT_PASSED_ON else NO_TRAILERS
-    return _HTTP_CODES.get(number, Code.UNKNOWN), sentence, trailers
+    server = headers.get("server", "a proxy or web server")
+    reason = (
+        f"HTTP status {http_status or 'missing'} ({phrase}), from {server}: no node has answered"
+    )
+    trailers = NOT_READ_TRAILERS if number in _NOT_FORWARDED else NO_TRAILERS
+    return _HTTP_CODES.get(number, Code.UNKNOWN), reason, trailers
 
 
-def reset_status(code: int) -> Status:
+def reset_status(code: int) -> CallStatus:
     """Returns the status of a call whose stream was reset with `code` (RFC 9113, 7 and 8.7)."""
     status = _RESET_CODES.get(code, Code.INTERNAL)  # type: ignore[call-overload]
-    trailers = NOT_READ if code == ErrorCode.REFUSED_STREAM else NO_TRAILERS
+    trailers = NOT_READ_TRAILERS if code == ErrorCode.REFUSED_STREAM else NO_TRAILERS
     return status, f"the peer reset the stream, with code {code}", trailers

@@ -81,8 +81,8 @@ class Setting(IntEnum):
 class ProtocolViolation(ValueError):
     """A protocol violation with its own error code. A plain ValueError means PROTOCOL_ERROR."""
 
-    def __init__(self, code: ErrorCode, sentence: str) -> None:
-        super().__init__(sentence)
+    def __init__(self, code: ErrorCode, reason: str) -> None:
+        super().__init__(reason)
         self.code = code
 
 

@@ -20,7 +20,7 @@ class PendingResponse:
     def response(self) -> Any:
         """Builds the response once `future` is done, or raises CallFailed.
 
-        Returns None to have the call served again from its start, by `Handler.answer`.
+        Returns None to have the call served again from its start, by `Handler.serve`.
         """
         raise NotImplementedError
 
@@ -33,14 +33,14 @@ class Handler:
     """How the server serves one gRPC method: the handler function, its message codecs and its
     limits. The function raises CallFailed to end the call with an error status."""
 
-    answer: Callable[[Any, Any], Awaitable[Any]]
+    serve: Callable[[Any, Any], Awaitable[Any]]
     """The handler function, which is called with the request and the ServedCall."""
     decode: Callable[[bytes], Any]
     encode: Callable[[Any], bytes]
-    reads_many: bool = False
-    """Client streaming: `answer` gets None as its request, and reads the messages from the call."""
-    writes_many: bool = False
-    """Server streaming: `answer` writes its responses to the call, and returns None."""
+    is_client_streaming: bool = False
+    """Client streaming: `serve` gets None as its request, and reads the messages from the call."""
+    is_server_streaming: bool = False
+    """Server streaming: `serve` writes its responses to the call, and returns None."""
     request_bytes_max: Callable[[], int] | None = None
     """Returns the size limit of a request, which is checked before the request is buffered or
     decompressed. None: MESSAGE_BYTES_MAX."""

@@ -155,7 +155,7 @@ def _decode_with(decoder: Decoder, block: bytes) -> Mapping[str, str]:
     return {name.decode("latin-1"): value.decode(errors="replace") for name, value in pairs}
 
 
-class BlockReader:
+class HeaderBlockReader:
     """Decodes the header blocks of one client, in order. A client may use the dynamic table until
     it acknowledges that the table's size is 0 (RFC 7541, 4.2)."""
 
@@ -203,17 +203,17 @@ def _timeout(timeout_ms: int) -> str:
 
 def timeout_s(headers: Mapping[str, str]) -> float | None:
     """Returns the call's timeout in seconds, if it has one. Raises ValueError if malformed."""
-    said = headers.get("grpc-timeout")
-    return None if said is None else _parse_timeout_s(said)
+    text = headers.get("grpc-timeout")
+    return None if text is None else _parse_timeout_s(text)
 
 
 @lru_cache(maxsize=1024)
-def _parse_timeout_s(said: str) -> float:
-    digits, unit = said[:-1], _TIMEOUT_UNITS.get(said[-1:])
+def _parse_timeout_s(text: str) -> float:
+    digits, unit = text[:-1], _TIMEOUT_UNITS.get(text[-1:])
     if unit is None or not (digits.isascii() and digits.isdigit()):
-        raise ValueError(f"grpc-timeout is {said!r}")
+        raise ValueError(f"grpc-timeout is {text!r}")
     if len(digits) > _TIMEOUT_DIGITS_MAX:
-        raise ValueError(f"grpc-timeout is {said!r}")
+        raise ValueError(f"grpc-timeout is {text!r}")
     return int(digits) * unit
 
 
@@ -229,8 +229,8 @@ OK_TRAILERS: Final = encode([("grpc-status", "0")])
 
 def error_trailers(code: int, details: str, metadata: Iterable[tuple[str, str]] = ()) -> bytes:
     """Returns the trailers of a failed call."""
-    said = quote(details.encode(errors="replace")[:_DETAILS_BYTES_MAX], safe=_MESSAGE_SAFE)
-    return encode([("grpc-status", str(code)), ("grpc-message", said), *metadata])
+    text = quote(details.encode(errors="replace")[:_DETAILS_BYTES_MAX], safe=_MESSAGE_SAFE)
+    return encode([("grpc-status", str(code)), ("grpc-message", text), *metadata])
 
 
 def error_response(
@@ -248,5 +248,5 @@ def error_response(
 
 def details_of(headers: Mapping[str, str]) -> str:
     """Returns the error message in the trailers."""
-    said = headers.get("grpc-message")
-    return unquote(said, errors="replace") if said else ""
+    text = headers.get("grpc-message")
+    return unquote(text, errors="replace") if text else ""

@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import Callable, Sized
 from typing import Any, Final, Protocol
 
-LOOK_S: Final = 0.25
+CHECK_INTERVAL_S: Final = 0.25
 """The interval between checks of a connection in use. It doubles after a ping was answered."""
-PONG_S: Final = 0.25
+PONG_WAIT_S: Final = 0.25
 """A peer that sends nothing for this long after a ping is either gone or busy."""
-SLOW_LOOKS: Final = 4
+CHECKS_PER_SLOW_CALL: Final = 4
 """A connection with only slow calls is checked this often per timeout of such a call."""
 
 
@@ -19,31 +19,31 @@ class Pingable(Protocol):
     them."""
 
     transport: asyncio.Transport
-    has_heard: bool
+    has_received: bool
     is_closed: bool
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop: ...  # noqa: D102
     @property
     def streams(self) -> Sized: ...  # noqa: D102
-    def is_spent(self) -> bool: ...  # noqa: D102
-    def is_deaf(self) -> bool: ...  # noqa: D102
+    def is_drained(self) -> bool: ...  # noqa: D102
+    def is_reading_paused(self) -> bool: ...  # noqa: D102
     def ping(self) -> None: ...  # noqa: D102
-    def on_look(self) -> None: ...  # noqa: D102
-    def lose(self, reason: str, *, abort: bool = False) -> None: ...  # noqa: D102
+    def on_keep_alive_check(self) -> None: ...  # noqa: D102
+    def disconnect(self, reason: str, *, abort: bool = False) -> None: ...  # noqa: D102
 
 
 class KeepAlive:
     """Pings a peer that is silent for `idle_s`, and drops the connection unless the peer replies
-    within `answer_s`.
+    within `ping_timeout_s`.
 
     This costs one timer per connection, and nothing per message.
     """
 
     __slots__ = (
-        "_answer_s",
         "_idle_s",
         "_link",
+        "_ping_timeout_s",
         "_pinged",
         "_timer",
         "_unwritten_bytes",
@@ -51,50 +51,52 @@ class KeepAlive:
     )
 
     def __init__(
-        self, link: Pingable, idle_s: float, answer_s: float, *, without_calls: bool
+        self, link: Pingable, idle_s: float, ping_timeout_s: float, *, without_calls: bool
     ) -> None:
         self._link = link
         self._idle_s = idle_s
-        self._answer_s = answer_s
+        self._ping_timeout_s = ping_timeout_s
         self._without_calls = without_calls
         self._pinged = False
         self._unwritten_bytes = 0
-        self._timer = link.loop.call_later(idle_s, self._look)
+        self._timer = link.loop.call_later(idle_s, self._check)
 
     def end(self) -> None:
         """Stops the checks."""
         self._timer.cancel()
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         """Runs one periodic check: pings a silent peer, or drops the connection if the last ping
         got no reply."""
         link = self._link
-        if link.is_spent():
-            link.lose("another connection has taken its place")
+        if link.is_drained():
+            link.disconnect("another connection has taken its place")
             return
         wait_s = self._idle_s
-        if self._is_moving() or not (link.streams or self._without_calls):
+        if self._is_ping_needless() or not (link.streams or self._without_calls):
             self._pinged = False
         elif self._pinged:
-            link.lose(f"the peer did not answer within {self._answer_s:g} s", abort=True)
+            link.disconnect(
+                f"the peer did not answer within {self._ping_timeout_s:g} s", abort=True
+            )
             return
         else:
             self._pinged = True
             link.ping()
-            wait_s = self._answer_s
-        link.on_look()
-        self._timer = link.loop.call_later(wait_s, self._look)
+            wait_s = self._ping_timeout_s
+        link.on_keep_alive_check()
+        self._timer = link.loop.call_later(wait_s, self._check)
 
-    def _is_moving(self) -> bool:
+    def _is_ping_needless(self) -> bool:
         """Returns whether a ping is pointless: the peer has sent something, or is draining our
         writes and may be too busy to reply, or its reply would not be read."""
         link = self._link
         before = self._unwritten_bytes
         self._unwritten_bytes = link.transport.get_write_buffer_size()
-        return link.has_heard or self._unwritten_bytes < before or link.is_deaf()
+        return link.has_received or self._unwritten_bytes < before or link.is_reading_paused()
 
 
-class Watch(KeepAlive):
+class ClientKeepAlive(KeepAlive):
     """The client's keep-alive, which detects a dead connection quickly.
 
     Firewalls and NATs forget idle connections, and then silently drop their packets. So a ping
@@ -105,28 +107,35 @@ class Watch(KeepAlive):
     pings per call. A node may have too many such clients to answer frequent pings from all of them.
     """
 
-    __slots__ = ("_is_silent", "_on_silence", "_rest_s", "_slow_calls", "_slow_s", "is_resting")
+    __slots__ = (
+        "_idle_interval_s",
+        "_is_silent",
+        "_on_silence",
+        "_slow_calls",
+        "_slow_interval_s",
+        "is_idle",
+    )
 
     def __init__(
-        self, link: Pingable, idle_s: float, answer_s: float, on_silence: Callable[[], None]
+        self, link: Pingable, idle_s: float, ping_timeout_s: float, on_silence: Callable[[], None]
     ) -> None:
-        super().__init__(link, min(idle_s, LOOK_S), answer_s, without_calls=False)
-        self._rest_s = idle_s
+        super().__init__(link, min(idle_s, CHECK_INTERVAL_S), ping_timeout_s, without_calls=False)
+        self._idle_interval_s = idle_s
         self._on_silence = on_silence
         self._is_silent = False
-        self.is_resting = False
+        self.is_idle = False
         """Whether the connection is idle, so that the next call must invoke `wake`."""
         self._slow_calls = 0
-        self._slow_s = 0.0
+        self._slow_interval_s = 0.0
         """The interval between checks while all calls are slow; 0 once the last one is gone."""
 
     def add_slow_call(self, response: asyncio.Future[Any], timeout_s: float) -> None:
         """Registers a call, such as a long poll, that may take most of `timeout_s`, until its
         `response` is done. A connection with only such calls is pinged rarely."""
-        if self.is_resting and not self._slow_s:
+        if self.is_idle and not self._slow_interval_s:
             self.wake()
         self._slow_calls += 1
-        self._slow_s = timeout_s / SLOW_LOOKS
+        self._slow_interval_s = timeout_s / CHECKS_PER_SLOW_CALL
         response.add_done_callback(self._remove_slow_call)
 
     def _remove_slow_call(self, _response: asyncio.Future[Any]) -> None:
@@ -135,9 +144,9 @@ class Watch(KeepAlive):
     def wake(self) -> None:
         """Pings the peer, because a call was sent after an idle period."""
         self._timer.cancel()
-        self._ask()
+        self._send_ping()
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         """Runs one periodic check: pings a silent peer if calls are waiting, calls `on_silence` if
         the reply is late, and drops the connection if it never comes."""
         link = self._link
@@ -145,36 +154,38 @@ class Watch(KeepAlive):
             return
         is_slow = 0 < len(link.streams) <= self._slow_calls
         if not self._slow_calls:
-            self._slow_s = 0.0
-        if link.is_spent():
-            link.lose("another connection has taken its place")
-        elif self._is_moving():
+            self._slow_interval_s = 0.0
+        if link.is_drained():
+            link.disconnect("another connection has taken its place")
+        elif self._is_ping_needless():
             wait_s = self._idle_s * (2 if self._pinged else 1)
             self._pinged = self._is_silent = False
-            self.is_resting = is_slow
-            self._look_again(self._slow_s if is_slow else wait_s)
+            self.is_idle = is_slow
+            self._schedule_check(self._slow_interval_s if is_slow else wait_s)
         elif self._is_silent:
-            link.lose(f"the peer did not answer within {self._answer_s:g} s", abort=True)
+            link.disconnect(
+                f"the peer did not answer within {self._ping_timeout_s:g} s", abort=True
+            )
         elif self._pinged:
             self._is_silent = True
-            # Skip `on_look`: the interval continues, and a late reply still counts.
-            self._timer = link.loop.call_later(self._answer_s, self._look)
+            # Skip `on_keep_alive_check`: the interval continues, and a late reply still counts.
+            self._timer = link.loop.call_later(self._ping_timeout_s, self._check)
             self._on_silence()
         elif is_slow:
-            self._ask(self._slow_s / SLOW_LOOKS)
-            self.is_resting = True
+            self._send_ping(self._slow_interval_s / CHECKS_PER_SLOW_CALL)
+            self.is_idle = True
         elif link.streams:
-            self._ask()
+            self._send_ping()
         else:
-            self.is_resting = True
-            self._look_again(self._rest_s)
+            self.is_idle = True
+            self._schedule_check(self._idle_interval_s)
 
-    def _ask(self, pong_s: float = PONG_S) -> None:
-        self.is_resting = False
+    def _send_ping(self, pong_s: float = PONG_WAIT_S) -> None:
+        self.is_idle = False
         self._pinged = True
         self._link.ping()
-        self._look_again(min(self._answer_s, pong_s))
+        self._schedule_check(min(self._ping_timeout_s, pong_s))
 
-    def _look_again(self, wait_s: float) -> None:
-        self._link.on_look()
-        self._timer = self._link.loop.call_later(wait_s, self._look)
+    def _schedule_check(self, wait_s: float) -> None:
+        self._link.on_keep_alive_check()
+        self._timer = self._link.loop.call_later(wait_s, self._check)

@@ -1,8 +1,8 @@
 """The part of an HTTP/2 connection common to both ends: frames, settings, pings and closing.
 
 Messages are written at once (outflow.py). Data that exceed the peer's flow-control window wait in
-their stream, and `Outflow.is_full` reports a backlog there or in the socket. A writer of unbounded
-data must then stop until `on_room` is called.
+their stream, and `FlowControlledWriter.is_full` reports a backlog there or in the socket. A writer
+of unbounded data must then stop until `on_writable` is called.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import ErrorCode, FrameType, ProtocolViolation, Setting
 from kvstore.net.http2.headers import READ_BYTES_MAX
 from kvstore.net.http2.keep_alive import KeepAlive
-from kvstore.net.http2.outflow import Outflow
+from kvstore.net.http2.outflow import FlowControlledWriter
 from kvstore.net.http2.stream import Stream
 from kvstore.net.status import CallFailed, Code
 
@@ -44,7 +44,7 @@ _SETTINGS: Final = (
     (Setting.INITIAL_WINDOW_SIZE, frames.WINDOW_MAX),
     (Setting.MAX_FRAME_SIZE, frames.FRAME_BYTES_MAX),
 )
-_OPENING: Final = frames.window_update(0, frames.WINDOW_MAX - frames.WINDOW_DEFAULT)
+_INITIAL_WINDOW_UPDATE: Final = frames.window_update(0, frames.WINDOW_MAX - frames.WINDOW_DEFAULT)
 _SETTINGS_ACK: Final = frames.frame(FrameType.SETTINGS, frames.ACK, 0)
 
 
@@ -67,20 +67,20 @@ class Link(asyncio.Protocol):
         """Whether the peer has identified itself as a kvstore client or node."""
         self.waits_for_peer = False
         """Whether this end sends its settings only after it has received the peer's."""
-        self.outflow: Final = Outflow()
+        self.outflow: Final = FlowControlledWriter()
         self._streams_max = streams_max
         self._is_direct = is_direct
-        self._rest = b""
+        self._partial_frame = b""
         self.waiting_bytes = 0
         """The buffered bytes of incomplete messages, and of requests whose streams are open."""
-        self.expected: int | None = FrameType.SETTINGS
+        self.expected_frame_type: int | None = FrameType.SETTINGS
         """The required type of the next frame, at the start and within a header block."""
         self._header_stream = 0
         self._header_flags = 0
         self._header_block = b""
         self._received_bytes = 0
         self._control_frames = 0
-        self.has_heard = True
+        self.has_received = True
         """Whether the peer has sent anything since the last keep-alive check."""
         self._keep_alive: KeepAlive | None = None
         self._on_frame: dict[int, Callable[[int, int, bytes], None]] = {
@@ -110,11 +110,13 @@ class Link(asyncio.Protocol):
             values.append((Setting.DIRECT, 1))
         if self._streams_max is not None:
             values.append((Setting.MAX_CONCURRENT_STREAMS, self._streams_max))
-        self.outflow.write(self._preface() + frames.settings(values) + _OPENING)
+        self.outflow.write(self._preface() + frames.settings(values) + _INITIAL_WINDOW_UPDATE)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Fails all calls, because the connection is gone."""
-        self.lose(f"the connection was lost: {exc}" if exc else "the peer closed the connection")
+        self.disconnect(
+            f"the connection was lost: {exc}" if exc else "the peer closed the connection"
+        )
 
     def pause_writing(self) -> None:
         """Records that the transport's write buffer is full."""
@@ -123,24 +125,26 @@ class Link(asyncio.Protocol):
     def resume_writing(self) -> None:
         """Records that the write buffer has drained, and notifies the writers."""
         self.outflow.is_transport_full = False
-        self.outflow.on_room()
+        self.outflow.on_writable()
 
     def data_received(self, data: bytes) -> None:
         """Splits `data` into frames and handles them, buffering an incomplete last frame."""
-        self.has_heard = True
-        if self._rest:
-            data = self._rest + data
+        self.has_received = True
+        if self._partial_frame:
+            data = self._partial_frame + data
         start, end = 0, len(data)
         while end - start >= _HEADER_BYTES:
             high, low, kind, flags, number = _HEADER.unpack_from(data, start)
             length = high << 16 | low
             if length > frames.FRAME_BYTES_MAX:
-                if self.expected == PREFACE and frames.PREFACE.startswith(data[:_PREFACE_BYTES]):
+                if self.expected_frame_type == PREFACE and frames.PREFACE.startswith(
+                    data[:_PREFACE_BYTES]
+                ):
                     if end < _PREFACE_BYTES:
                         break
-                    start, self.expected = _PREFACE_BYTES, FrameType.SETTINGS
+                    start, self.expected_frame_type = _PREFACE_BYTES, FrameType.SETTINGS
                     continue
-                is_first = self.expected in (PREFACE, FrameType.SETTINGS)
+                is_first = self.expected_frame_type in (PREFACE, FrameType.SETTINGS)
                 why = _OTHER_PROTOCOL if is_first else f"a frame has {length} bytes"
                 self.fail(ErrorCode.FRAME_SIZE_ERROR, why)
                 return
@@ -149,16 +153,18 @@ class Link(asyncio.Protocol):
                 break
             payload = data[start + _HEADER_BYTES : stop]
             start = stop
-            if not self._take(kind, flags, number & frames.STREAM_MASK, payload):
+            if not self._dispatch_frame(kind, flags, number & frames.STREAM_MASK, payload):
                 return
-        self._rest = data[start:]
+        self._partial_frame = data[start:]
 
-    def _take(self, kind: int, flags: int, number: int, payload: bytes) -> bool:
+    def _dispatch_frame(self, kind: int, flags: int, number: int, payload: bytes) -> bool:
         """Passes one frame of stream `number` to the handler for its type, and returns whether the
         connection is still open. A protocol error closes it."""
         try:
-            if self.expected is not None and kind != self.expected:
-                raise ValueError(f"received a frame of type {kind}, expected {self.expected}")
+            if self.expected_frame_type is not None and kind != self.expected_frame_type:
+                raise ValueError(
+                    f"received a frame of type {kind}, expected {self.expected_frame_type}"
+                )
             if kind == _DATA:
                 self._on_data(flags, number, payload)
             else:
@@ -180,7 +186,7 @@ class Link(asyncio.Protocol):
             self._received_bytes = 0
         stream = self.streams.get(number)
         if stream is None:
-            if not number or self.is_new(number):
+            if not number or self.is_unopened(number):
                 raise ValueError(f"DATA on stream {number}, which is not open")
             return  # this end closed the stream while the frame was in transit
         stream.received_bytes += len(payload)
@@ -192,27 +198,27 @@ class Link(asyncio.Protocol):
             payload = frames.without_padding(flags & frames.PADDED, payload)
         if payload:
             self._control_frames = 0
-            if not self._take_messages(stream, payload):
+            if not self._deliver_data(stream, payload):
                 return
         else:
-            self._count_control()
+            self._count_control_frame()
         if is_last and number in self.streams:
             if stream.partial:
                 problem = CallFailed(Code.INTERNAL, "the last message is truncated")
-                stream.on_unusable(problem)
+                stream.on_message_error(problem)
             else:
                 stream.on_end()
 
-    def _take_messages(self, stream: Stream, data: bytes) -> bool:
+    def _deliver_data(self, stream: Stream, data: bytes) -> bool:
         """Passes `data` to `stream`, and returns whether the stream is still usable."""
         before = len(stream.partial)
         try:
-            stream.take_data(data, MESSAGE_BYTES_MAX)
+            stream.feed_data(data, MESSAGE_BYTES_MAX)
             if stream.partial:
                 stream.on_partial()
         except CallFailed as problem:
             self.waiting_bytes += len(stream.partial) - before
-            stream.on_unusable(problem)
+            stream.on_message_error(problem)
             return False
         self.waiting_bytes += len(stream.partial) - before
         if self.waiting_bytes > _WAITING_BYTES_MAX:
@@ -223,25 +229,27 @@ class Link(asyncio.Protocol):
         if flags & _PADDED_OR_PRIORITY:
             payload = frames.without_padding(flags, payload)
         self._header_flags = flags
-        self._take_block(number, payload, flags)
+        self._on_header_fragment(number, payload, flags)
 
     def _on_continuation(self, flags: int, number: int, payload: bytes) -> None:
         if not number or number != self._header_stream:
             raise ValueError("CONTINUATION without an open header block")
         # An oversized header block fails its call, so the rest of the block is discarded.
         block = self._header_block
-        self._take_block(number, block if len(block) > READ_BYTES_MAX else block + payload, flags)
+        self._on_header_fragment(
+            number, block if len(block) > READ_BYTES_MAX else block + payload, flags
+        )
 
-    def _take_block(self, number: int, block: bytes, flags: int) -> None:
+    def _on_header_fragment(self, number: int, block: bytes, flags: int) -> None:
         """Buffers the header `block` received so far or, if `flags` has END_HEADERS, passes it to
         stream `number`."""
         if not flags & frames.END_HEADERS:
-            self._count_control()
+            self._count_control_frame()
             self._header_stream, self._header_block = number, block
-            self.expected = FrameType.CONTINUATION
+            self.expected_frame_type = FrameType.CONTINUATION
             return
         self._header_stream, self._header_block = 0, b""
-        self.expected = None
+        self.expected_frame_type = None
         is_last = bool(self._header_flags & frames.END_STREAM)
         stream = self.streams.get(number)
         if stream is not None:
@@ -250,11 +258,11 @@ class Link(asyncio.Protocol):
             self.on_new_stream(number, block, is_last=is_last)
 
     def _on_reset(self, _flags: int, number: int, payload: bytes) -> None:
-        self._count_control()
+        self._count_control_frame()
         code = frames.read_uint32(payload)
-        if not number or self.is_new(number):
+        if not number or self.is_unopened(number):
             raise ValueError(f"RST_STREAM for stream {number}, which is not open")
-        stream = self.forget(number)
+        stream = self.remove_stream(number)
         if stream is not None:
             stream.on_reset(code)
 
@@ -267,8 +275,8 @@ class Link(asyncio.Protocol):
                     ErrorCode.FRAME_SIZE_ERROR, "a SETTINGS acknowledgement has a payload"
                 )
             return
-        self._count_control()
-        self.expected = None
+        self._count_control_frame()
+        self.expected_frame_type = None
         for name, value in dict(frames.read_settings(payload)).items():
             if name == Setting.INITIAL_WINDOW_SIZE:
                 self.outflow.resize_streams(value, self.streams.values())
@@ -287,7 +295,7 @@ class Link(asyncio.Protocol):
             self._send_settings()
         self.outflow.write(_SETTINGS_ACK)
         self.on_settings()
-        self.outflow.pump()
+        self.outflow.flush_blocked()
 
     def _on_push(self, _flags: int, _number: int, _payload: bytes) -> None:
         raise ValueError("PUSH_PROMISE received, but push is disabled")
@@ -299,7 +307,7 @@ class Link(asyncio.Protocol):
             raise ValueError(f"PING on stream {number}")
         if flags & frames.ACK:
             return
-        self._count_control()
+        self._count_control_frame()
         reply = frames.frame(FrameType.PING, frames.ACK, 0, payload)
         if len(self.streams) > 1:
             # Go's gRPC pings after most responses, to size its windows. More responses will follow.
@@ -308,7 +316,7 @@ class Link(asyncio.Protocol):
             self.outflow.write(reply)
 
     def _on_goaway(self, _flags: int, number: int, payload: bytes) -> None:
-        self._count_control()
+        self._count_control_frame()
         if number:
             raise ValueError(f"GOAWAY on stream {number}")
         last, _code, reason = frames.read_goaway(payload)
@@ -320,18 +328,18 @@ class Link(asyncio.Protocol):
             raise ValueError("WINDOW_UPDATE has an increment of 0")
         outflow = self.outflow
         if not number:
-            outflow.open(increment)
+            outflow.grow_connection_window(increment)
         else:
             stream = self.streams.get(number)
             if stream is None:
-                if self.is_new(number):
+                if self.is_unopened(number):
                     raise ValueError(f"WINDOW_UPDATE for stream {number}, which is not open")
-            elif outflow.open_stream(stream, increment):
+            elif outflow.grow_stream_window(stream, increment):
                 return
         if not outflow.is_blocked:
-            self._count_control()
+            self._count_control_frame()
 
-    def _count_control(self) -> None:
+    def _count_control_frame(self) -> None:
         """Counts a frame without data. Raises ProtocolViolation if the peer floods the connection
         with such frames."""
         self._control_frames += 1
@@ -342,33 +350,36 @@ class Link(asyncio.Protocol):
 
     def reset(self, stream: Stream, code: ErrorCode) -> None:
         """Aborts a stream with RST_STREAM."""
-        if self.forget(stream.number) is not None:
+        if self.remove_stream(stream.number) is not None:
             self.outflow.write(frames.reset_stream(stream.number, code))
 
-    def forget(self, number: int) -> Stream | None:
+    def remove_stream(self, number: int) -> Stream | None:
         """Removes the finished stream `number` and its buffered data. Returns the stream, or None
         if it was not open."""
         stream = self.streams.pop(number, None)
         if stream is not None:
             self.waiting_bytes -= len(stream.partial) + stream.held_bytes
             stream.held_bytes = 0
-            stream.on_gone()
+            stream.on_removed()
             self.outflow.drop(number)
         return stream
 
     # --- keep-alive and closing
 
-    def keep_alive(self, idle_s: float, answer_s: float, *, without_calls: bool = False) -> None:
+    def keep_alive(
+        self, idle_s: float, ping_timeout_s: float, *, without_calls: bool = False
+    ) -> None:
         """Starts pinging a peer that is silent for `idle_s`, and drops the connection if no reply
-        comes within `answer_s`. Without open streams, pings only if `without_calls` is set."""
-        self._keep_alive = KeepAlive(self, idle_s, answer_s, without_calls=without_calls)
+        comes within `ping_timeout_s`. Without open streams, pings only if `without_calls` is
+        set."""
+        self._keep_alive = KeepAlive(self, idle_s, ping_timeout_s, without_calls=without_calls)
 
-    def on_look(self) -> None:
-        """Starts a new keep-alive interval: resets the control frame count and `has_heard`."""
+    def on_keep_alive_check(self) -> None:
+        """Starts a new keep-alive interval: resets the control frame count and `has_received`."""
         self._control_frames = 0
-        self.has_heard = False
+        self.has_received = False
 
-    def expect_control(self) -> None:
+    def reset_control_frame_count(self) -> None:
         """Resets the flood limit on the peer's control frames, because this end has sent a message
         to which the peer may respond with window updates and pings."""
         self._control_frames = 0
@@ -381,9 +392,9 @@ class Link(asyncio.Protocol):
         """Closes the connection with a GOAWAY, because the peer violated the protocol."""
         if not self.is_closed:
             self.outflow.write(frames.goaway(self.last_stream(), code, reason))
-            self.lose(reason)
+            self.disconnect(reason)
 
-    def lose(self, reason: str, *, abort: bool = False) -> None:
+    def disconnect(self, reason: str, *, abort: bool = False) -> None:
         """Closes the connection and notifies all calls. With `abort`, unsent data are discarded."""
         if self.is_closed:
             return
@@ -394,22 +405,22 @@ class Link(asyncio.Protocol):
         if abort:
             self.transport.abort()
         else:
-            hang_up(self.transport)
+            close_with_linger(self.transport)
         streams, self.streams = self.streams, {}
         self.outflow.close()
         for stream in streams.values():
             stream.on_lost(reason)
-        self.on_over(reason)
-        self.outflow.on_room()
+        self.on_closed(reason)
+        self.outflow.on_writable()
         # Break the reference cycles, because a busy node rarely looks for them.
-        self._on_frame, self._keep_alive, self.outflow.on_room = {}, None, lambda: None
+        self._on_frame, self._keep_alive, self.outflow.on_writable = {}, None, lambda: None
 
     # --- hooks for the client and the server
 
     def _preface(self) -> bytes:
         return b""
 
-    def is_new(self, number: int) -> bool:
+    def is_unopened(self, number: int) -> bool:
         """Returns whether stream `number` has never been opened."""
         raise NotImplementedError
 
@@ -426,20 +437,20 @@ class Link(asyncio.Protocol):
     def on_goaway(self, last: int, reason: str) -> None:
         """Called on GOAWAY: the peer serves no streams above `last`."""
 
-    def is_deaf(self) -> bool:
+    def is_reading_paused(self) -> bool:
         """Returns whether reading is paused, so that a reply to a ping would not be seen."""
         return False
 
-    def is_spent(self) -> bool:
+    def is_drained(self) -> bool:
         """Returns whether the connection has no calls and will get no more, so that it can be
         closed."""
         return False
 
-    def on_over(self, reason: str) -> None:
+    def on_closed(self, reason: str) -> None:
         """Called after the connection has closed and all calls have been notified."""
 
 
-def hang_up(transport: asyncio.WriteTransport) -> None:
+def close_with_linger(transport: asyncio.WriteTransport) -> None:
     """Closes a connection once its buffered data are sent, or aborts it after a few seconds."""
     transport.close()
     if transport.get_write_buffer_size():

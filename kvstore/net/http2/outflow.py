@@ -23,12 +23,12 @@ _CORKED_BYTES_MAX: Final = 64 << 10
 DEFERRED_S_MAX: Final = 0.01
 
 
-class Outflow:
+class FlowControlledWriter:
     """The flow-controlled sending side of a connection. `transport` is set once it is connected."""
 
     def __init__(self) -> None:
         self.transport: asyncio.Transport
-        self.on_room: Callable[[], None] = lambda: None
+        self.on_writable: Callable[[], None] = lambda: None
         """Called when there may be space to send again."""
         self.stream_window = frames.WINDOW_DEFAULT
         """The initial window of a new stream."""
@@ -125,25 +125,25 @@ class Outflow:
             self.write(before)
         stream.unsent.append(memoryview(prefix_of(message) + message))
         self._blocked[stream.number] = stream
-        self._push(stream)
+        self._flush_stream(stream)
         return False
 
-    def open(self, increment: int) -> None:
+    def grow_connection_window(self, increment: int) -> None:
         """Widens the connection's window by `increment`, and sends data that waited for it."""
-        was_shut = self._window <= 0
+        was_exhausted = self._window <= 0
         self._window += increment
         _check_window(self._window)
-        if was_shut:
-            self.pump()
+        if was_exhausted:
+            self.flush_blocked()
 
-    def open_stream(self, stream: Stream, increment: int) -> bool:
+    def grow_stream_window(self, stream: Stream, increment: int) -> bool:
         """Widens a stream's window by `increment`. Returns whether the stream was blocked."""
         stream.send_window += increment
         _check_window(stream.send_window)
         if stream.number not in self._blocked:
             return False
-        self._push(stream)
-        self._say_room()
+        self._flush_stream(stream)
+        self._notify_writable()
         return True
 
     def resize_streams(self, size: int, streams: Iterable[Stream]) -> None:
@@ -155,7 +155,7 @@ class Outflow:
             _check_window(stream.send_window)
         self.stream_window = size
 
-    def pump(self) -> None:
+    def flush_blocked(self) -> None:
         """Sends as much of the blocked streams' data as the flow-control windows allow, stream by
         stream."""
         if self._blocked:
@@ -163,13 +163,13 @@ class Outflow:
                 if self._window <= 0:
                     break
                 if stream.number in self._blocked:
-                    self._push(stream)
-            self._say_room()
+                    self._flush_stream(stream)
+            self._notify_writable()
 
     def drop(self, number: int) -> None:
         """Discards the waiting data of a stream that has ended."""
         if self._blocked.pop(number, None) is not None:
-            self._say_room()
+            self._notify_writable()
 
     def close(self) -> None:
         """Discards all waiting data, because the connection has closed."""
@@ -177,14 +177,14 @@ class Outflow:
         if self._deferral is not None:
             self._deferral.cancel()
 
-    def _push(self, stream: Stream) -> None:
+    def _flush_stream(self, stream: Stream) -> None:
         """Sends as much of a stream's waiting data as the windows allow."""
         while stream.unsent:
-            room = min(self._window, stream.send_window, self.frame_bytes)
+            capacity = min(self._window, stream.send_window, self.frame_bytes)
             data = stream.unsent[0]
-            if room <= 0 < len(data):
+            if capacity <= 0 < len(data):
                 return
-            piece, rest = data[:room], data[room:]
+            piece, rest = data[:capacity], data[capacity:]
             if rest:
                 stream.unsent[0] = rest
             else:
@@ -200,9 +200,9 @@ class Outflow:
         if self._blocked.pop(stream.number, None) is not None:
             stream.on_sent()
 
-    def _say_room(self) -> None:
+    def _notify_writable(self) -> None:
         if not self._blocked:
-            self.on_room()
+            self.on_writable()
 
 
 def _check_window(size: int) -> None:

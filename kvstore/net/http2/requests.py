@@ -5,24 +5,24 @@ from __future__ import annotations
 from collections.abc import Mapping
 from http import HTTPStatus
 
-from kvstore.net.http2.endings import NOT_READ
+from kvstore.net.http2.endings import NOT_READ_TRAILERS
 from kvstore.net.http2.handler import Handler
 from kvstore.net.http2.headers import error_response, is_grpc
 from kvstore.net.status import NO_TRAILERS, NODE_KEY, OTHER_NODE, REASON_KEY, Code
 
 
-class Refused(Exception):
+class RequestRejected(Exception):
     """Refuses a request before any handler sees it. `response` is the header block to send."""
 
     def __init__(
         self,
         code: Code,
-        sentence: str,
+        reason: str,
         more: Mapping[str, str] = NO_TRAILERS,
         status: HTTPStatus = HTTPStatus.OK,
     ) -> None:
-        super().__init__(sentence)
-        self.response = error_response(code, sentence, {**NOT_READ, **more}.items(), status)
+        super().__init__(reason)
+        self.response = error_response(code, reason, {**NOT_READ_TRAILERS, **more}.items(), status)
 
 
 def handler_for(headers: Mapping[str, str], methods: Mapping[str, Handler]) -> Handler:
@@ -32,17 +32,19 @@ def handler_for(headers: Mapping[str, str], methods: Mapping[str, Handler]) -> H
     """
     content_type = headers.get("content-type", "")
     if content_type != "application/grpc" and not is_grpc(content_type):
-        sentence = f"this port serves gRPC, and the content type is {content_type!r}"
-        raise Refused(Code.INTERNAL, sentence, status=HTTPStatus.UNSUPPORTED_MEDIA_TYPE)
+        reason = f"this port serves gRPC, and the content type is {content_type!r}"
+        raise RequestRejected(Code.INTERNAL, reason, status=HTTPStatus.UNSUPPORTED_MEDIA_TYPE)
     if headers.get(":method") != "POST":
-        sentence = f"gRPC calls use POST, not {headers.get(':method', '')!r}"
-        raise Refused(Code.INTERNAL, sentence, {"allow": "POST"}, HTTPStatus.METHOD_NOT_ALLOWED)
+        reason = f"gRPC calls use POST, not {headers.get(':method', '')!r}"
+        raise RequestRejected(
+            Code.INTERNAL, reason, {"allow": "POST"}, HTTPStatus.METHOD_NOT_ALLOWED
+        )
     path = headers.get(":path", "")
     handler = methods.get(path)
     if handler is None:
-        raise Refused(Code.UNIMPLEMENTED, f"there is no method {path} here")
+        raise RequestRejected(Code.UNIMPLEMENTED, f"there is no method {path} here")
     node_id = headers.get(NODE_KEY)
     if node_id and handler.node_id and node_id != handler.node_id:
-        sentence = f"the call is for node {node_id}, and has reached another node"
-        raise Refused(Code.UNAVAILABLE, sentence, {REASON_KEY: OTHER_NODE})
+        reason = f"the call is for node {node_id}, and has reached another node"
+        raise RequestRejected(Code.UNAVAILABLE, reason, {REASON_KEY: OTHER_NODE})
     return handler

@@ -14,11 +14,11 @@ import structlog
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import Outcome
 from kvstore.net.http2 import frames
-from kvstore.net.http2.endings import NOT_READ
+from kvstore.net.http2.endings import NOT_READ_TRAILERS
 from kvstore.net.http2.frames import ErrorCode, ProtocolViolation
 from kvstore.net.http2.handler import Handler, PendingResponse
 from kvstore.net.http2.headers import OK_TRAILERS, RESPONSE_BLOCK, HeadersTooLarge, error_trailers
-from kvstore.net.http2.server_end import ServerEnd
+from kvstore.net.http2.server_end import ServerLinkBase
 from kvstore.net.http2.stream import PREFIX_BYTES, Stream
 from kvstore.net.status import OUTCOME_KEY, CallFailed, Code
 from kvstore.security.caller import Caller
@@ -28,14 +28,14 @@ DoneCallback = Callable[[Any], None]
 _GZIP_OR_ZLIB: Final = 32 + zlib.MAX_WBITS
 _ENCODINGS: Final = ("gzip", "deflate")
 _ACCEPTED: Final = {"grpc-accept-encoding": ",".join(("identity", *_ENCODINGS))}
-_MAY_BE_DONE: Final = {OUTCOME_KEY: Outcome.UNKNOWN.value}
+_UNKNOWN_OUTCOME_TRAILERS: Final = {OUTCOME_KEY: Outcome.UNKNOWN.value}
 _HEADERS: Final = int(frames.FrameType.HEADERS)
 _FIRST_HEADERS: Final = frames.END_HEADERS
 _LAST_HEADERS: Final = frames.END_HEADERS | frames.END_STREAM
 _pack: Final = frames.HEADER.pack
 _SMALL_BYTES: Final = 16 << 10
 """Requests up to this size reserve no capacity, because the limit on calls bounds their total."""
-_STREAM_UNPACKED_BYTES_MAX: Final = 1 << 20
+_STREAM_DECOMPRESSED_BYTES_MAX: Final = 1 << 20
 """The most bytes that all compressed messages of a client stream may expand to."""
 
 _NO_INBOX: Final[deque[bytes]] = deque(maxlen=0)
@@ -50,26 +50,26 @@ class ServedCall(Stream):
     __slots__ = (
         "_admitted_bytes",
         "_deadline_s",
+        "_decompressed_bytes",
         "_handler",
-        "_has_begun",
-        "_has_ended",
+        "_has_request_ended",
+        "_has_response_started",
         "_inbox",
         "_inbox_bytes",
         "_is_started",
         "_link",
         "_message",
+        "_message_callback",
         "_on_done",
         "_pending",
         "_reader",
-        "_taker",
-        "_unpacked_bytes",
         "headers",
         "task",
     )
 
     def __init__(
         self,
-        link: ServerEnd,
+        link: ServerLinkBase,
         number: int,
         handler: Handler,
         timeout_s: float | None,
@@ -83,20 +83,20 @@ class ServedCall(Stream):
         self._deadline_s = None if timeout_s is None else link.loop.time() + timeout_s
         self._message: bytes | None = None
         """The only request, until the handler starts. Unused if the client streams requests."""
-        self._inbox: deque[bytes] = deque() if handler.reads_many else _NO_INBOX
+        self._inbox: deque[bytes] = deque() if handler.is_client_streaming else _NO_INBOX
         self._inbox_bytes = 0
         self._admitted_bytes = 0
         """The size of a large request that was counted against the server's limit."""
-        self._unpacked_bytes = 0
+        self._decompressed_bytes = 0
         """The size of all compressed messages so far, after decompression."""
-        self._has_ended = False
+        self._has_request_ended = False
         """Whether the client has finished sending."""
-        self._has_begun = False
+        self._has_response_started = False
         """Whether the server has started sending the response, or the first of several
         responses."""
         self._reader: asyncio.Future[None] | None = None
-        self._taker: Callable[[Any], None] | None = None
-        """The callback of `take_all`, while that is running."""
+        self._message_callback: Callable[[Any], None] | None = None
+        """The callback of `for_each_message`, while that is running."""
         self._is_started = False
         self.task: asyncio.Future[Any] | None = None
         """The handler's task, or the future of `_pending`."""
@@ -115,14 +115,14 @@ class ServedCall(Stream):
         return self._link.caller
 
     @property
-    def callers(self) -> dict[Any, Any]:
+    def caller_cache(self) -> dict[Any, Any]:
         """A cache of authenticated identities, shared by all calls on this connection."""
-        return self._link.callers
+        return self._link.caller_cache
 
     def end(self, problem: CallFailed) -> None:
         """Fails the call with the status `problem` at once, and cancels its handler."""
-        self._finish(problem)
-        self._stop()
+        self._end_with_error(problem)
+        self._cancel_handler()
 
     def time_remaining(self) -> float | None:
         """Returns the seconds until the call's deadline, or None if it has none."""
@@ -139,39 +139,39 @@ class ServedCall(Stream):
     async def read(self) -> Any:
         """Returns the client's next message, or None after the last one."""
         while not self._inbox:
-            if self._has_ended:
+            if self._has_request_ended:
                 return None
             self._reader = self._link.loop.create_future()
             await self._reader
         message = self._inbox.popleft()
         self._inbox_bytes -= PREFIX_BYTES + len(message)
-        self._link.pace(self, self._inbox_bytes)
+        self._link.apply_backpressure(self, self._inbox_bytes)
         return self._decoded(message)
 
-    async def take_all(self, take: Callable[[Any], None]) -> None:
+    async def for_each_message(self, callback: Callable[[Any], None]) -> None:
         """Calls `callback` with each request message until the client ends its stream. Exceptions
         from `callback` propagate.
 
         Messages are processed as soon as they arrive, whereas `read` must first wake the handler.
         """
         while self._inbox:
-            take(await self.read())
-        if self._has_ended:
+            callback(await self.read())
+        if self._has_request_ended:
             return
-        self._taker = take
+        self._message_callback = callback
         self._reader = self._link.loop.create_future()
         try:
             await self._reader
         finally:
-            self._taker = None
+            self._message_callback = None
 
     async def write(self, message: Any) -> None:
         """Sends one message of a response stream, and waits until there is space for the next."""
-        before = b"" if self._has_begun else frames.headers(self.number, RESPONSE_BLOCK)
-        self._has_begun = True
+        before = b"" if self._has_response_started else frames.headers(self.number, RESPONSE_BLOCK)
+        self._has_response_started = True
         self._link.outflow.send(self, self._handler.encode(message), before=before)
-        self._link.expect_control()
-        await self._link.has_room_for(self)
+        self._link.reset_control_frame_count()
+        await self._link.wait_until_writable(self)
 
     def _decoded(self, message: bytes) -> Any:
         try:
@@ -179,19 +179,21 @@ class ServedCall(Stream):
         except CallFailed:
             raise
         except Exception as problem:  # whatever a deserializer raises
-            raise CallFailed(Code.INTERNAL, f"unreadable: {problem}", NOT_READ) from problem
+            raise CallFailed(
+                Code.INTERNAL, f"unreadable: {problem}", NOT_READ_TRAILERS
+            ) from problem
 
     # --- incoming events
 
     def on_headers(self, block: bytes, *, is_last: bool) -> None:
         """Treats request trailers as the end of the stream. Raises ValueError for other headers."""
         with suppress(HeadersTooLarge):  # the trailers of a request mean nothing in gRPC
-            self._link.blocks.read(block)
+            self._link.header_reader.read(block)
         if not is_last:
             raise ValueError(f"stream {self.number} has trailers that do not end it")
         self.on_end()
 
-    def unpacked(self, message: bytes) -> bytes:
+    def decompress(self, message: bytes) -> bytes:
         """Decompresses a gzip or deflate message within the size limit, or raises CallFailed."""
         encoding = self.headers.get("grpc-encoding", "identity")
         if encoding == "identity":
@@ -199,23 +201,27 @@ class ServedCall(Stream):
                 Code.INTERNAL, "a message is compressed, but no grpc-encoding says how"
             )
         if encoding not in _ENCODINGS:
-            sentence = f"grpc-encoding is {encoding!r}: use {' or '.join(_ENCODINGS)}"
-            raise CallFailed(Code.UNIMPLEMENTED, sentence, _ACCEPTED)
-        unpacker = zlib.decompressobj(_GZIP_OR_ZLIB)
-        bytes_max = _STREAM_UNPACKED_BYTES_MAX if self._handler.reads_many else self._bytes_max()
-        room = bytes_max - self._unpacked_bytes
+            reason = f"grpc-encoding is {encoding!r}: use {' or '.join(_ENCODINGS)}"
+            raise CallFailed(Code.UNIMPLEMENTED, reason, _ACCEPTED)
+        decompressor = zlib.decompressobj(_GZIP_OR_ZLIB)
+        bytes_max = (
+            _STREAM_DECOMPRESSED_BYTES_MAX
+            if self._handler.is_client_streaming
+            else self._bytes_max()
+        )
+        bytes_left = bytes_max - self._decompressed_bytes
         try:
-            data = unpacker.decompress(message, room + 1)
+            data = decompressor.decompress(message, bytes_left + 1)
         except zlib.error as problem:
             raise CallFailed(
                 Code.INTERNAL, f"a message is not valid {encoding}: {problem}"
             ) from None
-        if len(data) > room:
-            sentence = f"a compressed message expands to more than {bytes_max} bytes"
-            raise CallFailed(Code.RESOURCE_EXHAUSTED, sentence)
-        if not unpacker.eof:
+        if len(data) > bytes_left:
+            reason = f"a compressed message expands to more than {bytes_max} bytes"
+            raise CallFailed(Code.RESOURCE_EXHAUSTED, reason)
+        if not decompressor.eof:
             raise CallFailed(Code.INTERNAL, "a compressed message is truncated")
-        self._unpacked_bytes += len(data)
+        self._decompressed_bytes += len(data)
         return data
 
     def _bytes_max(self) -> int:
@@ -224,93 +230,93 @@ class ServedCall(Stream):
 
     def _check_size(self, size: int) -> None:
         if size > _SMALL_BYTES and size > self._bytes_max():
-            sentence = f"a message has {size} bytes; the limit is {self._bytes_max()}"
-            raise CallFailed(Code.RESOURCE_EXHAUSTED, sentence)
+            reason = f"a message has {size} bytes; the limit is {self._bytes_max()}"
+            raise CallFailed(Code.RESOURCE_EXHAUSTED, reason)
 
     def on_partial(self) -> None:
         """Checks the size of an incomplete message, and reserves capacity for it. Streams from
         other nodes have their own limit, and reserve nothing."""
         self._check_size(self.wanted_bytes - PREFIX_BYTES)
-        if not self._handler.reads_many:
-            self._count(self.wanted_bytes)
+        if not self._handler.is_client_streaming:
+            self._reserve(self.wanted_bytes)
 
-    def _count(self, size: int) -> None:
+    def _reserve(self, size: int) -> None:
         """Reserves `size` bytes of the server's budget for large requests until the call ends.
         Raises CallFailed if the budget is used up."""
         if size <= _SMALL_BYTES or self._admitted_bytes:
             return
         if not self._link.admit(self._link.peer, size):
-            sentence = (
+            reason = (
                 "too many bytes of requests are under way, and no caller may have more than is left"
                 " for others: send fewer at once"
             )
-            raise CallFailed(Code.RESOURCE_EXHAUSTED, sentence, NOT_READ)
+            raise CallFailed(Code.RESOURCE_EXHAUSTED, reason, NOT_READ_TRAILERS)
         self._admitted_bytes = size
 
     def on_message(self, message: bytes) -> None:
         """Delivers a message of a request stream to the handler, or stores the only request of any
         other call until the client ends the stream."""
         self._check_size(len(message))
-        if self._handler.reads_many:
-            if self._has_ended:
+        if self._handler.is_client_streaming:
+            if self._has_request_ended:
                 raise ProtocolViolation(
                     ErrorCode.STREAM_CLOSED, f"DATA after the end of {self.number}"
                 )
-            if self._taker is not None:
-                self._take(self._taker, message)
+            if self._message_callback is not None:
+                self._deliver(self._message_callback, message)
                 return
             self._inbox_bytes += PREFIX_BYTES + len(message)
-            self._link.pace(self, self._inbox_bytes)
+            self._link.apply_backpressure(self, self._inbox_bytes)
             self._inbox.append(message)
             self._wake()
         else:
-            if self._message is not None or self._has_ended:
+            if self._message is not None or self._has_request_ended:
                 raise CallFailed(Code.INTERNAL, "the call received a second request")
-            self._count(len(message))
+            self._reserve(len(message))
             self.held_bytes = len(message)
             self._link.waiting_bytes += len(message)
             self._message = message
 
-    def _take(self, take: Callable[[Any], None], message: bytes) -> None:
+    def _deliver(self, callback: Callable[[Any], None], message: bytes) -> None:
         try:
-            take(self._decoded(message))
-        except Exception as problem:  # `take_all` raises it
-            self._taker = None  # deliver nothing more until then
+            callback(self._decoded(message))
+        except Exception as problem:  # `for_each_message` raises it
+            self._message_callback = None  # deliver nothing more until then
             if self._reader is not None and not self._reader.done():
                 self._reader.set_exception(problem)
 
     def on_end(self) -> None:
         """Records that the client has finished sending, and starts the handler, or wakes it if it
         reads a stream."""
-        if self._has_ended:
+        if self._has_request_ended:
             raise ProtocolViolation(ErrorCode.STREAM_CLOSED, f"stream {self.number} ends twice")
-        self._has_ended = True
-        if self._handler.reads_many:
+        self._has_request_ended = True
+        if self._handler.is_client_streaming:
             self._wake()
         else:
             self._link.waiting_bytes -= self.held_bytes
             self.held_bytes = 0
             self._start()
 
-    def on_unusable(self, problem: CallFailed) -> None:
+    def on_message_error(self, problem: CallFailed) -> None:
         """Fails the call with `problem`, or resets its stream if the response has begun."""
-        if self._has_begun:
+        if self._has_response_started:
             self._link.reset(self, ErrorCode.INTERNAL_ERROR)
         else:
-            self._finish(problem)
-        self._stop()
+            self._end_with_error(problem)
+        self._cancel_handler()
 
     def on_reset(self, code: int) -> None:
         """Cancels the handler, because the client has reset the stream."""
-        self._stop()
+        self._cancel_handler()
 
     def on_lost(self, reason: str) -> None:
         """Releases the request's memory reservation and cancels the handler, because the connection
         is lost."""
-        self.on_gone()
-        self._stop()
+        self.on_removed()
+        self._cancel_handler()
 
-    def on_gone(self) -> None:
+    def on_removed(self) -> None:
         """Releases the capacity that was reserved for the request."""
         size, self._admitted_bytes = self._admitted_bytes, 0
         if size:
@@ -319,15 +325,15 @@ class ServedCall(Stream):
     def begin(self) -> None:
         """Starts the handler of a client-streaming call. Other handlers start when the whole
         request has arrived."""
-        if self._handler.reads_many:
+        if self._handler.is_client_streaming:
             self._start()
 
     def _wake(self) -> None:
         if self._reader is not None and not self._reader.done():
             self._reader.set_result(None)
 
-    def _stop(self) -> None:
-        self._link.pace(self, 0)
+    def _cancel_handler(self) -> None:
+        self._link.apply_backpressure(self, 0)
         if self.task is not None and self.task.cancel():
             # A task that is cancelled before its first step never reaches the end of `_run`.
             self.task.add_done_callback(self._link.forget_task)
@@ -387,7 +393,7 @@ class ServedCall(Stream):
         if self._on_done is None:
             return
         if self.unsent or self._link.outflow.is_transport_full:
-            task = self._spawn(self._link.has_room_for(self))
+            task = self._spawn(self._link.wait_until_writable(self))
             task.add_done_callback(lambda _task: self._on_finished())
         else:
             self._on_finished()
@@ -400,14 +406,14 @@ class ServedCall(Stream):
     async def _run(self) -> None:
         try:
             try:
-                self._succeed(await self._handler.answer(self._request(), self))
+                self._succeed(await self._handler.serve(self._request(), self))
             except asyncio.CancelledError:
                 self._on_cancelled()
                 raise
             except Exception as problem:
                 self._fail(problem)
             if self._on_done is not None:
-                await self._link.has_room_for(self)
+                await self._link.wait_until_writable(self)
         finally:
             self._on_finished()
 
@@ -421,66 +427,71 @@ class ServedCall(Stream):
     def _fail(self, problem: Exception) -> None:
         """Ends the call with the status for an exception from its handler."""
         if isinstance(problem, CallFailed):
-            self._finish(problem)
+            self._end_with_error(problem)
         else:
             _log.error("a call failed", exc_info=problem)
-            self._finish(CallFailed(Code.UNKNOWN, f"Unexpected {type(problem)}: {problem}"))
+            self._end_with_error(CallFailed(Code.UNKNOWN, f"Unexpected {type(problem)}: {problem}"))
 
     def _on_cancelled(self) -> None:
         if not self._link.is_stopping:
-            self._finish(CallFailed(Code.CANCELLED, "the call was cancelled"))
+            self._end_with_error(CallFailed(Code.CANCELLED, "the call was cancelled"))
         elif not self.unsent:
             # Clients report trailers after half a message as INTERNAL. In that case none are sent,
             # and closing the connection yields UNAVAILABLE.
-            self._finish(CallFailed(Code.UNAVAILABLE, "the node is stopping"))
+            self._end_with_error(CallFailed(Code.UNAVAILABLE, "the node is stopping"))
 
     def _request(self) -> Any:
         """Returns the only request, or None if the handler reads a stream of requests."""
-        if self._handler.reads_many:
+        if self._handler.is_client_streaming:
             return None
         message, self._message = self._message, None
         if message is None:
-            raise CallFailed(Code.INTERNAL, "the request message is missing", NOT_READ)
+            raise CallFailed(Code.INTERNAL, "the request message is missing", NOT_READ_TRAILERS)
         return self._decoded(message)
 
     # --- ending the call
 
     def _succeed(self, response: Any) -> None:
         """Sends `response`, unless the method streams its responses, and ends the call with OK."""
-        if self._handler.writes_many:
-            self._end(OK_TRAILERS if self._has_begun else RESPONSE_BLOCK + OK_TRAILERS)
+        if self._handler.is_server_streaming:
+            self._send_trailers(
+                OK_TRAILERS if self._has_response_started else RESPONSE_BLOCK + OK_TRAILERS
+            )
             return
         body = self._handler.encode(response)
         link, number = self._link, self.number
         if link.streams.get(number) is not self:
             return
-        self._has_begun = True
+        self._has_response_started = True
         if len(link.streams) > 1:  # other responses are likely to follow in this turn
             link.outflow.cork(link.loop)
         before = _pack(0, len(RESPONSE_BLOCK), _HEADERS, _FIRST_HEADERS, number) + RESPONSE_BLOCK
         after = _pack(0, len(OK_TRAILERS), _HEADERS, _LAST_HEADERS, number) + OK_TRAILERS
         if link.outflow.send(self, body, before=before, after=after):
-            link.forget(number)
+            link.remove_stream(number)
 
     def on_sent(self) -> None:
         """Wakes a streaming handler, or sends the trailers after the only response."""
-        if self._handler.writes_many:
+        if self._handler.is_server_streaming:
             self._link.wake_writers()
         else:
-            self._end(OK_TRAILERS)
+            self._send_trailers(OK_TRAILERS)
 
-    def _finish(self, end: CallFailed) -> None:
+    def _end_with_error(self, error: CallFailed) -> None:
         """Ends the call with a status, and sends no further response messages."""
-        metadata = {**(_MAY_BE_DONE if self._is_started else NOT_READ), **end.trailers}
-        trailers = error_trailers(end.code, end.details, metadata.items())
-        self._end(trailers if self._has_begun else RESPONSE_BLOCK + trailers)
+        metadata = {
+            **(_UNKNOWN_OUTCOME_TRAILERS if self._is_started else NOT_READ_TRAILERS),
+            **error.trailers,
+        }
+        trailers = error_trailers(error.code, error.details, metadata.items())
+        self._send_trailers(trailers if self._has_response_started else RESPONSE_BLOCK + trailers)
 
-    def _end(self, trailers: bytes) -> None:
+    def _send_trailers(self, trailers: bytes) -> None:
         """Sends the trailers, and resets the stream if the client is still sending."""
         link = self._link
         if link.streams.get(self.number) is self:
             link.outflow.write(frames.headers(self.number, trailers, is_last=True))
-            if self._has_ended:
-                link.forget(self.number)
+            if self._has_request_ended:
+                link.remove_stream(self.number)
             else:
                 link.reset(self, ErrorCode.NO_ERROR)

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
-from kvstore.net.http2.headers import BlockReader
+from kvstore.net.http2.headers import HeaderBlockReader
 from kvstore.net.http2.link import Link
 from kvstore.net.http2.stream import Stream
 from kvstore.security.caller import Caller
@@ -15,7 +15,7 @@ _INBOX_BYTES_MAX: Final = 8 << 20
 """If a handler has more unread bytes than this, the node stops reading from the peer."""
 
 
-class ServerEnd(Link):
+class ServerLinkBase(Link):
     """The part of a server's HTTP/2 connection that its calls use: the caller's identity, and
     backpressure. The subclass ServerLink creates the calls."""
 
@@ -30,17 +30,17 @@ class ServerEnd(Link):
         self.release = release
         self.tasks: dict[asyncio.Future[Any], None] = {}
         """The tasks of running handlers, and the futures that calls without a task wait for."""
-        self.blocks: Final = BlockReader()
+        self.header_reader: Final = HeaderBlockReader()
         self.is_stopping = False
         """Whether the grace period is over, and the remaining calls are being ended."""
         self._paused: dict[int, None] = {}
         self._writers: list[asyncio.Future[None]] = []
-        self.outflow.on_room = self.wake_writers
+        self.outflow.on_writable = self.wake_writers
         self.peer = ""
         """The peer's address; empty if it is unavailable."""
         self.caller = Caller("")
         """The identity that the connection itself has proven, by its certificate."""
-        self.callers: dict[Any, Any] = {}
+        self.caller_cache: dict[Any, Any] = {}
         """What handlers have learned about callers, cached for the duration of the connection."""
 
     def forget_task(self, task: Any) -> None:
@@ -57,7 +57,7 @@ class ServerEnd(Link):
         super().resume_writing()
         self._resume(0)
 
-    async def has_room_for(self, call: Stream) -> None:
+    async def wait_until_writable(self, call: Stream) -> None:
         """Waits until `call` has no unsent data and the socket accepts more data, or the link
         closes."""
         while (call.unsent or self.outflow.is_transport_full) and not self.is_closed:
@@ -66,13 +66,13 @@ class ServerEnd(Link):
             await turn
 
     def wake_writers(self) -> None:
-        """Wakes the handlers that wait in `has_room_for`."""
+        """Wakes the handlers that wait in `wait_until_writable`."""
         writers, self._writers = self._writers, []
         for turn in writers:
             if not turn.done():
                 turn.set_result(None)
 
-    def pace(self, call: Stream, unread_bytes: int) -> None:
+    def apply_backpressure(self, call: Stream, unread_bytes: int) -> None:
         """Applies backpressure: pauses reading from the connection while the handler of `call` has
         too many `unread_bytes`, and resumes afterwards."""
         if unread_bytes > _INBOX_BYTES_MAX:
@@ -89,7 +89,7 @@ class ServerEnd(Link):
         if self._paused.pop(number, self) is None and not self._paused and not self.is_closed:
             self.transport.resume_reading()
 
-    def is_deaf(self) -> bool:
+    def is_reading_paused(self) -> bool:
         """Returns whether reading is paused because a handler is slow, so that a reply to a ping
         would not be seen.
 

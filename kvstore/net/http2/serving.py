@@ -16,20 +16,20 @@ from kvstore.net.http2.frames import ErrorCode
 from kvstore.net.http2.handler import Handler
 from kvstore.net.http2.headers import HeadersTooLarge
 from kvstore.net.http2.link import PREFACE
-from kvstore.net.http2.requests import Refused, handler_for
+from kvstore.net.http2.requests import RequestRejected, handler_for
 from kvstore.net.http2.served_call import ServedCall
-from kvstore.net.http2.server_end import ServerEnd
+from kvstore.net.http2.server_end import ServerLinkBase
 from kvstore.net.http2.stream import Stream
 from kvstore.net.status import Code
 from kvstore.security.caller import Caller
-from kvstore.security.tls_contexts import names_of
+from kvstore.security.tls_contexts import peer_certificate_names
 
 _STREAMS_MAX: Final = 4096
-_HANDSHAKE_S: Final = 5.0
+_HANDSHAKE_TIMEOUT_S: Final = 5.0
 """A client that has not sent its settings within this time is disconnected."""
 
 
-class ServerLink(ServerEnd):
+class ServerLink(ServerLinkBase):
     """The server's end of an HTTP/2 connection. It is listed in `links` while it is open.
 
     With a `refusal` message, the link accepts only client-streaming calls, which other nodes open.
@@ -51,13 +51,13 @@ class ServerLink(ServerEnd):
         release: Callable[[str, int], None] = lambda _peer, _size: None,
     ) -> None:
         super().__init__(_STREAMS_MAX, admit, release)
-        self.expected = PREFACE
+        self.expected_frame_type = PREFACE
         self._refusal = refusal
         self.waits_for_peer = bool(refusal) and not methods
         self._methods = methods
         self._links = links
         self._timeout: asyncio.TimerHandle | None = None
-        self._last = 0
+        self._last_stream_id = 0
         self._is_going_away = False
         self._drained: asyncio.Future[None] | None = None
 
@@ -66,7 +66,7 @@ class ServerLink(ServerEnd):
         address."""
         super().connection_made(transport)
         self._links[self] = None
-        self._timeout = self.loop.call_later(_HANDSHAKE_S, self.refuse_idle)
+        self._timeout = self.loop.call_later(_HANDSHAKE_TIMEOUT_S, self.close_if_idle)
         with contextlib.suppress(AttributeError):  # from uvloop, if the peer has hung up
             if name := transport.get_extra_info("peername"):
                 self.peer = f"[{name[0]}]:{name[1]}"
@@ -80,7 +80,7 @@ class ServerLink(ServerEnd):
     def identify(self, connection: ssl.SSLObject) -> str:
         """Records the identity in the client's certificate after the TLS handshake. As the `check`
         of EncryptedTransport, it returns an empty string to accept the connection."""
-        node, user = names_of(connection)
+        node, user = peer_certificate_names(connection)
         self.caller = replace(self.caller, node=node, user=user, is_encrypted=True)
         return ""
 
@@ -95,35 +95,35 @@ class ServerLink(ServerEnd):
         elif self._timeout is not None:
             self._timeout.cancel()
 
-    def is_new(self, number: int) -> bool:
+    def is_unopened(self, number: int) -> bool:
         """Returns whether the client has never opened stream `number`."""
-        return number > self._last or number % 2 == 0
+        return number > self._last_stream_id or number % 2 == 0
 
     def last_stream(self) -> int:
         """Returns the number of the last stream that the client has opened."""
-        return self._last
+        return self._last_stream_id
 
     def on_new_stream(self, number: int, block: bytes, *, is_last: bool) -> None:
         """Starts the call that the headers in `block` open, or refuses it."""
         try:
-            headers: Mapping[str, str] | HeadersTooLarge = self.blocks.read(block)
+            headers: Mapping[str, str] | HeadersTooLarge = self.header_reader.read(block)
         except HeadersTooLarge as problem:
             headers = problem
         if number % 2 == 0:
             raise ValueError(f"a caller opens stream {number}")
-        if number <= self._last:
+        if number <= self._last_stream_id:
             return  # trailers of a call that this end has finished
-        self._last = number
+        self._last_stream_id = number
         # Handlers of calls that were reset may still be ending: they count, too.
         if self._is_going_away or max(len(self.streams), len(self.tasks)) >= _STREAMS_MAX:
             self.outflow.write(frames.reset_stream(number, ErrorCode.REFUSED_STREAM))
             return
         try:
             call = self._call_for(number, headers)
-        except Refused as refused:
+        except RequestRejected as refused:
             self.outflow.write(frames.headers(number, refused.response, is_last=True))
             if self._refusal:
-                self.refuse_idle()
+                self.close_if_idle()
             return
         self.streams[call.number] = call
         call.begin()
@@ -134,24 +134,24 @@ class ServerLink(ServerEnd):
         """Returns the call that these headers open, or raises Refused."""
         if isinstance(headers, HeadersTooLarge):
             status = HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE
-            raise Refused(Code.RESOURCE_EXHAUSTED, str(headers), status=status)
+            raise RequestRejected(Code.RESOURCE_EXHAUSTED, str(headers), status=status)
         if self._refusal and not self._methods:
-            raise Refused(Code.UNAVAILABLE, self._refusal)
+            raise RequestRejected(Code.UNAVAILABLE, self._refusal)
         handler = handler_for(headers, self._methods)
-        if self._refusal and not handler.reads_many:
-            raise Refused(Code.UNAVAILABLE, self._refusal)
+        if self._refusal and not handler.is_client_streaming:
+            raise RequestRejected(Code.UNAVAILABLE, self._refusal)
         try:
             timeout_s = header_blocks.timeout_s(headers)
         except ValueError as problem:
-            raise Refused(Code.INTERNAL, str(problem)) from None
+            raise RequestRejected(Code.INTERNAL, str(problem)) from None
         return ServedCall(self, number, handler, timeout_s, headers)
 
-    def forget(self, number: int) -> Stream | None:
+    def remove_stream(self, number: int) -> Stream | None:
         """Drops a stream that has ended and returns it, if any. Wakes `stop` after the
         last stream."""
         if self._paused:
             self._resume(number)
-        stream = super().forget(number)
+        stream = super().remove_stream(number)
         if self._drained is not None and not self.streams and not self._drained.done():
             self._drained.set_result(None)
         return stream
@@ -162,15 +162,15 @@ class ServerLink(ServerEnd):
         """Sends a GOAWAY, and refuses new calls from now on."""
         if not self.is_closed and not self._is_going_away:
             self._is_going_away = True
-            self.outflow.write(frames.goaway(self._last, ErrorCode.NO_ERROR, reason))
+            self.outflow.write(frames.goaway(self._last_stream_id, ErrorCode.NO_ERROR, reason))
 
-    def refuse_idle(self) -> None:
+    def close_if_idle(self) -> None:
         """Closes a connection that has sent nothing in time or is being refused, unless it has open
         streams."""
         if not self.streams:
-            reason = self._refusal or f"nothing was received for {_HANDSHAKE_S:g} s"
+            reason = self._refusal or f"nothing was received for {_HANDSHAKE_TIMEOUT_S:g} s"
             self.go_away(reason)
-            self.lose(reason)
+            self.disconnect(reason)
 
     async def stop(self, grace_s: float | None) -> None:
         """Closes the connection, after giving the calls in flight up to `grace_s` to finish."""
@@ -184,13 +184,13 @@ class ServerLink(ServerEnd):
         if self.tasks:
             await asyncio.wait(list(self.tasks))
             self.tasks.clear()
-        self.lose("the node has stopped")
+        self.disconnect("the node has stopped")
 
     def on_goaway(self, last: int, reason: str) -> None:
         """Ignores a client's GOAWAY: the client opens no more streams, and its calls in flight
         continue."""
 
-    def on_over(self, reason: str) -> None:
+    def on_closed(self, reason: str) -> None:
         """Wakes `stop`, cancels the handshake timeout and removes the link from `links`."""
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)

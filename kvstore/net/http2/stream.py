@@ -52,7 +52,7 @@ class Stream:
         """Called while a message of `wanted_bytes` is incomplete. Raises CallFailed if there is no
         capacity for it."""
 
-    def on_unusable(self, problem: CallFailed) -> None:
+    def on_message_error(self, problem: CallFailed) -> None:
         """Called when an incoming message is malformed or exceeds a limit. Ends the call with
         `problem`."""
 
@@ -68,14 +68,14 @@ class Stream:
     def on_lost(self, reason: str) -> None:
         """Called when the connection is lost."""
 
-    def on_gone(self) -> None:
+    def on_removed(self) -> None:
         """Called when the stream is removed from its connection."""
 
-    def unpacked(self, message: bytes) -> bytes:
+    def decompress(self, message: bytes) -> bytes:
         """Decompresses a message. By default, compressed messages raise CallFailed."""
         raise CallFailed(Code.INTERNAL, "a message is compressed, which was not negotiated")
 
-    def take_data(self, data: bytes, message_bytes_max: int) -> None:
+    def feed_data(self, data: bytes, message_bytes_max: int) -> None:
         """Appends the payload `data` of a DATA frame, and passes each complete gRPC message to
         `on_message`. Raises CallFailed if a message cannot be accepted, which ends the call."""
         if self.partial:
@@ -88,8 +88,8 @@ class Stream:
         while end - start >= PREFIX_BYTES:
             compressed, size = _PREFIX.unpack_from(data, start)
             if size > message_bytes_max:
-                sentence = f"a message has {size} bytes; the limit is {message_bytes_max}"
-                raise CallFailed(Code.RESOURCE_EXHAUSTED, sentence)
+                reason = f"a message has {size} bytes; the limit is {message_bytes_max}"
+                raise CallFailed(Code.RESOURCE_EXHAUSTED, reason)
             stop = start + PREFIX_BYTES + size
             if stop > end:
                 self.wanted_bytes = stop - start
@@ -99,7 +99,7 @@ class Stream:
                 raise CallFailed(
                     Code.INTERNAL, f"the compression flag of a message is {compressed}"
                 )
-            self.on_message(self.unpacked(message) if compressed else message)
+            self.on_message(self.decompress(message) if compressed else message)
             start = stop
         if self.partial or start < end:
             self.partial = bytearray(data[start:])

@@ -39,12 +39,12 @@ _APPEND_REQUEST: Final = int(pb.MESSAGE_KIND_APPEND_REQUEST)
 _APPEND_RESPONSE: Final = int(pb.MESSAGE_KIND_APPEND_RESPONSE)
 _HEARTBEAT_REQUEST: Final = int(pb.MESSAGE_KIND_HEARTBEAT_REQUEST)
 _HEARTBEAT_RESPONSE: Final = int(pb.MESSAGE_KIND_HEARTBEAT_RESPONSE)
-_ROW: Final = 7
+_NUMBERS_PER_ROW: Final = 7
 _MEMBER_EPOCHS: Final = 3
 _ENTRY_KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
-class CommonRows:
+class CommonMessageEncoder:
     """Encodes the Raft appends and heartbeats of one message batch, and their responses, as
     fixed-size rows of integers."""
 
@@ -69,23 +69,23 @@ class CommonRows:
             accepted = int(message.accepted)
             put((_APPEND_RESPONSE, group, message.term, message.index, *hint, accepted))
         elif isinstance(message, HeartbeatRequest):
-            asked = message.commit, message.read_round, int(message.fall_quiet)
-            put((_HEARTBEAT_REQUEST, group, message.term, *asked, 0))
+            request_fields = message.commit, message.read_round, int(message.quiesce)
+            put((_HEARTBEAT_REQUEST, group, message.term, *request_fields, 0))
         elif isinstance(message, HeartbeatResponse):
-            answered = message.read_round, message.protection_us
-            put((_HEARTBEAT_RESPONSE, group, message.term, *answered, 0, 0))
+            response_fields = message.read_round, message.protection_us
+            put((_HEARTBEAT_RESPONSE, group, message.term, *response_fields, 0, 0))
         else:
             return False
         if message.sender | message.to > REPLICA_MAX:
-            place = len(self._numbers) // _ROW - 1
+            position = len(self._numbers) // _NUMBERS_PER_ROW - 1
             self._member_epochs += (
-                place,
+                position,
                 member_epoch_of(message.sender),
                 member_epoch_of(message.to),
             )
         return True
 
-    def put_into(self, encoded: pb.Round) -> None:
+    def write_to(self, encoded: pb.Round) -> None:
         """Writes the collected messages into the message batch `encoded`."""
         if not self._numbers:
             return
@@ -109,11 +109,13 @@ def decode_common(
     """
     sender, to = member_of(sending, 0), member_of(receiving, 0)
     numbers: list[int] = common.numbers[:]
-    if len(numbers) % _ROW:
-        raise CodecError(f"common messages have {_ROW} numbers each, not {len(numbers)} in all")
-    entries = _Entries(common)
+    if len(numbers) % _NUMBERS_PER_ROW:
+        raise CodecError(
+            f"common messages have {_NUMBERS_PER_ROW} numbers each, not {len(numbers)} in all"
+        )
+    entries = _EntryReader(common)
     decoded: list[GroupMessage] = []
-    for at in range(0, len(numbers), _ROW):
+    for at in range(0, len(numbers), _NUMBERS_PER_ROW):
         kind, group, term = numbers[at], GroupId(numbers[at + 1]), Term(numbers[at + 2])
         first, second = numbers[at + 3], numbers[at + 4]
         third, fourth = numbers[at + 5], numbers[at + 6]
@@ -133,16 +135,16 @@ def decode_common(
             raise CodecError(f"message kind {kind} is not one of the common ones")
         decoded.append((group, message))
     entries.require_none_left()
-    for place, members in decode_member_epochs(
+    for position, members in decode_member_epochs(
         sending, receiving, common.stays, len(decoded)
     ).items():
-        moved = decoded[place][1]
+        moved = decoded[position][1]
         moved.sender, moved.to = members
     return decoded
 
 
 def decode_member_epochs(
-    sender: ReplicaId, to: ReplicaId, member_epochs: Sequence[int], places: int
+    sender: ReplicaId, to: ReplicaId, member_epochs: Sequence[int], message_count: int
 ) -> dict[int, tuple[MemberId, MemberId]]:
     """Returns the Raft member ids of sender and receiver, by message index, for the messages of a
     batch in which they differ from the plain replica ids.
@@ -153,8 +155,10 @@ def decode_member_epochs(
     """
     if not member_epochs:
         return {}
-    if len(member_epochs) % _MEMBER_EPOCHS or max(member_epochs[::_MEMBER_EPOCHS]) >= places:
-        raise CodecError(f"the member epochs {list(member_epochs)} do not fit {places} messages")
+    if len(member_epochs) % _MEMBER_EPOCHS or max(member_epochs[::_MEMBER_EPOCHS]) >= message_count:
+        raise CodecError(
+            f"the member epochs {list(member_epochs)} do not fit {message_count} messages"
+        )
     return {
         member_epochs[at]: (
             member_of(sender, member_epochs[at + 1]),
@@ -164,7 +168,7 @@ def decode_member_epochs(
     }
 
 
-class _Entries:
+class _EntryReader:
     """The log entries of all messages in one batch between nodes, consumed in order."""
 
     __slots__ = ("_data", "_kinds", "_position", "_terms")

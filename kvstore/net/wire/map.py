@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-from kvstore.cluster.addresses import nowhere
+from kvstore.cluster.addresses import placeholder_address
 from kvstore.cluster.ids import NodeId, PartitionId, ReplicaId, replica_of
 from kvstore.cluster.partition.map import ClusterMap, ClusterSettings, NodeInfo, PartitionInfo
 from kvstore.cluster.partition.placement import members_of
@@ -24,8 +24,10 @@ def map_to_wire(
     Clients of release 0.1.0 refuse two nodes at one address, so only the later node keeps a shared
     address.
     """
-    places = {node.replica: addresses.get(node.replica, node.address) for node in cluster_map.nodes}
-    taken = {address: replica for replica, address in places.items()}
+    address_of = {
+        node.replica: addresses.get(node.replica, node.address) for node in cluster_map.nodes
+    }
+    owner_of = {address: replica for replica, address in address_of.items()}
     return map_pb2.ClusterMap(
         cluster_id=cluster_map.cluster_id,
         epoch=cluster_map.epoch,
@@ -33,9 +35,9 @@ def map_to_wire(
             map_pb2.Node(
                 replica_id=node.replica,
                 node_id=node.node_id,
-                address=places[node.replica]
-                if taken[places[node.replica]] == node.replica
-                else nowhere(node.replica),
+                address=address_of[node.replica]
+                if owner_of[address_of[node.replica]] == node.replica
+                else placeholder_address(node.replica),
             )
             for node in cluster_map.nodes
         ],

@@ -33,7 +33,7 @@ from kvstore.cluster.raft.snapshot import SnapshotMeta
 from kvstore.cluster.scrub import Outcome
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.peer.host_messages import (
-    ROW,
+    ROW_LENGTH,
     KeepAliveReply,
     LeadershipRequest,
     LeadershipResponse,
@@ -41,17 +41,17 @@ from kvstore.codec.peer.host_messages import (
     ReadIndexResponse,
     ScrubHash,
     ScrubReply,
-    StateAck,
-    StateChunk,
+    SnapshotAck,
+    SnapshotChunk,
     TracedEntry,
     UnfitToLead,
 )
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
-from kvstore.net.wire.common import CommonRows, decode_common, decode_member_epochs
+from kvstore.net.wire.common import CommonMessageEncoder, decode_common, decode_member_epochs
 from kvstore.system.environment import GroupMessage, PeerMessage
 
 _OUTCOMES: Final = {int(outcome): outcome for outcome in Outcome}
-_OF_MANY_GROUPS: Final = (pb.MESSAGE_KIND_LEADERSHIP_QUESTION, pb.MESSAGE_KIND_LEADERSHIP_ANSWER)
+_MULTI_GROUP_KINDS: Final = (pb.MESSAGE_KIND_LEADERSHIP_QUESTION, pb.MESSAGE_KIND_LEADERSHIP_ANSWER)
 _NO_MEMBER_EPOCHS: Final = (0, 0)
 
 _Add = Callable[..., object]
@@ -59,7 +59,7 @@ _Add = Callable[..., object]
 
 
 @dataclass(frozen=True, slots=True)
-class Introduction:
+class PeerHandshake:
     """A node's handshake: what the node says about itself in each message batch, besides its
     replica id."""
 
@@ -79,19 +79,19 @@ class Introduction:
 
 
 def encode_round(
-    sender: ReplicaId, to: ReplicaId, introduction: Introduction, messages: Iterable[GroupMessage]
+    sender: ReplicaId, to: ReplicaId, handshake: PeerHandshake, messages: Iterable[GroupMessage]
 ) -> pb.Round:
     """Returns the batch (round) that carries `messages` from `sender` to `to`."""
     encoded = encode_messages(messages)
     encoded.sender_replica_id = sender
     encoded.receiver_replica_id = to
-    encoded.cluster_id = introduction.cluster
-    said = encoded.introduction
-    said.life = introduction.incarnation
-    said.receiver_life = introduction.receiver_incarnation
-    said.address = introduction.address
-    said.level = introduction.level
-    said.process = introduction.process
+    encoded.cluster_id = handshake.cluster
+    encoded_handshake = encoded.introduction
+    encoded_handshake.life = handshake.incarnation
+    encoded_handshake.receiver_life = handshake.receiver_incarnation
+    encoded_handshake.address = handshake.address
+    encoded_handshake.level = handshake.level
+    encoded_handshake.process = handshake.process
     return encoded
 
 
@@ -100,7 +100,7 @@ def encode_messages(messages: Iterable[GroupMessage]) -> pb.Round:
     follow those of a batch that has only the sender, the receiver and the handshake."""
     # Build everything in place: protobuf would copy separately built messages, payloads included.
     encoded = pb.Round()
-    common = CommonRows()
+    common = CommonMessageEncoder()
     add = encoded.messages.add
     for group, message in messages:
         if common.add(group, message):
@@ -116,32 +116,32 @@ def encode_messages(messages: Iterable[GroupMessage]) -> pb.Round:
                 encoded.messages[-1].stays.extend(
                     (member_epoch_of(message.sender), member_epoch_of(message.to))
                 )
-    common.put_into(encoded)
+    common.write_to(encoded)
     return encoded
 
 
-def is_introduced_as(message: pb.Round, known: Introduction) -> bool:
+def matches_handshake(message: pb.Round, known: PeerHandshake) -> bool:
     """Returns whether the handshake in a message batch still matches `known`: the same cluster,
     address, and ids of the nodes' data (incarnations)."""
-    said = message.introduction
+    encoded_handshake = message.introduction
     return (
-        said.life == known.incarnation
-        and said.receiver_life == known.receiver_incarnation
-        and said.address == known.address
+        encoded_handshake.life == known.incarnation
+        and encoded_handshake.receiver_life == known.receiver_incarnation
+        and encoded_handshake.address == known.address
         and message.cluster_id == known.cluster
     )
 
 
-def decode_introduction(message: pb.Round) -> Introduction:
+def decode_handshake(message: pb.Round) -> PeerHandshake:
     """Returns the handshake of the node that sent a message batch."""
-    said = message.introduction
-    return Introduction(
+    encoded_handshake = message.introduction
+    return PeerHandshake(
         message.cluster_id,
-        said.life,
-        said.receiver_life,
-        said.address,
-        said.level,
-        said.process,
+        encoded_handshake.life,
+        encoded_handshake.receiver_life,
+        encoded_handshake.address,
+        encoded_handshake.level,
+        encoded_handshake.process,
     )
 
 
@@ -160,7 +160,7 @@ def decode_round(message: pb.Round) -> list[GroupMessage]:
         if decoder is None:
             raise CodecError(f"message kind {each.kind} is not known here")
         member_epochs = (
-            each.stays if each.stays and each.kind not in _OF_MANY_GROUPS else _NO_MEMBER_EPOCHS
+            each.stays if each.stays and each.kind not in _MULTI_GROUP_KINDS else _NO_MEMBER_EPOCHS
         )
         if len(member_epochs) != len(_NO_MEMBER_EPOCHS):
             raise CodecError(f"a message has the member epochs {list(member_epochs)}, not two")
@@ -197,7 +197,7 @@ def _decode_snapshot(message: pb.Message) -> SnapshotMeta:
     return SnapshotMeta(Index(message.index), Term(message.log_term), configuration)
 
 
-def _encode_state_chunk(add: _Add, group: GroupId, message: StateChunk) -> None:
+def _encode_snapshot_chunk(add: _Add, group: GroupId, message: SnapshotChunk) -> None:
     snapshot = message.snapshot
     add(
         group_id=group,
@@ -216,8 +216,8 @@ def _encode_state_chunk(add: _Add, group: GroupId, message: StateChunk) -> None:
     )
 
 
-def _decode_state_chunk(sender: MemberId, to: MemberId, message: pb.Message) -> StateChunk:
-    return StateChunk(
+def _decode_snapshot_chunk(sender: MemberId, to: MemberId, message: pb.Message) -> SnapshotChunk:
+    return SnapshotChunk(
         sender,
         to,
         Term(message.term),
@@ -255,7 +255,7 @@ def _encode_scrub_reply(add: _Add, group: GroupId, message: ScrubReply) -> None:
         sequence=message.outcome,
         flag=message.hash is not None,
         state_hash=message.hash or 0,
-        flag2=message.is_named,
+        flag2=message.is_suspect,
     )
 
 
@@ -271,7 +271,7 @@ def _hash(message: pb.Message) -> int | None:
     return message.state_hash if message.flag else None
 
 
-def _encode_point_answer(add: _Add, group: GroupId, message: ReadIndexResponse) -> None:
+def _encode_read_index_response(add: _Add, group: GroupId, message: ReadIndexResponse) -> None:
     add(
         group_id=group,
         kind=pb.MESSAGE_KIND_POINT_ANSWER,
@@ -281,7 +281,9 @@ def _encode_point_answer(add: _Add, group: GroupId, message: ReadIndexResponse) 
     )
 
 
-def _decode_point_answer(sender: MemberId, to: MemberId, message: pb.Message) -> ReadIndexResponse:
+def _decode_read_index_response(
+    sender: MemberId, to: MemberId, message: pb.Message
+) -> ReadIndexResponse:
     index = Index(message.index) if message.flag else None
     return ReadIndexResponse(sender, to, message.sequence, index)
 
@@ -292,49 +294,53 @@ def _encode_leadership(
     member_epochs = [
         number
         for at, (sender, to) in message.member_epochs.items()
-        for number in (at // ROW, member_epoch_of(sender), member_epoch_of(to))
+        for number in (at // ROW_LENGTH, member_epoch_of(sender), member_epoch_of(to))
     ]
     add(group_id=group, kind=kind, numbers=message.numbers, stays=member_epochs)
 
 
 def _decode_leadership(
-    made: type[LeadershipRequest | LeadershipResponse],
+    message_type: type[LeadershipRequest | LeadershipResponse],
     sender: MemberId,
     to: MemberId,
     message: pb.Message,
 ) -> LeadershipRequest | LeadershipResponse:
     numbers: list[int] = message.numbers[:]
-    if len(numbers) % ROW:
-        raise CodecError(f"leadership checks have {ROW} numbers each, not {len(numbers)} in all")
-    rows = len(numbers) // ROW
+    if len(numbers) % ROW_LENGTH:
+        raise CodecError(
+            f"leadership checks have {ROW_LENGTH} numbers each, not {len(numbers)} in all"
+        )
+    rows = len(numbers) // ROW_LENGTH
     member_epochs = decode_member_epochs(replica_of(sender), replica_of(to), message.stays, rows)
-    return made(sender, to, numbers, {row * ROW: members for row, members in member_epochs.items()})
+    return message_type(
+        sender, to, numbers, {row * ROW_LENGTH: members for row, members in member_epochs.items()}
+    )
 
 
-class _Plain:
+class _FieldMappingCodec:
     """Encodes and decodes a peer message whose attributes are copied unchanged to protobuf fields.
     `fields` maps each attribute to its field, in the order of the constructor's arguments."""
 
-    __slots__ = ("_fields", "_kind", "_made")
+    __slots__ = ("_fields", "_kind", "_message_type")
 
-    def __init__(self, made: type[Any], kind: pb.MessageKind, **fields: str) -> None:
-        self._made = made
+    def __init__(self, message_type: type[Any], kind: pb.MessageKind, **fields: str) -> None:
+        self._message_type = message_type
         self._kind = kind
         self._fields = fields
 
     def encode(self, add: _Add, group: GroupId, message: PeerMessage) -> None:
         """Appends `message` to the batch (round) for a peer."""
-        values = {place: getattr(message, name) for name, place in self._fields.items()}
+        values = {field: getattr(message, name) for name, field in self._fields.items()}
         add(group_id=group, kind=self._kind, **values)
 
     def decode(self, sender: MemberId, to: MemberId, message: pb.Message) -> PeerMessage:
         """Builds the peer message from the fields of the protobuf `message`."""
-        values = [getattr(message, place) for place in self._fields.values()]
-        made: PeerMessage = self._made(sender, to, *values)
-        return made
+        values = [getattr(message, field) for field in self._fields.values()]
+        decoded: PeerMessage = self._message_type(sender, to, *values)
+        return decoded
 
 
-_VOTE_REQUEST: Final = _Plain(
+_VOTE_REQUEST: Final = _FieldMappingCodec(
     VoteRequest,
     pb.MESSAGE_KIND_VOTE_REQUEST,
     term="term",
@@ -343,21 +349,23 @@ _VOTE_REQUEST: Final = _Plain(
     pre_vote="flag",
     handover="flag2",
 )
-_VOTE_RESPONSE: Final = _Plain(
+_VOTE_RESPONSE: Final = _FieldMappingCodec(
     VoteResponse, pb.MESSAGE_KIND_VOTE_RESPONSE, term="term", granted="flag2", pre_vote="flag"
 )
-_TIMEOUT_NOW: Final = _Plain(TimeoutNow, pb.MESSAGE_KIND_TIMEOUT_NOW, term="term")
-_STATE_ACK: Final = _Plain(
-    StateAck,
+_TIMEOUT_NOW: Final = _FieldMappingCodec(TimeoutNow, pb.MESSAGE_KIND_TIMEOUT_NOW, term="term")
+_SNAPSHOT_ACK: Final = _FieldMappingCodec(
+    SnapshotAck,
     pb.MESSAGE_KIND_STATE_ACK,
     stream="stream_id",
     expected="sequence",
     refused="flag",
     inventory="chunk",
 )
-_UNFIT_TO_LEAD: Final = _Plain(UnfitToLead, pb.MESSAGE_KIND_UNFIT_TO_LEAD, takes_entries="flag")
-_KEEP_ALIVE_REPLY: Final = _Plain(KeepAliveReply, pb.MESSAGE_KIND_KEEP_ALIVE_REPLY)
-_READ_INDEX_REQUEST: Final = _Plain(
+_UNFIT_TO_LEAD: Final = _FieldMappingCodec(
+    UnfitToLead, pb.MESSAGE_KIND_UNFIT_TO_LEAD, accepts_entries="flag"
+)
+_KEEP_ALIVE_REPLY: Final = _FieldMappingCodec(KeepAliveReply, pb.MESSAGE_KIND_KEEP_ALIVE_REPLY)
+_READ_INDEX_REQUEST: Final = _FieldMappingCodec(
     ReadIndexRequest, pb.MESSAGE_KIND_POINT_QUESTION, number="sequence"
 )
 
@@ -367,14 +375,14 @@ _ENCODERS: Final[dict[type[Any], Callable[[_Add, GroupId, Any], None]]] = {
     VoteResponse: _VOTE_RESPONSE.encode,
     TimeoutNow: _TIMEOUT_NOW.encode,
     SnapshotRequest: _encode_snapshot_request,
-    StateChunk: _encode_state_chunk,
-    StateAck: _STATE_ACK.encode,
+    SnapshotChunk: _encode_snapshot_chunk,
+    SnapshotAck: _SNAPSHOT_ACK.encode,
     ScrubHash: _encode_scrub_hash,
     ScrubReply: _encode_scrub_reply,
     UnfitToLead: _UNFIT_TO_LEAD.encode,
     KeepAliveReply: _KEEP_ALIVE_REPLY.encode,
     ReadIndexRequest: _READ_INDEX_REQUEST.encode,
-    ReadIndexResponse: _encode_point_answer,
+    ReadIndexResponse: _encode_read_index_response,
     LeadershipRequest: partial(_encode_leadership, pb.MESSAGE_KIND_LEADERSHIP_QUESTION),
     LeadershipResponse: partial(_encode_leadership, pb.MESSAGE_KIND_LEADERSHIP_ANSWER),
 }
@@ -384,14 +392,14 @@ _DECODERS: Final[dict[int, Callable[[MemberId, MemberId, pb.Message], PeerMessag
     pb.MESSAGE_KIND_VOTE_RESPONSE: _VOTE_RESPONSE.decode,
     pb.MESSAGE_KIND_TIMEOUT_NOW: _TIMEOUT_NOW.decode,
     pb.MESSAGE_KIND_SNAPSHOT_REQUEST: _decode_snapshot_request,
-    pb.MESSAGE_KIND_STATE_CHUNK: _decode_state_chunk,
-    pb.MESSAGE_KIND_STATE_ACK: _STATE_ACK.decode,
+    pb.MESSAGE_KIND_STATE_CHUNK: _decode_snapshot_chunk,
+    pb.MESSAGE_KIND_STATE_ACK: _SNAPSHOT_ACK.decode,
     pb.MESSAGE_KIND_SCRUB_HASH: _decode_scrub_hash,
     pb.MESSAGE_KIND_SCRUB_REPLY: _decode_scrub_reply,
     pb.MESSAGE_KIND_UNFIT_TO_LEAD: _UNFIT_TO_LEAD.decode,
     pb.MESSAGE_KIND_KEEP_ALIVE_REPLY: _KEEP_ALIVE_REPLY.decode,
     pb.MESSAGE_KIND_POINT_QUESTION: _READ_INDEX_REQUEST.decode,
-    pb.MESSAGE_KIND_POINT_ANSWER: _decode_point_answer,
+    pb.MESSAGE_KIND_POINT_ANSWER: _decode_read_index_response,
     pb.MESSAGE_KIND_LEADERSHIP_QUESTION: partial(_decode_leadership, LeadershipRequest),
     pb.MESSAGE_KIND_LEADERSHIP_ANSWER: partial(_decode_leadership, LeadershipResponse),
 }

@@ -8,12 +8,12 @@ from collections.abc import Iterable
 from kvstore.cluster.ids import GroupId, MemberId, NodeId, PartitionId, ReplicaId
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.cluster.raft.configuration_format import decode_configuration, encode_configuration
-from kvstore.cluster.recovery import Copy, Survivor, TransactionPart
+from kvstore.cluster.recovery import SurvivingReplica, Survivor, TransactionPart
 from kvstore.codec.meta import decode_map
 from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
 
 
-def copy_to_wire(group: GroupId, copy: Copy) -> pb.ReplicaCopy:
+def copy_to_wire(group: GroupId, copy: SurvivingReplica) -> pb.ReplicaCopy:
     """Encodes the state of a surviving node's replica (`copy`) of `group`, for disaster
     recovery."""
     return pb.ReplicaCopy(
@@ -33,7 +33,7 @@ def survivor_from_wire(report: pb.SurveyResponse) -> Survivor:
     disaster recovery."""
     replica, name = ReplicaId(report.replica_id), NodeId(report.node_id)
     copies = {
-        GroupId(copy.group_id): Copy(
+        GroupId(copy.group_id): SurvivingReplica(
             MemberId(copy.member_id),
             copy.last_term,
             copy.last_index,

@@ -10,10 +10,10 @@ import posixpath
 from typing import Final
 
 from kvstore.system.environment import FileSystem
-from kvstore.system.file_errors import Trouble, trouble_of
+from kvstore.system.file_errors import FileErrorKind, classify_error
 
 BALLAST_NAME: Final = "ballast"
-_LEAST_BYTES: Final = 64 << 10
+_BYTES_MIN: Final = 64 << 10
 
 
 class Ballast:
@@ -27,11 +27,11 @@ class Ballast:
         self._bytes = 0
 
     @property
-    def is_whole(self) -> bool:
+    def is_fully_reserved(self) -> bool:
         """Whether the full amount is reserved."""
-        return self._bytes_max < _LEAST_BYTES or self._bytes == self._bytes_max
+        return self._bytes_max < _BYTES_MIN or self._bytes == self._bytes_max
 
-    def give_up(self) -> None:
+    def release(self) -> None:
         """Removes the file to free its space. Raises OSError."""
         if self._files.exists(self._path):
             self._files.remove(self._path)
@@ -41,11 +41,11 @@ class Ballast:
         """Reserves the space, halving the amount until it fits. Raises OSError, but not on a full
         disk.
         """
-        if self.is_whole:
+        if self.is_fully_reserved:
             return
-        self.give_up()
+        self.release()
         size = self._bytes_max
-        while size >= _LEAST_BYTES:
+        while size >= _BYTES_MIN:
             if self._reserve(size):
                 self._bytes = size
                 return
@@ -59,7 +59,7 @@ class Ballast:
             finally:
                 file.close()
         except OSError as problem:
-            if trouble_of(problem) is Trouble.DAMAGE:
+            if classify_error(problem) is FileErrorKind.DAMAGE:
                 raise
             if self._files.exists(self._path):
                 self._files.remove(self._path)

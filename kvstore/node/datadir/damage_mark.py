@@ -11,7 +11,13 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.errors import ConfigurationError
-from kvstore.node.datadir.sealed_file import Damaged, read_file, seal, unseal, write_file
+from kvstore.node.datadir.sealed_file import (
+    DamagedFile,
+    decode_with_checksum,
+    encode_with_checksum,
+    read_file,
+    write_file,
+)
 from kvstore.system.environment import FileSystem
 
 DAMAGED_NAME: Final = "DAMAGED"
@@ -20,7 +26,7 @@ _FORMAT: Final = 2
 
 
 @dataclass(frozen=True, slots=True)
-class Damage:
+class DamageMark:
     """The content of the DAMAGED file: why a node's data must not be used, and what replaces
     them.
     """
@@ -30,7 +36,7 @@ class Damage:
     """The random id under which the node will start over with empty data."""
 
 
-def read_damage(files: FileSystem, path: str) -> Damage | None:
+def read_damage(files: FileSystem, path: str) -> DamageMark | None:
     """Reads the DAMAGED file of the data directory at `path`; returns None if there is none.
 
     Changes nothing. Raises ConfigurationError if the file itself is damaged, since its content must
@@ -40,25 +46,25 @@ def read_damage(files: FileSystem, path: str) -> Damage | None:
     if not files.exists(file_path):
         return None
     try:
-        fields = unseal(read_file(files, file_path))
+        fields = decode_with_checksum(read_file(files, file_path))
         if fields.get("format") != _FORMAT:
-            raise Damaged(f"its format is {fields.get('format')}")
-        return Damage(fields["reason"], fields["next_life"])
-    except (KeyError, Damaged) as problem:
+            raise DamagedFile(f"its format is {fields.get('format')}")
+        return DamageMark(fields["reason"], fields["next_life"])
+    except (KeyError, DamagedFile) as problem:
         raise ConfigurationError(
             f"{file_path}, which says that this node's data are damaged, is itself damaged"
             f" ({problem}): remove it, and the damage will be found again"
         ) from problem
 
 
-def write_damage(files: FileSystem, path: str, damage: Damage) -> None:
+def write_damage(files: FileSystem, path: str, damage: DamageMark) -> None:
     """Durably marks the data at `path` as damaged. Raises OSError."""
     fields = {
         "format": _FORMAT,
         "reason": damage.reason,
         "next_life": damage.next_incarnation,
     }
-    write_file(files, path, DAMAGED_NAME, seal(fields))
+    write_file(files, path, DAMAGED_NAME, encode_with_checksum(fields))
 
 
 def remove_damage(files: FileSystem, path: str) -> None:

@@ -16,15 +16,15 @@ from typing import Final
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.errors import ConfigurationError
 from kvstore.node.datadir.ballast import Ballast
-from kvstore.node.datadir.damage_mark import Damage, read_damage, remove_damage, write_damage
+from kvstore.node.datadir.damage_mark import DamageMark, read_damage, remove_damage, write_damage
 from kvstore.node.datadir.directory_layout import (
     ENGINE_FOLDER,
     LOG_FOLDER,
     SET_ASIDE_FOLDER,
-    Lost,
-    checked_identity,
-    take_lock,
-    unusable,
+    LostIdentity,
+    lock_directory,
+    read_and_check_identity,
+    unusable_directory_error,
 )
 from kvstore.node.datadir.identity import (
     IDENTITY_NAME,
@@ -32,9 +32,9 @@ from kvstore.node.datadir.identity import (
     encode_identity,
 )
 from kvstore.node.datadir.sealed_file import write_file
-from kvstore.security.requirements import Requirements
+from kvstore.security.requirements import SecurityRequirements
 from kvstore.system.environment import FileSystem, Lock
-from kvstore.system.file_errors import Trouble, trouble_of
+from kvstore.system.file_errors import FileErrorKind, classify_error
 
 _PEERS_MAX: Final = 64
 
@@ -49,7 +49,7 @@ class DataDirectory:
         self._lock = lock
         self._identity = identity
         self._random = random
-        self._damage: Damage | None = None
+        self._damage: DamageMark | None = None
         self.path = path
 
     @classmethod
@@ -69,27 +69,27 @@ class DataDirectory:
         try:
             # Check before locking, so that a foreign directory stays untouched, and again
             # afterwards, because another process may have changed it.
-            checked_identity(files, path, node_id)
+            read_and_check_identity(files, path, node_id)
             files.make_folder(path)
-            lock = take_lock(files, path, process_id)
+            lock = lock_directory(files, path, process_id)
             try:
-                found = checked_identity(files, path, node_id)
+                found = read_and_check_identity(files, path, node_id)
                 identity = found if isinstance(found, Identity) else Identity(node_id)
                 if identity.incarnation:
                     # The file's writer may have crashed before it synced the directory.
                     files.sync_folder(path)
-                elif not isinstance(found, Lost):
+                elif not isinstance(found, LostIdentity):
                     identity = replace(identity, incarnation=_new_incarnation(random))
                     write_file(files, path, IDENTITY_NAME, encode_identity(identity))
                 directory = cls(files, path, lock, identity, random)
                 directory._read_damage()
-                if isinstance(found, Lost):
+                if isinstance(found, LostIdentity):
                     directory.mark_damaged(found.reason)
             except BaseException:
                 lock.release()
                 raise
         except OSError as problem:
-            raise unusable(path, problem) from problem
+            raise unusable_directory_error(path, problem) from problem
         return directory
 
     @property
@@ -138,7 +138,7 @@ class DataDirectory:
         return self._identity.protection_us
 
     @property
-    def damage(self) -> Damage | None:
+    def damage(self) -> DamageMark | None:
         """Why the data must not be used; None if they are usable."""
         return self._damage
 
@@ -166,14 +166,14 @@ class DataDirectory:
                 f" {known.cluster_id}, not to replica {replica_id} in cluster {cluster_id}: start"
                 " this node with an empty data directory, or in the cluster that it belongs to"
             )
-        self._record(replace(known, cluster_id=cluster_id, replica_id=replica_id))
+        self._write_identity(replace(known, cluster_id=cluster_id, replica_id=replica_id))
 
-    def record_protection(self, protection_us: int) -> None:
+    def record_lease_duration(self, protection_us: int) -> None:
         """Records the length of the leases that this process grants. Call before granting any.
         Raises ConfigurationError if the write fails.
         """
         if protection_us != self._identity.protection_us:
-            self._record(replace(self._identity, protection_us=protection_us))
+            self._write_identity(replace(self._identity, protection_us=protection_us))
 
     def record_cluster(self, level: int, peers: Iterable[str] = ()) -> None:
         """Saves the addresses of `peers` and the cluster's feature level in the IDENTITY file.
@@ -185,48 +185,48 @@ class DataDirectory:
         """
         level = max(level, self._identity.level)
         addresses = tuple(sorted(peers)[:_PEERS_MAX])
-        self._record_if_room(replace(self._identity, level=level, peers=addresses))
+        self._write_identity_unless_full(replace(self._identity, level=level, peers=addresses))
 
-    def record_requirements(self, requirements: Requirements) -> None:
+    def record_requirements(self, requirements: SecurityRequirements) -> None:
         """Records the node's TLS and authentication requirements. Ignores a full disk; raises
         ConfigurationError if the write fails for another reason."""
-        self._record_if_room(replace(self._identity, requirements=requirements))
+        self._write_identity_unless_full(replace(self._identity, requirements=requirements))
 
-    def _record_if_room(self, identity: Identity) -> None:
+    def _write_identity_unless_full(self, identity: Identity) -> None:
         """Writes `identity` to the IDENTITY file if it has changed. Does nothing on a full disk."""
         if identity == self._identity:
             return
         try:
             write_file(self._files, self.path, IDENTITY_NAME, encode_identity(identity))
         except OSError as problem:
-            if trouble_of(problem) is Trouble.SPACE:
+            if classify_error(problem) is FileErrorKind.SPACE:
                 return
-            raise unusable(self.path, problem) from problem
+            raise unusable_directory_error(self.path, problem) from problem
         self._identity = identity
 
-    def mark_damaged(self, reason: str) -> Damage:
+    def mark_damaged(self, reason: str) -> DamageMark:
         """Durably records that the data must no longer be used, and returns that record.
 
         The record has the id for the node's next, empty data (incarnation). The first record is
         kept until the node starts over under that id. Raises ConfigurationError if the write fails.
         """
         if self._damage is None:
-            damage = Damage(reason, _new_incarnation(self._random))
+            damage = DamageMark(reason, _new_incarnation(self._random))
             try:
                 self._write_damage(damage)
             except OSError as problem:
-                raise unusable(self.path, problem) from problem
+                raise unusable_directory_error(self.path, problem) from problem
             self._damage = damage
         return self._damage
 
-    def _write_damage(self, damage: Damage) -> None:
+    def _write_damage(self, damage: DamageMark) -> None:
         try:
             write_damage(self._files, self.path, damage)
         except OSError as problem:
-            if trouble_of(problem) is not Trouble.SPACE:
+            if classify_error(problem) is not FileErrorKind.SPACE:
                 raise
             # The ballast reserves space for the next start, which needs the damage mark even more.
-            Ballast(self._files, self.path, 0).give_up()
+            Ballast(self._files, self.path, 0).release()
             write_damage(self._files, self.path, damage)
 
     def begin_incarnation(
@@ -247,7 +247,7 @@ class DataDirectory:
         try:
             if damage is not None:
                 self._set_aside()
-            self._record(
+            self._write_identity(
                 replace(
                     self._identity,
                     cluster_id=cluster_id,
@@ -259,9 +259,9 @@ class DataDirectory:
                 )
             )
             if damage is not None:
-                self._forget_damage()
+                self._clear_damage()
         except OSError as problem:
-            raise unusable(self.path, problem) from problem
+            raise unusable_directory_error(self.path, problem) from problem
 
     def start_over(self, incarnation: int) -> None:
         """Moves the data aside and forgets the cluster, so that the node can join as a new one.
@@ -273,23 +273,25 @@ class DataDirectory:
         try:
             self._set_aside()
             if self._damage is not None:
-                self._forget_damage()
+                self._clear_damage()
         except OSError as problem:
-            raise unusable(self.path, problem) from problem
+            raise unusable_directory_error(self.path, problem) from problem
         requirements = self._identity.requirements
-        self._record(Identity(self.node_id, incarnation=incarnation, requirements=requirements))
+        self._write_identity(
+            Identity(self.node_id, incarnation=incarnation, requirements=requirements)
+        )
 
-    def forget_rebuilds(self) -> None:
+    def reset_rebuilds(self) -> None:
         """Resets the count of how often damaged data were replaced. Raises ConfigurationError if
         the write fails.
         """
-        self._record(replace(self._identity, rebuilds=0))
+        self._write_identity(replace(self._identity, rebuilds=0))
 
-    def _record(self, identity: Identity) -> None:
+    def _write_identity(self, identity: Identity) -> None:
         try:
             write_file(self._files, self.path, IDENTITY_NAME, encode_identity(identity))
         except OSError as problem:
-            raise unusable(self.path, problem) from problem
+            raise unusable_directory_error(self.path, problem) from problem
         self._identity = identity
 
     def _set_aside(self) -> None:
@@ -309,9 +311,9 @@ class DataDirectory:
     def _read_damage(self) -> None:
         self._damage = read_damage(self._files, self.path)
         if self._damage is not None and self._damage.next_incarnation == self.incarnation:
-            self._forget_damage()  # the node crashed just after the new incarnation began
+            self._clear_damage()  # the node crashed just after the new incarnation began
 
-    def _forget_damage(self) -> None:
+    def _clear_damage(self) -> None:
         remove_damage(self._files, self.path)
         self._damage = None
 

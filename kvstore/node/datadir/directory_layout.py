@@ -28,12 +28,12 @@ from kvstore.node.datadir.identity import (
     Identity,
     NewerFormat,
     decode_identity,
-    unknown_format,
+    newer_format_error,
 )
 from kvstore.node.datadir.recovery_mark import RECOVERY_NAME
-from kvstore.node.datadir.sealed_file import UNFINISHED, Damaged, read_file
+from kvstore.node.datadir.sealed_file import TEMP_SUFFIX, DamagedFile, read_file
 from kvstore.system.environment import FileSystem, Lock
-from kvstore.system.file_errors import Trouble, trouble_of
+from kvstore.system.file_errors import FileErrorKind, classify_error
 
 LOCK_NAME: Final = "LOCK"
 LOG_FOLDER: Final = "log"
@@ -41,30 +41,30 @@ ENGINE_FOLDER: Final = "engine"
 SET_ASIDE_FOLDER: Final = "set-aside"
 
 _LOCK_BYTES_MAX: Final = 64
-_MAY_STAND_IN_A_NEW_ONE: Final = frozenset(
-    {LOCK_NAME, IDENTITY_NAME + UNFINISHED, "lost+found", ".DS_Store"}
+_ALLOWED_IN_NEW_DIRECTORY: Final = frozenset(
+    {LOCK_NAME, IDENTITY_NAME + TEMP_SUFFIX, "lost+found", ".DS_Store"}
 )
 """Files allowed in a new directory: leftovers of an interrupted first start, and the entries that a
 fresh file system or the macOS Finder creates.
 """
-_OURS: Final = _MAY_STAND_IN_A_NEW_ONE | {
+_KNOWN_NAMES: Final = _ALLOWED_IN_NEW_DIRECTORY | {
     IDENTITY_NAME,
     DAMAGED_NAME,
-    DAMAGED_NAME + UNFINISHED,
+    DAMAGED_NAME + TEMP_SUFFIX,
     RECOVERY_NAME,
-    RECOVERY_NAME + UNFINISHED,
+    RECOVERY_NAME + TEMP_SUFFIX,
     LOG_FOLDER,
     ENGINE_FOLDER,
     SET_ASIDE_FOLDER,
     BALLAST_NAME,
 }
 """Every name that a data directory may contain."""
-_HAS_DATA: Final = frozenset({LOG_FOLDER, ENGINE_FOLDER, DAMAGED_NAME})
+_DATA_NAMES: Final = frozenset({LOG_FOLDER, ENGINE_FOLDER, DAMAGED_NAME})
 """The entries that are created only after the identity file."""
 
 
 @dataclass(frozen=True, slots=True)
-class Lost:
+class LostIdentity:
     """The directory has data, but its identity file is missing or damaged."""
 
     reason: str
@@ -76,7 +76,9 @@ def lock_holder(files: FileSystem, path: str) -> str:
     return holder.decode("ascii", "replace").strip() or "(unknown)"
 
 
-def checked_identity(files: FileSystem, path: str, node_id: NodeId) -> Identity | Lost | None:
+def read_and_check_identity(
+    files: FileSystem, path: str, node_id: NodeId
+) -> Identity | LostIdentity | None:
     """Reads the IDENTITY file at `path`, and checks that node `node_id` may use the directory.
 
     Returns None if the directory is new, and LostIdentity if it has data but no readable identity.
@@ -86,11 +88,11 @@ def checked_identity(files: FileSystem, path: str, node_id: NodeId) -> Identity 
     if not files.exists(path):
         return None
     names = files.list(path)
-    has_lost_it = not _HAS_DATA.isdisjoint(names) and _OURS.issuperset(names)
+    has_node_data = not _DATA_NAMES.isdisjoint(names) and _KNOWN_NAMES.issuperset(names)
     if IDENTITY_NAME not in names:
-        if has_lost_it:
-            return Lost(f"{posixpath.join(path, IDENTITY_NAME)} is gone")
-        foreign = sorted(set(names) - _MAY_STAND_IN_A_NEW_ONE)
+        if has_node_data:
+            return LostIdentity(f"{posixpath.join(path, IDENTITY_NAME)} is gone")
+        foreign = sorted(set(names) - _ALLOWED_IN_NEW_DIRECTORY)
         if foreign:
             raise ConfigurationError(
                 f"{path} is not a kvstore data directory and not empty (it has"
@@ -100,15 +102,15 @@ def checked_identity(files: FileSystem, path: str, node_id: NodeId) -> Identity 
     file_path = posixpath.join(path, IDENTITY_NAME)
     try:
         identity = decode_identity(read_file(files, file_path))
-    except Damaged as problem:
-        if has_lost_it:
-            return Lost(f"{file_path} is damaged: {problem}")
+    except DamagedFile as problem:
+        if has_node_data:
+            return LostIdentity(f"{file_path} is damaged: {problem}")
         raise ConfigurationError(
             f"{file_path} is damaged ({problem}): restore it from a backup, or start this node"
             f" with an empty data directory"
         ) from problem
     except NewerFormat as newer:
-        raise unknown_format(path, newer) from newer
+        raise newer_format_error(path, newer) from newer
     if identity.node_id != node_id:
         raise ConfigurationError(
             f"the data directory {path} belongs to node {identity.node_id!r}, not to node"
@@ -117,7 +119,7 @@ def checked_identity(files: FileSystem, path: str, node_id: NodeId) -> Identity 
     return identity
 
 
-def take_lock(files: FileSystem, path: str, process_id: int) -> Lock:
+def lock_directory(files: FileSystem, path: str, process_id: int) -> Lock:
     """Locks the directory. Raises ConfigurationError if another process holds the lock."""
     lock_path = posixpath.join(path, LOCK_NAME)
     try:
@@ -129,17 +131,16 @@ def take_lock(files: FileSystem, path: str, process_id: int) -> Lock:
         ) from problem
 
 
-def unusable(path: str, problem: OSError) -> ConfigurationError:
+def unusable_directory_error(path: str, problem: OSError) -> ConfigurationError:
     """Returns the error, with advice, for a directory that cannot be read or written."""
     reason = problem.strerror or str(problem)
-    place = problem.filename or path
-    if trouble_of(problem) is Trouble.SPACE:
+    failed_path = problem.filename or path
+    if classify_error(problem) is FileErrorKind.SPACE:
         return ConfigurationError(
-            f"the data directory {path} cannot be used ({place}: {reason}): free some space on"
-            f" its disk"
-            " and start again"
+            f"the data directory {path} cannot be used ({failed_path}: {reason}): free some space"
+            " on its disk and start again"
         )
     return ConfigurationError(
-        f"the data directory {path} cannot be used ({place}: {reason}): make it a directory that"
-        " this user may read and write, on a disk that works"
+        f"the data directory {path} cannot be used ({failed_path}: {reason}): make it a directory"
+        " that this user may read and write, on a disk that works"
     )

@@ -10,8 +10,13 @@ from typing import Final
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.errors import ConfigurationError, CorruptionError
-from kvstore.node.datadir.sealed_file import Damaged, read_file, seal, unseal
-from kvstore.security.requirements import Requirements
+from kvstore.node.datadir.sealed_file import (
+    DamagedFile,
+    decode_with_checksum,
+    encode_with_checksum,
+    read_file,
+)
+from kvstore.security.requirements import SecurityRequirements
 from kvstore.system.environment import FileSystem
 
 _FORMAT_WITHOUT_INCARNATION: Final = 1
@@ -44,7 +49,7 @@ class Identity:
     peers: tuple[str, ...] = ()
     """Addresses of peers that the settings do not name, for use if the node's cluster map is
     damaged."""
-    requirements: Requirements = field(default_factory=Requirements)
+    requirements: SecurityRequirements = field(default_factory=SecurityRequirements)
     """The node's TLS and authentication requirements at its last start; empty if release 0.2.0
     wrote the file."""
 
@@ -68,10 +73,10 @@ def read_identity(files: FileSystem, path: str) -> Identity | None:
         return None
     try:
         return decode_identity(read_file(files, file_path))
-    except Damaged as problem:
+    except DamagedFile as problem:
         raise CorruptionError(f"{file_path} is damaged: {problem}") from problem
     except NewerFormat as newer:
-        raise unknown_format(path, newer) from newer
+        raise newer_format_error(path, newer) from newer
 
 
 def encode_identity(identity: Identity) -> bytes:
@@ -95,12 +100,12 @@ def encode_identity(identity: Identity) -> bytes:
         fields["peers"] = identity.peers
     if identity.requirements.auth:
         fields["tls"], fields["auth"] = identity.requirements.tls, identity.requirements.auth
-    return seal(fields)
+    return encode_with_checksum(fields)
 
 
 def decode_identity(data: bytes) -> Identity:
     """Parses the content of an identity file. Raises Damaged or NewerFormat."""
-    fields = unseal(data)
+    fields = decode_with_checksum(data)
     found = fields.get("format")
     if not isinstance(found, int) or not _FORMAT_WITHOUT_INCARNATION <= found <= FORMAT_NEWEST:
         raise NewerFormat(found)
@@ -119,13 +124,13 @@ def decode_identity(data: bytes) -> Identity:
             fields.get("protection_us", 0),
             max(0, found - _FORMAT),
             tuple(fields.get("peers", ())),
-            Requirements(fields.get("tls", ""), fields.get("auth", "")),
+            SecurityRequirements(fields.get("tls", ""), fields.get("auth", "")),
         )
     except KeyError as problem:
-        raise Damaged(f"it has no {problem}") from problem
+        raise DamagedFile(f"it has no {problem}") from problem
 
 
-def unknown_format(path: str, newer: NewerFormat) -> ConfigurationError:
+def newer_format_error(path: str, newer: NewerFormat) -> ConfigurationError:
     """Returns the error for a directory that a newer release has written."""
     return ConfigurationError(
         f"the data directory {path} has format {newer}, and this release knows only"

@@ -15,7 +15,7 @@ import structlog
 from kvstore.errors import ConfigurationError
 from kvstore.node.datadir.data_directory import DataDirectory
 
-REBUILDS_FORGOTTEN_S: Final = 6 * 3600
+REBUILDS_RESET_S: Final = 6 * 3600
 """How long a node must run without damage before the count resets."""
 
 _log: Final = structlog.get_logger("kvstore.node")
@@ -30,20 +30,20 @@ def check_rebuilds(directory: DataDirectory, rebuilds_max: int) -> None:
         return
     raise ConfigurationError(
         f"node {directory.node_id} refuses to start: its data in {directory.path} are damaged"
-        f" ({damage.reason}), and were rebuilt {rebuilds} times before, without {_hours()} hours in"
-        f" a row free of damage since; rebuilds-max is {rebuilds_max}. Its disk is not to be"
-        " trusted: start the node with --rejoin and an empty data directory on another disk"
+        f" ({damage.reason}), and were rebuilt {rebuilds} times before, without {_reset_hours()}"
+        f" hours in a row free of damage since; rebuilds-max is {rebuilds_max}. Its disk is not to"
+        " be trusted: start the node with --rejoin and an empty data directory on another disk"
     )
 
 
-class RebuildWatch:
+class RebuildResetTimer:
     """Resets the count of how often damaged data were replaced, once the node has run for
     `REBUILDS_RESET_S` without damage.
     """
 
     def __init__(self, directory: DataDirectory, tick_ms: int) -> None:
         self._directory = directory
-        self._left_ticks = REBUILDS_FORGOTTEN_S * 1000 // tick_ms
+        self._left_ticks = REBUILDS_RESET_S * 1000 // tick_ms
 
     def tick(self) -> None:
         """Advances the timer, and resets the count when it expires. Raises ConfigurationError if
@@ -53,9 +53,11 @@ class RebuildWatch:
             return
         self._left_ticks -= 1
         if self._left_ticks == 0 and self._directory.rebuilds:
-            self._directory.forget_rebuilds()
-            _log.info("no damage for a long time: the count of rebuilds is reset", hours=_hours())
+            self._directory.reset_rebuilds()
+            _log.info(
+                "no damage for a long time: the count of rebuilds is reset", hours=_reset_hours()
+            )
 
 
-def _hours() -> int:
-    return REBUILDS_FORGOTTEN_S // 3600
+def _reset_hours() -> int:
+    return REBUILDS_RESET_S // 3600

@@ -13,7 +13,13 @@ from typing import Final
 
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import CorruptionError
-from kvstore.node.datadir.sealed_file import Damaged, read_file, seal, unseal, write_file
+from kvstore.node.datadir.sealed_file import (
+    DamagedFile,
+    decode_with_checksum,
+    encode_with_checksum,
+    read_file,
+    write_file,
+)
 from kvstore.system.environment import FileSystem
 
 RECOVERY_NAME: Final = "RECOVERY"
@@ -39,23 +45,25 @@ def is_frozen(files: FileSystem, path: str) -> bool:
         return False  # opening the directory fails next, with a message that says what to do
 
 
-def read_mark(files: FileSystem, path: str) -> RecoveryMark:
+def read_recovery_mark(files: FileSystem, path: str) -> RecoveryMark:
     """Returns the content of the RECOVERY file in `path`. Raises CorruptionError or OSError."""
     file_path = posixpath.join(path, RECOVERY_NAME)
     try:
-        fields = unseal(read_file(files, file_path, _BYTES_MAX))
+        fields = decode_with_checksum(read_file(files, file_path, _BYTES_MAX))
         return RecoveryMark(fields["attempt"], base64.b64decode(fields["plan"]))
-    except (KeyError, Damaged) as problem:
+    except (KeyError, DamagedFile) as problem:
         raise CorruptionError(f"{file_path} is damaged: {problem}") from problem
 
 
-def write_mark(files: FileSystem, path: str, mark: RecoveryMark) -> None:
+def write_recovery_mark(files: FileSystem, path: str, mark: RecoveryMark) -> None:
     """Durably replaces the RECOVERY file. Raises OSError."""
     plan = base64.b64encode(mark.plan).decode()
-    write_file(files, path, RECOVERY_NAME, seal({"attempt": mark.attempt, "plan": plan}))
+    write_file(
+        files, path, RECOVERY_NAME, encode_with_checksum({"attempt": mark.attempt, "plan": plan})
+    )
 
 
-def remove_mark(files: FileSystem, path: str) -> None:
+def remove_recovery_mark(files: FileSystem, path: str) -> None:
     """Durably removes the RECOVERY file. Raises OSError."""
     files.remove(posixpath.join(path, RECOVERY_NAME))
     files.sync_folder(path)

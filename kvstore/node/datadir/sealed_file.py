@@ -14,31 +14,31 @@ import google_crc32c
 
 from kvstore.system.environment import FileSystem
 
-UNFINISHED: Final = ".new"
+TEMP_SUFFIX: Final = ".new"
 """The suffix of a temporary file that has not been renamed into place."""
 BYTES_MAX: Final = 1 << 16
 """The size limit of a checksummed file. A longer file counts as damaged."""
 
 
-class Damaged(Exception):
+class DamagedFile(Exception):
     """A checksummed file is corrupt. The message is a clause, such as "it is not JSON"."""
 
 
-def seal(fields: dict[str, object]) -> bytes:
+def encode_with_checksum(fields: dict[str, object]) -> bytes:
     """Encodes `fields` as a JSON object that includes their checksum."""
     return (json.dumps({**fields, "crc32c": checksum(fields)}, indent=2) + "\n").encode()
 
 
-def unseal(data: bytes) -> dict[str, Any]:
+def decode_with_checksum(data: bytes) -> dict[str, Any]:
     """Verifies the checksum of a file's content and returns its fields. Raises Damaged."""
     try:
         fields = json.loads(data)
     except (ValueError, RecursionError) as problem:
-        raise Damaged("it is not JSON") from problem
+        raise DamagedFile("it is not JSON") from problem
     if not isinstance(fields, dict):
-        raise Damaged("it is not a JSON object")
+        raise DamagedFile("it is not a JSON object")
     if fields.pop("crc32c", None) != checksum(fields):
-        raise Damaged("its checksum is wrong")
+        raise DamagedFile("its checksum is wrong")
     return fields
 
 
@@ -61,14 +61,14 @@ def write_file(files: FileSystem, folder: str, name: str, content: bytes) -> Non
     """Replaces a file atomically and durably: a crash leaves the old or the new one. Raises
     OSError.
     """
-    unfinished = posixpath.join(folder, name + UNFINISHED)
-    if files.exists(unfinished):
-        files.remove(unfinished)
-    file = files.open(unfinished, create=True)
+    temp_path = posixpath.join(folder, name + TEMP_SUFFIX)
+    if files.exists(temp_path):
+        files.remove(temp_path)
+    file = files.open(temp_path, create=True)
     try:
         file.pwritev((content,), 0)
         file.sync()
     finally:
         file.close()
-    files.rename(unfinished, posixpath.join(folder, name))
+    files.rename(temp_path, posixpath.join(folder, name))
     files.sync_folder(folder)

@@ -10,12 +10,12 @@ from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.raft.messages import Entry
 from kvstore.replica.log.log_store import LogStore
 from kvstore.security.access import Access
-from kvstore.storage.apply.meta_machine import MetaMachine
+from kvstore.storage.apply.meta_machine import MetaStateMachine
 
 _READ_BYTES: Final = 1 << 20
 
 
-class LoggedMeta:
+class LoggedMetaState:
     """The meta group's state as it will be once a recovery has applied the whole log. Read-only.
 
     After a crash, a node applies its latest entries only when a leader confirms their commit.
@@ -23,11 +23,11 @@ class LoggedMeta:
     cluster, or still list an admin who was removed.
     """
 
-    def __init__(self, meta: MetaMachine, log: LogStore) -> None:
+    def __init__(self, meta: MetaStateMachine, log: LogStore) -> None:
         self._meta = meta
         self._log = log
-        self._known_at: tuple[int, tuple[int, int]] | None = None
-        self._known = meta.map, meta.access
+        self._cached_at: tuple[int, tuple[int, int]] | None = None
+        self._cached = meta.map, meta.access
 
     @property
     def map(self) -> ClusterMap | None:
@@ -41,12 +41,12 @@ class LoggedMeta:
 
     def _newest(self) -> tuple[ClusterMap | None, Access]:
         applied = self._meta.applied_index
-        if self._known_at != (applied, self._log.glance()):
-            self._known_at = applied, self._log.glance()
+        if self._cached_at != (applied, self._log.last_index_and_term()):
+            self._cached_at = applied, self._log.last_index_and_term()
             is_installing = applied + 1 < self._log.first_index()  # a snapshot
             batches = () if is_installing else entries_after(self._log, applied)
-            self._known = self._meta.after(entry for batch in batches for entry in batch)
-        return self._known
+            self._cached = self._meta.preview(entry for batch in batches for entry in batch)
+        return self._cached
 
 
 def entries_after(log: LogStore, index: int) -> Iterator[list[Entry]]:

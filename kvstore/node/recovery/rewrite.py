@@ -32,19 +32,19 @@ from kvstore.replica.log.log_records import Bounds, RecordKind, encode_bounds, e
 from kvstore.replica.replica import Replica
 from kvstore.security.access import Access
 from kvstore.security.access_format import decode_access
-from kvstore.storage.apply.meta_machine import MetaMachine
+from kvstore.storage.apply.meta_machine import MetaStateMachine
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.state.partition_state import PartitionState
-from kvstore.storage.state.recovered import jump_partition
+from kvstore.storage.state.recovered import fast_forward_partition
 
-NUMBER_MAX: Final = 1 << 62
+RECOVERY_NUMBER_MAX: Final = 1 << 62
 """The highest attempt number, index or term in a recovery. Leaves headroom for later increments."""
 _EPOCH_MAX: Final = (1 << 32) - (1 << 24)
 """The highest map epoch. Epochs become part of member ids, which have 32 bits for them."""
 
 
 @dataclass(frozen=True, slots=True)
-class Rewrite:
+class RecoveryRewrite:
     """A decoded recovery plan: the state that every node writes to its disk before the recovered
     cluster starts.
     """
@@ -56,10 +56,12 @@ class Rewrite:
     """The ids of the prepared transactions that the recovery commits."""
 
     @classmethod
-    def of(cls, plan: pb.ThawRequest) -> Rewrite:
+    def from_plan(cls, plan: pb.ThawRequest) -> RecoveryRewrite:
         """Decodes `plan`. Raises InvalidArgument if it is malformed."""
-        names = plan.committed
-        committed = frozenset(names[at : at + ID_BYTES] for at in range(0, len(names), ID_BYTES))
+        txn_ids = plan.committed
+        committed = frozenset(
+            txn_ids[at : at + ID_BYTES] for at in range(0, len(txn_ids), ID_BYTES)
+        )
         try:
             return cls(decode_map(plan.map), decode_access(plan.access), Term(plan.term), committed)
         except CodecError as problem:
@@ -81,12 +83,12 @@ class Rewrite:
             raise InvalidArgument("the plan's cluster map is not valid for a recovery")
         index = new.recovery_index
         is_ahead = all(
-            self.term > each.log.glance()[1]
+            self.term > each.log.last_index_and_term()[1]
             and index > max(each.log.last_index(), each.state.revision if each.state else 0)
             for each in replicas
         )
         is_ahead = is_ahead and new.epoch > (0 if old is None else old.epoch)
-        if not is_ahead or max(index, self.term) > NUMBER_MAX or new.epoch > _EPOCH_MAX:
+        if not is_ahead or max(index, self.term) > RECOVERY_NUMBER_MAX or new.epoch > _EPOCH_MAX:
             raise InvalidArgument(
                 "the plan's index, term or epoch is out of range: check the clock"
             )
@@ -100,13 +102,13 @@ class Rewrite:
             if me in info.replicas:
                 members = Configuration(frozenset(info.members))
                 state = PartitionState(engine, group)
-                jump_partition(state, index, self.term, members, self.committed)
+                fast_forward_partition(state, index, self.term, members, self.committed)
             else:
                 delete_state(engine, group)
         voters = frozenset(member_of(each, 0) for each in self.map.voters)
         learners = frozenset(member_of(each, 0) for each in self.map.members) - voters
         members = Configuration(voters, learners=learners)
-        MetaMachine(engine).replace(self.map, self.access, self.term, members)
+        MetaStateMachine(engine).replace(self.map, self.access, self.term, members)
         engine.flush()
 
     def log_records(self, me: ReplicaId) -> Iterator[LogRecord]:

@@ -8,33 +8,33 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId, PartitionId
 from kvstore.cluster.levels import VERSIONED_RULES
-from kvstore.cluster.recovery import Copy, TransactionPart
+from kvstore.cluster.recovery import SurvivingReplica, TransactionPart
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.codec.meta import encode_map
 from kvstore.codec.routing import partition_for
-from kvstore.codec.steps import shown_name
+from kvstore.codec.steps import public_txn_name
 from kvstore.errors import InvalidArgument, KVStoreError, Unavailable
 from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
 from kvstore.net.status import Code
 from kvstore.net.wire.recovery import copy_to_wire
 from kvstore.node.datadir.data_directory import DataDirectory
-from kvstore.node.datadir.recovery_mark import RecoveryMark, write_mark
-from kvstore.node.recovery.logged_meta import LoggedMeta
-from kvstore.node.recovery.rewrite import NUMBER_MAX, Rewrite
+from kvstore.node.datadir.recovery_mark import RecoveryMark, write_recovery_mark
+from kvstore.node.recovery.logged_meta import LoggedMetaState
+from kvstore.node.recovery.rewrite import RECOVERY_NUMBER_MAX, RecoveryRewrite
 from kvstore.replica.replica import Replica
-from kvstore.security.access import hash_of
+from kvstore.security.access import hash_token
 from kvstore.security.access_format import encode_access
-from kvstore.security.login import TOKEN_HEADER, token_in
-from kvstore.service.auth.caller_context import current_limits
+from kvstore.security.login import TOKEN_HEADER, parse_bearer_token
+from kvstore.service.auth.caller_context import current_restricted_rights
 from kvstore.service.auth.interceptor import AuthInterceptor
-from kvstore.service.rpc.handlers import RECOVERY, Context, Methods, Refusal, service
+from kvstore.service.rpc.handlers import RECOVERY, Context, Methods, Refusal, service_methods
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.system.environment import FileSystem
 
 _SUPERSEDED: Final = "another run of `kvstore recover` has taken over"
 
 
-class Frozen(KVStoreError):
+class NodeFrozen(KVStoreError):
     """A recovery has frozen the node, which must restart to report its logs."""
 
 
@@ -47,7 +47,7 @@ class RecoveryService:
     directory: DataDirectory
     files: FileSystem
     address: str
-    meta: LoggedMeta
+    meta: LoggedMetaState
     replicas: Mapping[GroupId, Replica]
     on_mark: Callable[[RecoveryMark], None]
     """Called once a new RECOVERY file is durable."""
@@ -66,7 +66,7 @@ class RecoveryService:
     def handler(self) -> Methods:
         """Returns the service's methods. Only a frozen node accepts a request as large as a
         recovery plan."""
-        methods = service(RECOVERY, self)
+        methods = service_methods(RECOVERY, self)
         if self.mark is None:
             return methods
         return {
@@ -77,7 +77,7 @@ class RecoveryService:
     async def survey(self, _request: pb.SurveyRequest, context: Context) -> pb.SurveyResponse:
         """Returns the node's identity, cluster map and users, and the end of each of its logs."""
         directory, cluster_map = self.directory, self.meta.map
-        token = hash_of(token_in(context.headers.get(TOKEN_HEADER, "")))
+        token = hash_token(parse_bearer_token(context.headers.get(TOKEN_HEADER, "")))
         return pb.SurveyResponse(
             node_id=directory.node_id,
             cluster_id=directory.cluster_id,
@@ -88,7 +88,10 @@ class RecoveryService:
             map=encode_map(cluster_map) if cluster_map else b"",
             access=encode_access(self.meta.access),
             caller_token_id=token.id if token else "",
-            copies=[copy_to_wire(group, self._copy(each)) for group, each in self.replicas.items()],
+            copies=[
+                copy_to_wire(group, self._describe_replica(each))
+                for group, each in self.replicas.items()
+            ],
         )
 
     async def freeze(self, request: pb.FreezeRequest, _context: Context) -> pb.FreezeResponse:
@@ -97,8 +100,10 @@ class RecoveryService:
         Refuses if a later attempt has already frozen or recovered the node.
         """
         directory, cluster_map, mark = self.directory, self.meta.map, self.mark
-        if not 0 < request.attempt <= NUMBER_MAX:
-            raise InvalidArgument(f"attempt is {request.attempt}; it must be 1 to {NUMBER_MAX}")
+        if not 0 < request.attempt <= RECOVERY_NUMBER_MAX:
+            raise InvalidArgument(
+                f"attempt is {request.attempt}; it must be 1 to {RECOVERY_NUMBER_MAX}"
+            )
         if (request.cluster_id, request.replica_id) != (directory.cluster_id, directory.replica_id):
             raise InvalidArgument(f"node {directory.node_id} is not the replica that was surveyed")
         if cluster_map is not None and request.attempt <= cluster_map.recovery_index:
@@ -109,7 +114,7 @@ class RecoveryService:
             raise Unavailable("this node is still carrying out an earlier plan")
         # Earlier releases would overlook the mark, so they must refuse the directory.
         directory.record_cluster(VERSIONED_RULES, directory.peers)
-        self._record(RecoveryMark(request.attempt))
+        self._write_mark(RecoveryMark(request.attempt))
         return pb.FreezeResponse()
 
     async def thaw(self, request: pb.ThawRequest, _context: Context) -> pb.ThawResponse:
@@ -117,25 +122,27 @@ class RecoveryService:
         if self.mark is None or request.attempt != self.mark.attempt:
             raise Refusal(Code.FAILED_PRECONDITION, _SUPERSEDED)
         if not self.mark.plan:
-            Rewrite.of(request).check(self.directory, self.meta.map, self.replicas.values())
-            self._record(RecoveryMark(request.attempt, request.SerializeToString()))
+            RecoveryRewrite.from_plan(request).check(
+                self.directory, self.meta.map, self.replicas.values()
+            )
+            self._write_mark(RecoveryMark(request.attempt, request.SerializeToString()))
         return pb.ThawResponse()
 
-    def _record(self, mark: RecoveryMark) -> None:
+    def _write_mark(self, mark: RecoveryMark) -> None:
         try:
-            write_mark(self.files, self.directory.path, mark)
+            write_recovery_mark(self.files, self.directory.path, mark)
         except OSError as problem:
             raise Unavailable(f"the data directory cannot be written: {problem}") from problem
         self.on_mark(mark)
 
-    def _copy(self, replica: Replica) -> Copy:
+    def _describe_replica(self, replica: Replica) -> SurvivingReplica:
         """Returns the log position and membership of `replica`, and, on a frozen node, its prepared
         and committed transactions.
         """
-        index, term = replica.log.glance()
+        index, term = replica.log.last_index_and_term()
         state = replica.state
         revision = 0 if state is None else state.revision
-        copy = Copy(replica.me, term, index, replica.core.configuration, revision)
+        copy = SurvivingReplica(replica.me, term, index, replica.core.configuration, revision)
         if state is None or self.mark is None:
             return copy
         return replace(copy, intents=(*self._intents(state),), commits=(*self._commits(state),))
@@ -144,22 +151,26 @@ class RecoveryService:
         for name, intent in state.intents.items():
             key = next(iter((*intent.claims.written, *intent.claims.read)), b"")
             primary = self._partition(intent.step.primary)
-            yield TransactionPart(shown_name(name), primary, intent.number, _shown(key))
+            yield TransactionPart(
+                public_txn_name(name), primary, intent.index, _key_if_readable(key)
+            )
 
     def _commits(self, state: PartitionState) -> Iterator[TransactionPart]:
         for name, status in state.txn_statuses.transactions():
             for key, index in zip(status.keys, status.intents, strict=True):  # none for an abort
-                yield TransactionPart(shown_name(name), self._partition(key), index, _shown(key))
+                yield TransactionPart(
+                    public_txn_name(name), self._partition(key), index, _key_if_readable(key)
+                )
 
     def _partition(self, key: bytes) -> PartitionId:
         partitions = 1 if self.meta.map is None else len(self.meta.map.partitions)
         return partition_for(key, partitions)
 
 
-def _shown(key: bytes) -> bytes:
+def _key_if_readable(key: bytes) -> bytes:
     """Returns `key` for a report if the user may read all keys, or else empty bytes to hide it.
 
     Admin rights do not suffice.
     """
-    rights = current_limits()
-    return key if rights is None or rights.reads.are_all else b""
+    rights = current_restricted_rights()
+    return key if rights is None or rights.reads.has_all_keys else b""

@@ -7,13 +7,13 @@ from typing import Self
 from pydantic import model_validator
 
 from kvstore.node.settings.settings_fields import SettingsFields
-from kvstore.node.settings.settings_rules import check_together
+from kvstore.node.settings.settings_rules import check_consistency
 
 
 class NodeSettings(SettingsFields):
     """The immutable settings of a node, validated individually and against each other."""
 
     @model_validator(mode="after")
-    def _check_together(self) -> Self:
-        check_together(self)
+    def _check_consistency(self) -> Self:
+        check_consistency(self)
         return self

@@ -25,10 +25,10 @@ from kvstore.cluster.partition.outlook import SILENT_AFTER_S
 from kvstore.codec.limits import VALUE_BYTES_MAX_CEILING, VALUE_BYTES_MAX_DEFAULT, Limits
 from kvstore.security.tls import Tls
 from kvstore.spelling.values import checked_address, parse_duration, parse_size, split_list
-from kvstore.system.machine import with_home
+from kvstore.system.machine import expand_home
 
 _NODE_ID: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
-_SPACED_SIGN: Final = re.compile(r"\s*=\s*")
+_SPACED_EQUALS: Final = re.compile(r"\s*=\s*")
 ANY_HOST: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared with, never bound
 _MIB: Final = 1 << 20
 INITIAL_NODES_MAX: Final = 64
@@ -314,7 +314,7 @@ class SettingsFields(BaseModel):
 
     @model_validator(mode="before")
     @classmethod
-    def _joins_or_begins(cls, given: dict[str, Any]) -> dict[str, Any]:
+    def _default_initial_nodes(cls, given: dict[str, Any]) -> dict[str, Any]:
         """Makes `initial_nodes` optional for a node that joins a cluster."""
         return {"initial_nodes": {}, **given} if given.get("join") else given
 
@@ -346,13 +346,13 @@ class SettingsFields(BaseModel):
 
     @field_validator("data_dir", "clock_file", "tls_cert", "tls_key", "tls_ca", mode="before")
     @classmethod
-    def _find_path(cls, value: object) -> object:
+    def _normalize_path(cls, value: object) -> object:
         """Strips whitespace from a path that does not exist. Windows leaves a carriage return in
         .env files, which would become part of a new directory's name.
         """
         if not isinstance(value, str | Path) or os.path.exists(value):
             return value
-        return with_home(Path(str(value).strip()))
+        return expand_home(Path(str(value).strip()))
 
     @field_validator("memory_bytes")
     @classmethod
@@ -374,7 +374,7 @@ class SettingsFields(BaseModel):
     @field_validator("node_id")
     @classmethod
     def _check_node_id(cls, value: str) -> str:
-        return _checked_node_id(value)
+        return _validate_node_id(value)
 
     @field_validator("listen")
     @classmethod
@@ -396,7 +396,7 @@ class SettingsFields(BaseModel):
             raise ValueError(f"names {len(nodes)} nodes; the limit is 1 to {INITIAL_NODES_MAX}")
         holders: dict[str, str] = {}
         for node, address in nodes.items():
-            _checked_node_id(node)
+            _validate_node_id(node)
             try:
                 host, _port = parse_address(address)
             except ValueError as problem:
@@ -411,13 +411,13 @@ class SettingsFields(BaseModel):
 
     @field_validator("peer_via")
     @classmethod
-    def _check_ways(cls, ways: dict[str, str]) -> dict[str, str]:
-        for node, address in ways.items():
+    def _check_peer_via(cls, routes: dict[str, str]) -> dict[str, str]:
+        for node, address in routes.items():
             try:
                 parse_address(address)
             except ValueError as problem:
                 raise ValueError(f"of {node} {problem}") from problem
-        return ways
+        return routes
 
     @property
     def advertised_address(self) -> str:
@@ -472,7 +472,7 @@ def parse_address(address: str) -> tuple[str, int]:
 def parse_nodes(text: str) -> dict[str, str]:
     """Parses "n1=host:port,n2=host:port", keeping the order. Raises ValueError."""
     nodes: dict[str, str] = {}
-    for part in split_list(_SPACED_SIGN.sub("=", text)):
+    for part in split_list(_SPACED_EQUALS.sub("=", text)):
         node, separator, address = part.partition("=")
         if not separator:
             raise ValueError(f"has {part!r}, which is not ID=HOST:PORT")
@@ -482,14 +482,14 @@ def parse_nodes(text: str) -> dict[str, str]:
     return nodes
 
 
-def too_many_replicas(asked: int, nodes: int) -> str:
+def too_many_replicas_warning(replicas: int, nodes: int) -> str:
     """Returns a warning if there are fewer `nodes` than `replicas`, or else an empty string."""
-    if asked <= nodes:
+    if replicas <= nodes:
         return ""
-    return f"replicas is {asked}, but a partition cannot have more replicas than nodes: {nodes}"
+    return f"replicas is {replicas}, but a partition cannot have more replicas than nodes: {nodes}"
 
 
-def _checked_node_id(value: str) -> str:
+def _validate_node_id(value: str) -> str:
     if not _NODE_ID.fullmatch(value):
         raise ValueError(
             f"{value!r} is not a node's name: 1 to 63 letters, digits, '.', '_' and '-', the "

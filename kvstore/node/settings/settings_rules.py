@@ -10,23 +10,23 @@ LOG_BATCH_BYTES_MAX: Final = 256 << 20
 """The largest single write to the commit log, far more than any round produces."""
 
 
-def check_together(settings: SettingsFields) -> None:
+def check_consistency(settings: SettingsFields) -> None:
     """Raises ValueError if settings that are valid individually conflict with each other."""
     _check_cluster(settings)
-    _check_ways(settings)
+    _check_peer_via(settings)
     _check_timers(settings)
     _check_sizes(settings)
     _check_tls(settings)
 
 
-def _check_ways(settings: SettingsFields) -> None:
+def _check_peer_via(settings: SettingsFields) -> None:
     """Raises ValueError if `peer_via` names a node that is not an initial node."""
     names = ", ".join(settings.initial_nodes)
-    strangers = [node for node in settings.peer_via if node not in settings.initial_nodes]
-    if strangers:
+    unknown_nodes = [node for node in settings.peer_via if node not in settings.initial_nodes]
+    if unknown_nodes:
         raise ValueError(
-            f"peer-via names {', '.join(strangers)}, not in initial-nodes ({names}): it can only"
-            f" name initial nodes"
+            f"peer-via names {', '.join(unknown_nodes)}, not in initial-nodes ({names}): it can"
+            " only name initial nodes"
         )
 
 
@@ -108,19 +108,19 @@ def _check_timers(settings: SettingsFields) -> None:
 
 def _check_sizes(settings: SettingsFields) -> None:
     batch = settings.limits.batch_bytes_max
-    for name, value, least in (
+    for name, value, minimum in (
         ("commit-log-segment-bytes", settings.commit_log_segment_bytes, 2 * batch),
         ("pending-bytes-max", settings.pending_bytes_max, 2 * batch),
     ):
-        if value < least:
+        if value < minimum:
             raise ValueError(
                 f"{name} is {value}; with value-bytes-max {settings.value_bytes_max} it must be at "
-                f"least {least}"
+                f"least {minimum}"
             )
-    least = 3 * settings.commit_log_segment_bytes + LOG_BATCH_BYTES_MAX
-    if 0 < settings.commit_log_bytes_max < least:
+    minimum = 3 * settings.commit_log_segment_bytes + LOG_BATCH_BYTES_MAX
+    if 0 < settings.commit_log_bytes_max < minimum:
         raise ValueError(
             f"commit-log-bytes-max is {settings.commit_log_bytes_max}; with"
             f" commit-log-segment-bytes {settings.commit_log_segment_bytes} it must be at least"
-            f" {least}, or 0 for no bound"
+            f" {minimum}, or 0 for no bound"
         )

@@ -13,8 +13,8 @@ from kvstore.errors import ConfigurationError
 from kvstore.node.settings.container_number import with_container_number
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_file import read_settings
-from kvstore.spelling.misspelt import PREFIX, nearest
-from kvstore.system.machine import with_home
+from kvstore.spelling.misspelt import PREFIX, closest_match
+from kvstore.system.machine import expand_home
 
 
 def load_settings(flags: Mapping[str, object], toml_file: Path | None = None) -> NodeSettings:
@@ -23,15 +23,15 @@ def load_settings(flags: Mapping[str, object], toml_file: Path | None = None) ->
 
     Raises ConfigurationError, whose message is one sentence that names field, value and limit.
     """
-    in_file = {} if toml_file is None else read_settings(with_home(toml_file))
-    given = with_container_number({**in_file, **_in_environment(os.environ), **flags})
+    in_file = {} if toml_file is None else read_settings(expand_home(toml_file))
+    given = with_container_number({**in_file, **_environment_settings(os.environ), **flags})
     try:
         return NodeSettings.model_validate(given)
     except ValidationError as problem:
-        raise ConfigurationError(_sentence(problem)) from problem
+        raise ConfigurationError(_format_errors(problem)) from problem
 
 
-def _in_environment(environment: Mapping[str, str]) -> dict[str, str]:
+def _environment_settings(environment: Mapping[str, str]) -> dict[str, str]:
     """Returns the settings in the environment. Names may be lower case; empty values are
     ignored."""
     given = {name.upper(): value for name, value in environment.items() if value}
@@ -39,32 +39,32 @@ def _in_environment(environment: Mapping[str, str]) -> dict[str, str]:
     return {name: given[each] for name, each in variables.items() if each in given}
 
 
-def _sentence(problem: ValidationError) -> str:
+def _format_errors(problem: ValidationError) -> str:
     """Returns pydantic's errors as one sentence in terms of our flags."""
-    return "; ".join(_clause(error) for error in problem.errors(include_url=False))
+    return "; ".join(_format_error(error) for error in problem.errors(include_url=False))
 
 
-def _clause(error: Mapping[str, Any]) -> str:
+def _format_error(error: Mapping[str, Any]) -> str:
     location = [str(part) for part in error["loc"]]
     name = ".".join(location).replace("_", "-")
     kind, value, context = error["type"], error["input"], error.get("ctx", {})
     match kind:
         case "missing":
             variable = PREFIX + location[0].upper()
-            said = f" is missing: give --{name}, {variable} or {location[0]} in the file"
+            message = f" is missing: give --{name}, {variable} or {location[0]} in the file"
             if location[0] == "initial_nodes":
-                said += ", or give --join with a node of a running cluster"
+                message += ", or give --join with a node of a running cluster"
         case "extra_forbidden":
-            meant = nearest(location[0], NodeSettings.model_fields)
-            said = " is not a setting" + (f": did you mean {meant}?" if meant else "")
+            suggestion = closest_match(location[0], NodeSettings.model_fields)
+            message = " is not a setting" + (f": did you mean {suggestion}?" if suggestion else "")
         case "value_error":
-            said = f" {context['error']}" if name else str(context["error"])
+            message = f" {context['error']}" if name else str(context["error"])
         case "greater_than_equal":
-            said = f" is {value}; it must be at least {context['ge']}"
+            message = f" is {value}; it must be at least {context['ge']}"
         case "less_than_equal":
-            said = f" is {value}; it must be at most {context['le']}"
+            message = f" is {value}; it must be at most {context['le']}"
         case "literal_error":
-            said = f" is {value!r}; it must be {context['expected']}"
+            message = f" is {value!r}; it must be {context['expected']}"
         case _:
-            said = f" is {value!r}: {error['msg'][0].lower()}{error['msg'][1:]}"
-    return name + said
+            message = f" is {value!r}: {error['msg'][0].lower()}{error['msg'][1:]}"
+    return name + message

@@ -23,13 +23,18 @@ from kvstore.cluster.ids import NodeId
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.node.datadir.data_directory import DataDirectory
-from kvstore.node.datadir.directory_layout import LOG_FOLDER, Lost, checked_identity, unusable
+from kvstore.node.datadir.directory_layout import (
+    LOG_FOLDER,
+    LostIdentity,
+    read_and_check_identity,
+    unusable_directory_error,
+)
 from kvstore.node.datadir.identity import Identity
-from kvstore.node.own_address import find_own_address
-from kvstore.node.seams import Seams
+from kvstore.node.own_address import with_advertised_address
+from kvstore.node.seams import NodeDependencies
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.supervised.discovery import discover, newest_map
-from kvstore.service.admin.joining import Newcomer, ask_to_join
+from kvstore.service.admin.joining import JoiningNode, request_join
 
 _READMISSION_TIMEOUT_S: Final = 10.0
 _INCARNATION_MAX: Final = (1 << 64) - 1
@@ -37,78 +42,92 @@ _INCARNATION_MAX: Final = (1 << 64) - 1
 _log: Final = structlog.get_logger("kvstore.node")
 
 
-async def resolve_auto_join(settings: NodeSettings, seams: Seams) -> NodeSettings:
+async def resolve_auto_join(settings: NodeSettings, dependencies: NodeDependencies) -> NodeSettings:
     """Returns `settings` with the `join` and `rejoin` that this start needs.
 
     Raises ConfigurationError if the data directory cannot be used.
     """
     path = str(settings.data_dir)
     try:
-        identity = checked_identity(seams.files, path, NodeId(settings.node_id))
+        identity = read_and_check_identity(dependencies.files, path, NodeId(settings.node_id))
     except OSError as problem:
-        raise unusable(path, problem) from problem
+        raise unusable_directory_error(path, problem) from problem
     if isinstance(identity, Identity) and identity.cluster_id is not None:
-        return await _with_data(settings, identity, seams)
+        return await _resolve_with_data(settings, identity, dependencies)
     # A founder votes before it learns the cluster's id, so its commit log alone counts as data.
-    if isinstance(identity, Lost) or seams.files.exists(posixpath.join(path, LOG_FOLDER)):
-        return _as_member(settings)
+    if isinstance(identity, LostIdentity) or dependencies.files.exists(
+        posixpath.join(path, LOG_FOLDER)
+    ):
+        return _member_settings(settings)
     if settings.rejoin:
-        return _joining(settings, settings.other_addresses)
-    cluster_map = await discover(settings, seams)
+        return _with_join(settings, settings.other_addresses)
+    cluster_map = await discover(settings, dependencies)
     if cluster_map is None:
         _log.info("all nodes are new: founding the cluster")
-        return _as_member(settings)
+        return _member_settings(settings)
     is_listed = any(node.node_id == settings.node_id for node in cluster_map.nodes)
-    joining = _joining(settings, _addresses(settings, cluster_map))
+    joining = _with_join(settings, _other_addresses(settings, cluster_map))
     return joining.model_copy(update={"rejoin": is_listed})
 
 
-async def join_if_removed(refused: NodeSettings, seams: Seams) -> NodeSettings | None:
+async def join_if_removed(
+    refused: NodeSettings, dependencies: NodeDependencies
+) -> NodeSettings | None:
     """Returns the settings to join with, if a rejoin was `refused` because the node was removed.
 
     That happens if `kvstore recover` removes an empty node while it waits for a majority.
     """
     if not refused.rejoin:
         return None
-    cluster_map = await newest_map(refused.join, seams.open_channel)
+    cluster_map = await newest_map(refused.join, dependencies.open_channel)
     if cluster_map is None or any(node.node_id == refused.node_id for node in cluster_map.nodes):
         return None
     _log.warning("this node was removed while it waited to rejoin: it joins as a new node")
     return refused.model_copy(update={"rejoin": False})
 
 
-async def _with_data(settings: NodeSettings, identity: Identity, seams: Seams) -> NodeSettings:
+async def _resolve_with_data(
+    settings: NodeSettings, identity: Identity, dependencies: NodeDependencies
+) -> NodeSettings:
     """Returns the settings for a node that has data: those of an ordinary start, or, if the cluster
     has removed the node and admits it again, those to join with.
     """
-    cluster_map = await newest_map({*settings.other_addresses, *identity.peers}, seams.open_channel)
+    cluster_map = await newest_map(
+        {*settings.other_addresses, *identity.peers}, dependencies.open_channel
+    )
     if (
         cluster_map is not None
         and cluster_map.cluster_id == identity.cluster_id
         and all(node.replica_id != identity.replica_id for node in cluster_map.nodes)
     ):
-        joining = await find_own_address(_joining(settings, _addresses(settings, cluster_map)))
-        if await _join_again(joining, seams):
+        joining = await with_advertised_address(
+            _with_join(settings, _other_addresses(settings, cluster_map))
+        )
+        if await _join_again(joining, dependencies):
             return joining
-    return _as_member(settings)
+    return _member_settings(settings)
 
 
-async def _join_again(settings: NodeSettings, seams: Seams) -> bool:
+async def _join_again(settings: NodeSettings, dependencies: NodeDependencies) -> bool:
     """Asks the cluster to admit a removed node as a new one, and returns whether it did.
 
     The map that lacked this node may have been stale. The cluster refuses a name that it still
     lists, so the data are set aside only after the cluster has agreed.
     """
     node_id, path = NodeId(settings.node_id), str(settings.data_dir)
-    directory = DataDirectory.open(path, node_id, seams.files, seams.process_id, seams.random)
+    directory = DataDirectory.open(
+        path, node_id, dependencies.files, dependencies.process_id, dependencies.random
+    )
     with closing(directory):
         # Not random, so that a start after a crash repeats the same request.
         incarnation = directory.incarnation % _INCARNATION_MAX + 1
         address = settings.advertised_address
-        newcomer = Newcomer(node_id, incarnation, address, settings.zone, settings.weight)
+        newcomer = JoiningNode(node_id, incarnation, address, settings.zone, settings.weight)
         try:
             async with asyncio.timeout(_READMISSION_TIMEOUT_S):
-                await ask_to_join(newcomer, settings.join, seams.open_channel, seams.random)
+                await request_join(
+                    newcomer, settings.join, dependencies.open_channel, dependencies.random
+                )
         except (ConfigurationError, TimeoutError):
             return False
         directory.start_over(incarnation)
@@ -116,16 +135,16 @@ async def _join_again(settings: NodeSettings, seams: Seams) -> bool:
     return True
 
 
-def _as_member(settings: NodeSettings) -> NodeSettings:
+def _member_settings(settings: NodeSettings) -> NodeSettings:
     """Returns the settings of an ordinary start, as a founder or as a node that has joined."""
     is_founder = settings.node_id in settings.initial_nodes
-    return _joining(settings, () if is_founder else settings.initial_nodes.values())
+    return _with_join(settings, () if is_founder else settings.initial_nodes.values())
 
 
-def _joining(settings: NodeSettings, addresses: Iterable[str]) -> NodeSettings:
+def _with_join(settings: NodeSettings, addresses: Iterable[str]) -> NodeSettings:
     return settings.model_copy(update={"join": tuple(addresses)})
 
 
-def _addresses(settings: NodeSettings, cluster_map: map_pb2.ClusterMap) -> list[str]:
+def _other_addresses(settings: NodeSettings, cluster_map: map_pb2.ClusterMap) -> list[str]:
     """Returns the addresses of the other nodes in the cluster map."""
     return [node.address for node in cluster_map.nodes if node.node_id != settings.node_id]

@@ -20,30 +20,30 @@ from typing import Final
 
 import structlog
 
-from kvstore.client.transport.channel import GET_MAP, STATUS, OpenChannel, ask_nodes, call_once
+from kvstore.client.transport.channel import GET_MAP, STATUS, OpenChannel, call_once, try_call_nodes
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
-from kvstore.net.http2.connecting import addresses_of
+from kvstore.net.http2.connecting import resolve_host
 from kvstore.net.status import CallFailed
-from kvstore.node.seams import Seams
+from kvstore.node.seams import NodeDependencies
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_fields import parse_address
-from kvstore.service.rpc.refusing import refusing
+from kvstore.service.rpc.refusing import refusing_handlers
 
 SEARCHING: Final = "this node has no data, and is looking for its cluster"
 READY_TO_FOUND: Final = "this node has no data, and waits for the other initial nodes"
 
 _TIMEOUT_S: Final = 2.0
 _PAUSE_S: Final = 0.25
-_ROUNDS_PER_WARNING: Final = 120
-_QUIET_ROUNDS: Final = 8
+_ATTEMPTS_PER_WARNING: Final = 120
+_ATTEMPTS_BEFORE_WARNING: Final = 8
 """Nothing is logged for this many attempts, which nodes that start together need to find
 each other."""
 
 _log: Final = structlog.get_logger("kvstore.node")
 
 
-class Peer(Enum):
+class DiscoveryState(Enum):
     """The state of another node during cluster discovery, as its response to a probe shows."""
 
     SILENT = auto()
@@ -54,19 +54,21 @@ class Peer(Enum):
     HAS_DATA = auto()
 
 
-async def discover(settings: NodeSettings, seams: Seams) -> map_pb2.ClusterMap | None:
+async def discover(
+    settings: NodeSettings, dependencies: NodeDependencies
+) -> map_pb2.ClusterMap | None:
     """Returns the map of the existing cluster, or None if this node is to found the cluster.
 
     Waits until one of these outcomes is certain.
     """
     reason = SEARCHING
-    server = seams.bind(settings.listen)
+    server = dependencies.bind(settings.listen)
     try:
-        await server.start(refusing(lambda: reason))
-        cluster_map = await _search(settings, seams.open_channel)
+        await server.start(refusing_handlers(lambda: reason))
+        cluster_map = await _search_for_cluster(settings, dependencies.open_channel)
         if cluster_map is None:
             reason = READY_TO_FOUND
-            await _wait_for_founders(settings, seams.open_channel)
+            await _wait_for_founders(settings, dependencies.open_channel)
         return cluster_map
     finally:
         await server.stop(None)
@@ -77,47 +79,57 @@ async def newest_map(
 ) -> map_pb2.ClusterMap | None:
     """Returns the newest cluster map of the nodes at `addresses`, or None if none sends one."""
     request = pb.GetMapRequest(with_current_addresses=True)
-    responses = await ask_nodes(open_channel, addresses, GET_MAP, request)
+    responses = await try_call_nodes(open_channel, addresses, GET_MAP, request)
     maps = [response.map for response in responses if response is not None]
     return max(maps, key=lambda each: each.epoch, default=None)
 
 
-async def _search(settings: NodeSettings, open_channel: OpenChannel) -> map_pb2.ClusterMap | None:
+async def _search_for_cluster(
+    settings: NodeSettings, open_channel: OpenChannel
+) -> map_pb2.ClusterMap | None:
     """Asks the other nodes until a cluster is found or all report that they are empty. A node that
     is not an initial node searches until the cluster exists."""
     empty: set[str] = set()
-    rounds = count()
+    attempts = count()
     while True:
         addresses = [*_other_founders(settings), *await _resolve(settings.join)]
-        peers = await _ask_all(addresses, len(settings.initial_nodes), open_channel)
-        with_data = [address for address, peer in peers.items() if peer is Peer.HAS_DATA]
+        peers = await _probe_all(addresses, len(settings.initial_nodes), open_channel)
+        with_data = [address for address, peer in peers.items() if peer is DiscoveryState.HAS_DATA]
         if cluster_map := await newest_map(with_data, open_channel):
             return cluster_map
-        empty.update(at for at, peer in peers.items() if peer in (Peer.SEARCHING, Peer.FOUNDING))
+        empty.update(
+            at
+            for at, peer in peers.items()
+            if peer in (DiscoveryState.SEARCHING, DiscoveryState.FOUNDING)
+        )
         unknown = sorted({*peers.keys() - empty, *with_data})
         if not unknown and settings.node_id in settings.initial_nodes:
             return None
-        await _pause(next(rounds), unknown or _other_founders(settings))
+        await _pause(next(attempts), unknown or _other_founders(settings))
 
 
 async def _wait_for_founders(settings: NodeSettings, open_channel: OpenChannel) -> None:
     """Waits until the other initial nodes have finished their search for a cluster."""
     waiting = _other_founders(settings)
-    rounds = count()
+    attempts = count()
     while True:
-        peers = await _ask_all(waiting, len(settings.initial_nodes), open_channel)
-        waiting = [at for at, peer in peers.items() if peer in (Peer.SILENT, Peer.SEARCHING)]
+        peers = await _probe_all(waiting, len(settings.initial_nodes), open_channel)
+        waiting = [
+            at
+            for at, peer in peers.items()
+            if peer in (DiscoveryState.SILENT, DiscoveryState.SEARCHING)
+        ]
         if not waiting:
             return
-        await _pause(next(rounds), waiting)
+        await _pause(next(attempts), waiting)
 
 
 def _other_founders(settings: NodeSettings) -> list[str]:
     return [at for name, at in settings.initial_nodes.items() if name != settings.node_id]
 
 
-async def _pause(round_number: int, waiting_for: list[str]) -> None:
-    if round_number % _ROUNDS_PER_WARNING == _QUIET_ROUNDS:
+async def _pause(attempt: int, waiting_for: list[str]) -> None:
+    if attempt % _ATTEMPTS_PER_WARNING == _ATTEMPTS_BEFORE_WARNING:
         _log.warning(
             "this node has no data: it waits until it finds its cluster, or until all nodes report"
             " that they are new",
@@ -132,7 +144,7 @@ async def _resolve(addresses: Iterable[str]) -> list[str]:
     for address in addresses:
         host, port = parse_address(address)
         try:
-            ips = await addresses_of(host)
+            ips = await resolve_host(host)
         except (OSError, ValueError):
             resolved.append(address)  # counts as a silent node
         else:
@@ -140,23 +152,23 @@ async def _resolve(addresses: Iterable[str]) -> list[str]:
     return resolved
 
 
-async def _ask_all(
+async def _probe_all(
     addresses: list[str], founders: int, open_channel: OpenChannel
-) -> Mapping[str, Peer]:
-    peers = await asyncio.gather(*(_ask(at, founders, open_channel) for at in addresses))
+) -> Mapping[str, DiscoveryState]:
+    peers = await asyncio.gather(*(_probe(at, founders, open_channel) for at in addresses))
     return dict(zip(addresses, peers, strict=True))
 
 
-async def _ask(address: str, founders: int, open_channel: OpenChannel) -> Peer:
+async def _probe(address: str, founders: int, open_channel: OpenChannel) -> DiscoveryState:
     """Requests the status of the node at `address`, and returns its discovery state. `founders` is
     the number of initial nodes.
     """
     try:
         status = await call_once(open_channel(address), STATUS, pb.StatusRequest(), _TIMEOUT_S)
     except CallFailed as error:
-        steps = {SEARCHING: Peer.SEARCHING, READY_TO_FOUND: Peer.FOUNDING}
-        return steps.get(error.details, Peer.SILENT)
+        steps = {SEARCHING: DiscoveryState.SEARCHING, READY_TO_FOUND: DiscoveryState.FOUNDING}
+        return steps.get(error.details, DiscoveryState.SILENT)
     # Only a cluster assigns replica ids beyond those of its founders.
     is_member = bool(status.cluster_id) or status.replica_id > founders
     has_entries = any(replica.last_index for replica in status.replicas)
-    return Peer.HAS_DATA if is_member or has_entries else Peer.FOUNDING
+    return DiscoveryState.HAS_DATA if is_member or has_entries else DiscoveryState.FOUNDING

@@ -10,7 +10,7 @@ import structlog
 _log: Final = structlog.get_logger("kvstore.node")
 
 
-class Notifier:
+class SystemdNotifier:
     """Sends notifications to the service manager. Without an address, it does nothing."""
 
     def __init__(self, address: str) -> None:
@@ -26,7 +26,7 @@ class Notifier:
         """Reports why the node has not caught up, or readiness if `waiting_for` is empty."""
         self._send(f"STATUS={waiting_for}" if waiting_for else "READY=1\nSTATUS=caught up")
 
-    def stopping(self) -> None:
+    def report_stopping(self) -> None:
         """Reports that the node is shutting down."""
         self._send("STOPPING=1\nSTATUS=transferring leadership")
 

@@ -25,7 +25,7 @@ _U64: Final = (1 << 64) - 1
 _I64_MAX: Final = (1 << 63) - 1
 
 
-class Generator(Protocol):
+class KeyGenerator(Protocol):
     """Draws one key number after another."""
 
     def __call__(self) -> int:
@@ -42,18 +42,18 @@ def fnv1a_64(number: int) -> int:
     return digest if digest <= _I64_MAX else (1 << 64) - digest
 
 
-def zeta(items: int, theta: float, begun: int = 0, known: float = 0.0) -> float:
+def zeta(items: int, theta: float, known_terms: int = 0, known_sum: float = 0.0) -> float:
     """Returns Σ 1/i^θ for i = 1 … `items`, given `known_sum` of the first `known_terms` terms.
 
     Takes O(items - known_terms) time.
     """
-    return known + math.fsum(1.0 / i**theta for i in range(begun + 1, items + 1))
+    return known_sum + math.fsum(1.0 / i**theta for i in range(known_terms + 1, items + 1))
 
 
 class Zipfian:
     """Draws numbers from 0 up, the smallest most often. `grow` extends the range."""
 
-    __slots__ = ("_alpha", "_eta", "_random", "_second", "_theta", "_zeta", "items")
+    __slots__ = ("_alpha", "_eta", "_random", "_theta", "_zeta", "_zeta_2", "items")
 
     def __init__(
         self,
@@ -66,12 +66,12 @@ class Zipfian:
         self._random = random.random
         self._theta = theta
         self._alpha = 1.0 / (1.0 - theta)
-        self._second = 1.0 + 0.5**theta
+        self._zeta_2 = 1.0 + 0.5**theta
         self._zeta = zeta(items, theta) if known_zeta is None else known_zeta
-        self._settle()
+        self._update_eta()
 
-    def _settle(self) -> None:
-        less = 1.0 - self._second / self._zeta
+    def _update_eta(self) -> None:
+        less = 1.0 - self._zeta_2 / self._zeta
         # With one or two items, `__call__` returns before it reaches the closed form.
         self._eta = (1.0 - (2.0 / self.items) ** (1.0 - self._theta)) / less if less > 0 else 0.0
 
@@ -80,7 +80,7 @@ class Zipfian:
         if items > self.items:
             self._zeta = zeta(items, self._theta, self.items, self._zeta)
             self.items = items
-            self._settle()
+            self._update_eta()
 
     def __call__(self) -> int:
         """Returns the next number."""
@@ -88,7 +88,7 @@ class Zipfian:
         scaled = u * self._zeta
         if scaled < 1.0:
             return 0
-        if scaled < self._second:
+        if scaled < self._zeta_2:
             return min(1, self.items - 1)
         number = int(self.items * (self._eta * u - self._eta + 1.0) ** self._alpha)
         return min(number, self.items - 1)
@@ -127,20 +127,20 @@ class KeyCounter:
         self.count = loaded
         """The number of keys that may be drawn."""
 
-    def number(self, place: int) -> int:
+    def key_number(self, position: int) -> int:
         """Returns the key number at `position` among the keys that this client knows."""
-        beyond = place - self._loaded
-        return place if beyond < 0 else self._loaded + self._first + beyond * self._stride
+        beyond = position - self._loaded
+        return position if beyond < 0 else self._loaded + self._first + beyond * self._stride
 
-    def insert(self) -> int:
+    def begin_insert(self) -> int:
         """Begins an insert, and returns its position, for `key_number` and `end_insert`."""
-        place = self._loaded + self._inserted
+        position = self._loaded + self._inserted
         self._inserted += 1
-        return place
+        return position
 
-    def end_insert(self, place: int) -> None:
+    def end_insert(self, position: int) -> None:
         """Records that the insert at `position` has ended, so that its key may be drawn."""
-        self._ended.add(place)
+        self._ended.add(position)
         while self.count in self._ended:
             self._ended.remove(self.count)
             self.count += 1
@@ -159,7 +159,7 @@ class SkewedLatest:
         """Returns the next key number."""
         count = self._keys.count
         self._zipfian.grow(count)
-        return self._keys.number(count - 1 - self._zipfian())
+        return self._keys.key_number(count - 1 - self._zipfian())
 
 
 class Uniform:

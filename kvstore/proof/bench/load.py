@@ -20,24 +20,24 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.errors import InvalidArgument, KVStoreError
 from kvstore.proof.bench.generators import KeyCounter
-from kvstore.proof.bench.outcome import SECOND_NS, Outcome
-from kvstore.proof.bench.workloads import Kind, Operations, Workload, key_of
+from kvstore.proof.bench.outcome import SECOND_NS, LoadResult
+from kvstore.proof.bench.workloads import BenchOperation, BenchWorkload, OperationSource, key_of
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient
 
 
 LOADERS_MAX: Final = 512
-TIMER_S: Final = 0.001
+SLEEP_S_MIN: Final = 0.001
 _VALUES_BYTES_MAX: Final = 1 << 20
-_VALUES: Final = 0x5EED
+_VALUES_SEED: Final = 0x5EED
 ClockNs = Callable[[], int]
-Begin = Callable[[], Awaitable[object]]
-NextOperation = Callable[[], tuple[Kind, Begin]]
+StartOperation = Callable[[], Awaitable[object]]
+NextOperation = Callable[[], tuple[BenchOperation, StartOperation]]
 
 
 @dataclass(frozen=True, slots=True)
-class Schedule:
+class OpenLoopSchedule:
     """The fixed start times of an open-loop load.
 
     Operation n is due n/rate after the start, whether or not earlier ones are done.
@@ -68,7 +68,7 @@ class Schedule:
 class LoadPlan:
     """The parameters of one benchmark run: its workload, concurrency, data size and duration."""
 
-    workload: Workload
+    workload: BenchWorkload
     callers: int
     """The number of callers in each process."""
     keys: int
@@ -94,22 +94,24 @@ class LoadPlan:
 
         Callers put different values, because a node would compress equal ones to almost nothing.
         """
-        random = Random(self.seed ^ _VALUES)
+        random = Random(self.seed ^ _VALUES_SEED)
         count = max(1, min(self.callers, _VALUES_BYTES_MAX // max(1, self.value_bytes)))
         return [random.randbytes(self.value_bytes) for _ in range(count)]
 
-    def next_operations(self, client: AsyncClient) -> list[NextOperation]:
+    def operation_sources(self, client: AsyncClient) -> list[NextOperation]:
         """Returns, for each concurrent caller, a function that draws its next operation."""
         counter = KeyCounter(self.keys, self.process, self.processes)
         values = cycle(self.values())
         base = (self.seed * self.processes + self.process) * self.callers
         return [
-            Operations(client, self.workload, counter, next(values), Random(base + caller)).next
+            OperationSource(
+                client, self.workload, counter, next(values), Random(base + caller)
+            ).next
             for caller in range(self.callers)
         ]
 
 
-class Load:
+class LoadRunner:
     """Runs a benchmark load in this process, and measures its latency and throughput.
 
     `calls` can be read during the run, to show progress.
@@ -120,42 +122,50 @@ class Load:
         self._plan = plan
         self._clock_ns = clock_ns
         workload = plan.workload
-        self.outcome = Outcome(tuple(workload.mix), plan.seconds, workload.batch)
+        self.outcome = LoadResult(tuple(workload.mix), plan.seconds, workload.batch)
         self.calls = 0
         """The number of successful calls so far, including the warm-up."""
         self._begun = 0
 
-    async def run(self, operations: list[NextOperation]) -> Outcome:
+    async def run(self, operations: list[NextOperation]) -> LoadResult:
         """Runs the load, with one caller for each item of `operations`."""
         plan, outcome = self._plan, self.outcome
         started_ns = self._clock_ns()
-        from_ns = started_ns + int(plan.warm_up_s * 1e9)
-        end_ns = from_ns + int(plan.seconds * 1e9)
+        measure_ns = started_ns + int(plan.warm_up_s * 1e9)
+        end_ns = measure_ns + int(plan.seconds * 1e9)
         if plan.rate_per_s is None:
-            callers = [self._call(each, from_ns, end_ns) for each in operations]
+            callers = [self._run_closed_loop(each, measure_ns, end_ns) for each in operations]
         else:
-            schedule = Schedule(plan.rate_per_s, started_ns, plan.process, plan.processes)
-            callers = [self._call_when_due(each, schedule, from_ns, end_ns) for each in operations]
+            schedule = OpenLoopSchedule(plan.rate_per_s, started_ns, plan.process, plan.processes)
+            callers = [
+                self._run_open_loop(each, schedule, measure_ns, end_ns) for each in operations
+            ]
         await asyncio.gather(*callers)
         # The last operation that was due may have ended long before the time was over.
-        outcome.elapsed_s = max(plan.seconds, (self._clock_ns() - from_ns) / 1e9)
+        outcome.elapsed_s = max(plan.seconds, (self._clock_ns() - measure_ns) / 1e9)
         if plan.rate_per_s is not None:
             outcome.overdue = schedule.due_before(end_ns) - self._begun
         return outcome
 
-    async def _call(self, next_operation: NextOperation, from_ns: int, end_ns: int) -> None:
+    async def _run_closed_loop(
+        self, next_operation: NextOperation, measure_ns: int, end_ns: int
+    ) -> None:
         clock_ns = self._clock_ns
-        while (asked_ns := clock_ns()) < end_ns:
+        while (sent_ns := clock_ns()) < end_ns:
             kind, begin = next_operation()
             try:
                 await begin()
             except KVStoreError as problem:
-                self._failed(problem, from_ns)
+                self._record_failure(problem, measure_ns)
             else:
-                self._succeeded(kind, asked_ns, from_ns)
+                self._record_success(kind, sent_ns, measure_ns)
 
-    async def _call_when_due(
-        self, next_operation: NextOperation, schedule: Schedule, from_ns: int, end_ns: int
+    async def _run_open_loop(
+        self,
+        next_operation: NextOperation,
+        schedule: OpenLoopSchedule,
+        measure_ns: int,
+        end_ns: int,
     ) -> None:
         clock_ns = self._clock_ns
         while (due_ns := schedule.due_ns(self._begun)) < end_ns:
@@ -165,34 +175,34 @@ class Load:
             self._begun += 1
             while now_ns < due_ns:
                 # Event loops count in milliseconds and may wake early, so err on the late side.
-                await asyncio.sleep(max(TIMER_S, (due_ns - now_ns) / 1e9))
+                await asyncio.sleep(max(SLEEP_S_MIN, (due_ns - now_ns) / 1e9))
                 now_ns = clock_ns()
             kind, begin = next_operation()
             try:
                 await begin()
             except KVStoreError as problem:
-                self._failed(problem, from_ns)
+                self._record_failure(problem, measure_ns)
             else:
-                self._succeeded(kind, due_ns, from_ns)
+                self._record_success(kind, due_ns, measure_ns)
 
     # An operation counts if it ends during the measurement, whenever it began. Under overload,
     # everything that ends was due long before.
 
-    def _succeeded(self, kind: Kind, since_ns: int, from_ns: int) -> None:
+    def _record_success(self, kind: BenchOperation, since_ns: int, measure_ns: int) -> None:
         outcome = self.outcome
         done_ns = self._clock_ns()
         self.calls += 1
-        if done_ns >= from_ns:
+        if done_ns >= measure_ns:
             outcome.by_kind[kind].record(done_ns - since_ns)
             seconds = outcome.per_second
-            seconds[min((done_ns - from_ns) // SECOND_NS, len(seconds) - 1)] += 1
+            seconds[min((done_ns - measure_ns) // SECOND_NS, len(seconds) - 1)] += 1
 
-    def _failed(self, problem: KVStoreError, from_ns: int) -> None:
-        if self._clock_ns() >= from_ns:
+    def _record_failure(self, problem: KVStoreError, measure_ns: int) -> None:
+        if self._clock_ns() >= measure_ns:
             self.outcome.failures[type(problem).__name__] += 1
 
 
-async def put_all(client: AsyncClient, plan: LoadPlan) -> None:
+async def preload_keys(client: AsyncClient, plan: LoadPlan) -> None:
     """Puts every key of `plan`, so that reads find them. Errors of the puts propagate."""
     value = plan.values()[0]
     numbers = iter(range(plan.keys))

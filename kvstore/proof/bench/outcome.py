@@ -8,12 +8,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import compress, count
 from typing import Any, Final
 
-from kvstore.proof.bench.workloads import Kind
+from kvstore.proof.bench.workloads import BenchOperation
 
 # The 8 highest bits of a latency in nanoseconds select its bucket: an error of at most 1/128.
 _BITS: Final = 7
-_SUB: Final = 1 << _BITS
-_BUCKETS: Final = _SUB * (64 - _BITS + 1)
+_SUB_BUCKETS: Final = 1 << _BITS
+_BUCKETS: Final = _SUB_BUCKETS * (64 - _BITS + 1)
 
 
 SECOND_NS: Final = 1_000_000_000
@@ -25,7 +25,7 @@ QUANTILES: Final = (
 )
 
 
-class Histogram:
+class LatencyHistogram:
     """Counts latencies in bounded memory, in buckets with a relative width under one percent.
 
     This is the scheme of HdrHistogram (Tene): the highest bits of a value select its bucket, so the
@@ -51,10 +51,10 @@ class Histogram:
         self.count += 1
         self.max_ns = max(self.max_ns, latency_ns)
 
-    def add(self, other: Histogram) -> None:
+    def add(self, other: LatencyHistogram) -> None:
         """Adds the counts of `other`."""
-        for bucket, times in other.buckets().items():
-            self._counts[bucket] += times
+        for bucket, samples in other.buckets().items():
+            self._counts[bucket] += samples
         self.count += other.count
         self.max_ns = max(self.max_ns, other.max_ns)
 
@@ -64,17 +64,17 @@ class Histogram:
         The result is rounded up to the end of its bucket, but never exceeds the largest latency.
         """
         wanted = max(1, -int(-fraction * self.count // 1))
-        for latency_ns, seen in self.curve():
+        for latency_ns, seen in self.cumulative_counts():
             if seen >= wanted:
                 return latency_ns
         return 0
 
-    def curve(self) -> Iterator[tuple[int, int]]:
+    def cumulative_counts(self) -> Iterator[tuple[int, int]]:
         """Yields the upper latency and the cumulative count of each non-empty bucket."""
         seen = 0
-        for bucket, times in self.buckets().items():
-            seen += times
-            yield min(_end_of(bucket), self.max_ns), seen
+        for bucket, samples in self.buckets().items():
+            seen += samples
+            yield min(_bucket_max_ns(bucket), self.max_ns), seen
 
     def buckets(self) -> dict[int, int]:
         """Returns the count of each non-empty bucket, in order."""
@@ -82,19 +82,19 @@ class Histogram:
         return {bucket: counts[bucket] for bucket in compress(count(), counts)}
 
     @classmethod
-    def of_buckets(cls, buckets: Mapping[int, int], max_ns: int) -> Histogram:
+    def from_buckets(cls, buckets: Mapping[int, int], max_ns: int) -> LatencyHistogram:
         """Rebuilds a histogram from its `buckets`. Raises ValueError if they are invalid."""
         histogram = cls()
-        for bucket, times in buckets.items():
-            if not 0 <= bucket < _BUCKETS or times < 0:
-                raise ValueError(f"bucket {bucket} with {times}: there are {_BUCKETS} buckets")
-            histogram._counts[bucket] = times
-            histogram.count += times
+        for bucket, samples in buckets.items():
+            if not 0 <= bucket < _BUCKETS or samples < 0:
+                raise ValueError(f"bucket {bucket} with {samples}: there are {_BUCKETS} buckets")
+            histogram._counts[bucket] = samples
+            histogram.count += samples
         histogram.max_ns = max_ns
         return histogram
 
 
-def _end_of(bucket: int) -> int:
+def _bucket_max_ns(bucket: int) -> int:
     """Returns the largest latency that falls into `bucket`."""
     shift = (bucket >> _BITS) - 1
     if shift < 0:
@@ -102,15 +102,15 @@ def _end_of(bucket: int) -> int:
     return ((bucket - (shift << _BITS) + 1) << shift) - 1
 
 
-class Outcome:
+class LoadResult:
     """The latencies, throughput and failures of one benchmark client, or the sum of several."""
 
     __slots__ = ("batch", "by_kind", "elapsed_s", "failures", "overdue", "per_second")
 
-    def __init__(self, kinds: Sequence[Kind], seconds: float, batch: int = 1) -> None:
+    def __init__(self, kinds: Sequence[BenchOperation], seconds: float, batch: int = 1) -> None:
         self.batch = batch
         """The number of keys that one call writes."""
-        self.by_kind = {kind: Histogram() for kind in kinds}
+        self.by_kind = {kind: LatencyHistogram() for kind in kinds}
         self.per_second = [0] * (int(seconds) + 2)
         """The calls that ended in each measured second. The last item includes all later ones."""
         self.failures: Counter[str] = Counter()
@@ -134,19 +134,19 @@ class Outcome:
         """The throughput during the measurement."""
         return self.operations / self.elapsed_s if self.elapsed_s else 0.0
 
-    def latencies(self) -> Histogram:
+    def latencies(self) -> LatencyHistogram:
         """Returns the latencies of all kinds of operation together."""
-        together = Histogram()
+        merged = LatencyHistogram()
         for histogram in self.by_kind.values():
-            together.add(histogram)
-        return together
+            merged.add(histogram)
+        return merged
 
     def timeline(self) -> list[int]:
         """Returns the number of operations in each whole measured second."""
         whole = max(1, int(self.elapsed_s))
         return [calls * self.batch for calls in self.per_second[:whole]]
 
-    def add(self, other: Outcome) -> None:
+    def add(self, other: LoadResult) -> None:
         """Adds the measurements of another client that ran at the same time."""
         for kind, histogram in other.by_kind.items():
             self.by_kind[kind].add(histogram)
@@ -165,7 +165,7 @@ class Outcome:
             "failures": self.failures.total(),
             "overdue": self.overdue,
         }
-        return found | times(self.latencies())
+        return found | quantiles_ms(self.latencies())
 
     def to_wire(self) -> dict[str, Any]:
         """Returns a JSON object for `from_wire` in another process."""
@@ -182,23 +182,24 @@ class Outcome:
         }
 
     @classmethod
-    def from_wire(cls, said: Mapping[str, Any]) -> Outcome:
+    def from_wire(cls, encoded: Mapping[str, Any]) -> LoadResult:
         """Rebuilds an outcome from `to_wire`. Raises KeyError or ValueError for other input."""
-        outcome = cls((), 0.0, said["batch"])
+        outcome = cls((), 0.0, encoded["batch"])
         outcome.by_kind = {
-            Kind(kind): Histogram.of_buckets(
-                {int(bucket): times for bucket, times in each["buckets"].items()}, each["max_ns"]
+            BenchOperation(kind): LatencyHistogram.from_buckets(
+                {int(bucket): samples for bucket, samples in each["buckets"].items()},
+                each["max_ns"],
             )
-            for kind, each in said["kinds"].items()
+            for kind, each in encoded["kinds"].items()
         }
-        outcome.per_second = list(said["per_second"])
-        outcome.failures.update(said["failures"])
-        outcome.overdue = said["overdue"]
-        outcome.elapsed_s = said["elapsed_s"]
+        outcome.per_second = list(encoded["per_second"])
+        outcome.failures.update(encoded["failures"])
+        outcome.overdue = encoded["overdue"]
+        outcome.elapsed_s = encoded["elapsed_s"]
         return outcome
 
 
-def times(latencies: Histogram) -> dict[str, float]:
+def quantiles_ms(latencies: LatencyHistogram) -> dict[str, float]:
     """Returns the quantiles and the maximum, in milliseconds."""
     found = {name: round(latencies.quantile_ns(part) / 1e6, 3) for name, part in QUANTILES}
     return found | {"max_ms": round(latencies.max_ns / 1e6, 3)}

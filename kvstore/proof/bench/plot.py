@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 from xml.sax.saxutils import escape
 
-from kvstore.proof.bench.outcome import Histogram, Outcome
+from kvstore.proof.bench.outcome import LatencyHistogram, LoadResult
 
 WIDTH: Final = 760
 HEIGHT: Final = 640
@@ -36,7 +36,7 @@ _LATENCIES: Final = _Panel(70, 310)
 _THROUGHPUT: Final = _Panel(400, 580)
 
 
-def plot(title: str, note: str, outcome: Outcome) -> str:
+def plot(title: str, note: str, outcome: LoadResult) -> str:
     """Returns an SVG image with a benchmark's latency percentiles and throughput over time.
 
     `title` and `note` are plain text that says what was measured, and how.
@@ -47,33 +47,33 @@ def plot(title: str, note: str, outcome: Outcome) -> str:
         f'<rect width="{WIDTH}" height="{HEIGHT}" fill="#fff"/>',
         _text(_LEFT, 24, title, size=16),
         _text(_LEFT, 42, note),
-        *_latencies(outcome),
-        *_throughput(outcome.timeline()),
+        *_latency_panel(outcome),
+        *_throughput_panel(outcome.timeline()),
         "</svg>",
     ]
     return "\n".join(parts) + "\n"
 
 
-def percentiles(histogram: Histogram) -> list[tuple[float, int]]:
+def percentiles(histogram: LatencyHistogram) -> list[tuple[float, int]]:
     """Returns the points of the latency curve, as (1 / (1 - quantile), latency in ns).
 
     So 50% is at 2, 99% at 100, and 99.9% at 1,000. The first coordinate is at most the count.
     """
     total = histogram.count
     points = []
-    for latency_ns, seen in histogram.curve():
+    for latency_ns, seen in histogram.cumulative_counts():
         # Put the maximum at `total` rather than at infinity.
         points.append((total / max(1, total - seen), latency_ns))
     step = max(1, math.ceil(len(points) / _CURVE_POINTS_MAX))
     return [*points[:-1:step], *points[-1:]]
 
 
-def _latencies(outcome: Outcome) -> Iterable[str]:
+def _latency_panel(outcome: LoadResult) -> Iterable[str]:
     panel = _LATENCIES
     measured = {kind: each for kind, each in outcome.by_kind.items() if each.count}
     most = max((each.count for each in measured.values()), default=10)
     decades = max(1.0, math.log10(max(10, most)))
-    lows = [next(iter(each.curve()))[0] for each in measured.values()]
+    lows = [next(iter(each.cumulative_counts()))[0] for each in measured.values()]
     low = math.floor(math.log10(max(1, min(lows, default=1_000_000))))
     longest = max((each.max_ns for each in measured.values()), default=10_000_000)
     high = max(math.ceil(math.log10(max(1, longest))), low + 1)
@@ -81,12 +81,12 @@ def _latencies(outcome: Outcome) -> Iterable[str]:
     yield _text(_LEFT, panel.top - 8, "latency in ms, by percentile")
     for decade in range(low, high + 1):
         share = (decade - low) / (high - low)
-        yield _rule_across(panel, share, f"{10.0 ** (decade - 6):g}")
+        yield _horizontal_grid_line(panel, share, f"{10.0 ** (decade - 6):g}")
     for decade in range(int(decades) + 1):
         percent = 100.0 * (1.0 - 10.0**-decade)
         label = f"{percent:.{max(0, decade - 2)}f}%"
-        yield _rule_down(panel, decade / decades, label)
-    for place, (kind, histogram) in enumerate(measured.items()):
+        yield _vertical_grid_line(panel, decade / decades, label)
+    for position, (kind, histogram) in enumerate(measured.items()):
         points = [
             (
                 panel.x(math.log10(by) / decades),
@@ -94,12 +94,12 @@ def _latencies(outcome: Outcome) -> Iterable[str]:
             )
             for by, latency_ns in percentiles(histogram)
         ]
-        colour = _COLOURS[place % len(_COLOURS)]
+        colour = _COLOURS[position % len(_COLOURS)]
         yield _line(points, colour)
-        yield _text(_LEFT + 10 + 120 * place, panel.bottom + 42, kind.value, colour=colour)
+        yield _text(_LEFT + 10 + 120 * position, panel.bottom + 42, kind.value, colour=colour)
 
 
-def _throughput(timeline: Sequence[int]) -> Iterable[str]:
+def _throughput_panel(timeline: Sequence[int]) -> Iterable[str]:
     panel = _THROUGHPUT
     most = max((*timeline, 1))
     step = 10.0 ** math.floor(math.log10(most))
@@ -108,11 +108,11 @@ def _throughput(timeline: Sequence[int]) -> Iterable[str]:
     yield _frame(panel)
     yield _text(_LEFT, panel.top - 8, "operations per second, over time in seconds")
     for line in range(round(high / step) + 1):
-        yield _rule_across(panel, line * step / high, f"{line * step:,.0f}")
+        yield _horizontal_grid_line(panel, line * step / high, f"{line * step:,.0f}")
     seconds = len(timeline)
     every = max(1, math.ceil(seconds / 10))
     for second in range(0, seconds + 1, every):
-        yield _rule_down(panel, second / max(1, seconds), str(second))
+        yield _vertical_grid_line(panel, second / max(1, seconds), str(second))
     points = [
         (panel.x((second + 0.5) / seconds), panel.y(count / high))
         for second, count in enumerate(timeline)
@@ -129,14 +129,14 @@ def _frame(panel: _Panel) -> str:
     )
 
 
-def _rule_across(panel: _Panel, share: float, label: str) -> str:
+def _horizontal_grid_line(panel: _Panel, share: float, label: str) -> str:
     y = panel.y(share)
     return f'<line x1="{_LEFT}" x2="{_RIGHT}" y1="{y:.1f}" y2="{y:.1f}" stroke="#ddd"/>\n' + _text(
         _LEFT - 6, y + 4, label, anchor="end"
     )
 
 
-def _rule_down(panel: _Panel, share: float, label: str) -> str:
+def _vertical_grid_line(panel: _Panel, share: float, label: str) -> str:
     x = panel.x(share)
     return (
         f'<line x1="{x:.1f}" x2="{x:.1f}" y1="{panel.top}" y2="{panel.bottom}" stroke="#ddd"/>\n'

@@ -19,9 +19,9 @@ from typing import Any, Final
 
 from kvstore.client import AsyncClient
 from kvstore.errors import KVStoreError, Unavailable
-from kvstore.proof.bench.load import Load, LoadPlan
-from kvstore.proof.bench.outcome import Outcome
-from kvstore.proof.bench.workloads import KeyChoice, Kind, Workload
+from kvstore.proof.bench.load import LoadPlan, LoadRunner
+from kvstore.proof.bench.outcome import LoadResult
+from kvstore.proof.bench.workloads import BenchOperation, BenchWorkload, KeyDistribution
 from kvstore.security.tls import Tls
 from kvstore.system.machine import new_event_loop
 
@@ -31,7 +31,7 @@ GRACE_S: Final = 60.0
 REPORT_EVERY_S: Final = 0.5
 _LINE_BYTES_MAX: Final = 8 << 20
 
-Watch = Callable[[int], None]
+OnProgress = Callable[[int], None]
 """Called with the number of successful calls so far, over all processes."""
 
 
@@ -39,38 +39,39 @@ async def run_processes(
     endpoints: str,
     timeout_s: float,
     plan: LoadPlan,
-    watch: Watch,
+    on_progress: OnProgress,
     tls: Tls | None = None,
     token: str | Path | None = None,
-) -> Outcome:
+) -> LoadResult:
     """Runs `plan` in `plan.processes` processes. Raises Unavailable if one of them fails."""
-    members = [
-        _Member(await _spawn(), replace(plan, process=number)) for number in range(plan.processes)
+    children = [
+        _ClientProcess(await _spawn(), replace(plan, process=number))
+        for number in range(plan.processes)
     ]
     try:
         async with asyncio.timeout(READY_TIMEOUT_S):
             await asyncio.gather(
-                *(each.prepare(endpoints, timeout_s, tls, token) for each in members)
+                *(each.prepare(endpoints, timeout_s, tls, token) for each in children)
             )
-        for each in members:
-            each.go()
-        calls = [0] * len(members)
+        for each in children:
+            each.start_load()
+        calls = [0] * len(children)
 
         def count(number: int, so_far: int) -> None:
             calls[number] = so_far
-            watch(sum(calls))
+            on_progress(sum(calls))
 
         async with asyncio.timeout(plan.warm_up_s + plan.seconds + timeout_s + GRACE_S):
-            outcomes = await asyncio.gather(*(each.outcome(count) for each in members))
+            outcomes = await asyncio.gather(*(each.wait_for_result(count) for each in children))
     except TimeoutError:
         raise Unavailable("a client process timed out; its writes were not undone") from None
     finally:
-        for each in members:
-            await each.end()
-    return together(outcomes)
+        for each in children:
+            await each.kill()
+    return merge_results(outcomes)
 
 
-def together(outcomes: Sequence[Outcome]) -> Outcome:
+def merge_results(outcomes: Sequence[LoadResult]) -> LoadResult:
     """Adds the measurements of all client processes to those of the first, and returns them."""
     first, *others = outcomes
     for each in others:
@@ -87,7 +88,7 @@ async def _spawn() -> Process:
     )
 
 
-class _Member:
+class _ClientProcess:
     """The parent's handle on one benchmark client process, controlled through its pipes."""
 
     def __init__(self, process: Process, plan: LoadPlan) -> None:
@@ -102,90 +103,90 @@ class _Member:
             plan["tls"] = {name: file and str(file) for name, file in asdict(tls).items()}
         if token is not None:  # sent over stdin, because other users can see command lines
             plan["token_file" if isinstance(token, Path) else "token"] = str(token)
-        self._say(json.dumps(plan))
-        if await self._hear() != {"ready": True}:
+        self._send_line(json.dumps(plan))
+        if await self._read_message() != {"ready": True}:
             raise Unavailable("a client process did not get ready")
 
-    def go(self) -> None:
-        self._say("go")
+    def start_load(self) -> None:
+        self._send_line("go")
 
-    async def outcome(self, count: Callable[[int, int], None]) -> Outcome:
+    async def wait_for_result(self, count: Callable[[int, int], None]) -> LoadResult:
         while True:
-            said = await self._hear()
-            if "calls" in said:
-                count(self._plan.process, said["calls"])
+            message = await self._read_message()
+            if "calls" in message:
+                count(self._plan.process, message["calls"])
             else:
-                return Outcome.from_wire(said["outcome"])
+                return LoadResult.from_wire(message["outcome"])
 
-    async def end(self) -> None:
+    async def kill(self) -> None:
         if self._process.returncode is None:
             with suppress(ProcessLookupError):
                 self._process.kill()
         await self._process.wait()
 
-    def _say(self, line: str) -> None:
+    def _send_line(self, line: str) -> None:
         assert self._process.stdin is not None  # noqa: S101 - it was made with a pipe
         self._process.stdin.write(line.encode() + b"\n")
 
-    async def _hear(self) -> dict[str, Any]:
+    async def _read_message(self) -> dict[str, Any]:
         assert self._process.stdout is not None  # noqa: S101 - it was made with a pipe
         line = await self._process.stdout.readline()
         if not line:
             code = await self._process.wait()
             raise Unavailable(f"a client process exited with code {code}; see its error output")
-        said: dict[str, Any] = json.loads(line)
-        return said
+        message: dict[str, Any] = json.loads(line)
+        return message
 
 
-def be_process() -> None:
+def main() -> None:
     """Runs a benchmark client process, which reads its plan from standard input."""
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         try:
-            runner.run(_be_process())
+            runner.run(_run_client())
         except KVStoreError as problem:
             sys.exit(f"kvstore: {problem}")
 
 
-async def _be_process() -> None:
-    said: dict[str, Any] = json.loads(sys.stdin.readline())
-    endpoints, timeout_s = said.pop("endpoints"), said.pop("timeout_s")
-    files, token = said.pop("tls", None), said.pop("token", None)
-    if file := said.pop("token_file", None):
+async def _run_client() -> None:
+    message: dict[str, Any] = json.loads(sys.stdin.readline())
+    endpoints, timeout_s = message.pop("endpoints"), message.pop("timeout_s")
+    files, token = message.pop("tls", None), message.pop("token", None)
+    if file := message.pop("token_file", None):
         token = Path(file)
-    plan = plan_of(said)
+    plan = plan_from_json(message)
     tls = files and Tls(**files)
     async with AsyncClient(endpoints, timeout_s=timeout_s, tls=tls, token=token) as client:
         await client.get(b"bench")  # connects, and learns the map
-        _tell({"ready": True})
+        _print_message({"ready": True})
         if await asyncio.to_thread(sys.stdin.readline) != "go\n":
             return  # the parent is gone
-        load = Load(plan)
-        reporting = asyncio.create_task(_report(load))
-        outcome = await load.run(plan.next_operations(client))
+        load = LoadRunner(plan)
+        reporting = asyncio.create_task(_report_progress(load))
+        outcome = await load.run(plan.operation_sources(client))
         reporting.cancel()
-        _tell({"outcome": outcome.to_wire()})
+        _print_message({"outcome": outcome.to_wire()})
         # Stay alive, so that an outside observer can still measure this process.
         await asyncio.to_thread(sys.stdin.readline)
 
 
-def plan_of(said: dict[str, Any]) -> LoadPlan:
+def plan_from_json(message: dict[str, Any]) -> LoadPlan:
     """Rebuilds a plan from the JSON form of its `asdict`."""
-    workload = said.pop("workload")
-    mix = {Kind(kind): share for kind, share in workload["mix"].items()}
-    choice = KeyChoice(workload["choice"])
-    return LoadPlan(Workload(workload["name"], mix, choice, workload["batch"]), **said)
+    workload = message.pop("workload")
+    mix = {BenchOperation(kind): share for kind, share in workload["mix"].items()}
+    choice = KeyDistribution(workload["choice"])
+    return LoadPlan(BenchWorkload(workload["name"], mix, choice, workload["batch"]), **message)
 
 
-async def _report(load: Load) -> None:
+async def _report_progress(load: LoadRunner) -> None:
     while True:
         await asyncio.sleep(REPORT_EVERY_S)
-        _tell({"calls": load.calls})
+        _print_message({"calls": load.calls})
 
 
-def _tell(said: dict[str, object]) -> None:
-    sys.stdout.write(json.dumps(said) + "\n")
+def _print_message(message: dict[str, object]) -> None:
+    sys.stdout.write(json.dumps(message) + "\n")
     sys.stdout.flush()
 
 
 if __name__ == "__main__":
-    be_process()
+    main()

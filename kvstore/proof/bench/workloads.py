@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.errors import InvalidArgument
 from kvstore.proof.bench.generators import (
-    Generator,
     KeyCounter,
+    KeyGenerator,
     ScrambledZipfian,
     SkewedLatest,
     Uniform,
@@ -31,7 +31,7 @@ KEY_PREFIX: Final = b"bench/"
 
 
 @unique
-class Kind(StrEnum):
+class BenchOperation(StrEnum):
     """The kinds of operation that a benchmark workload mixes."""
 
     READ = "read"
@@ -44,7 +44,7 @@ class Kind(StrEnum):
 
 
 @unique
-class KeyChoice(StrEnum):
+class KeyDistribution(StrEnum):
     """The distribution from which a benchmark workload draws its keys."""
 
     UNIFORM = "uniform"
@@ -54,13 +54,13 @@ class KeyChoice(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Workload:
+class BenchWorkload:
     """A named mix of operations, with its key distribution."""
 
     name: str
-    mix: Mapping[Kind, float]
+    mix: Mapping[BenchOperation, float]
     """The proportion of each kind of operation. The proportions add up to 1."""
-    choice: KeyChoice
+    choice: KeyDistribution
     batch: int = 1
     """Puts in one operation of kind BATCH."""
 
@@ -69,38 +69,60 @@ class Workload:
             raise InvalidArgument(f"the proportions of {self.name} do not add up to 1: {self.mix}")
 
     @property
-    def reads(self) -> bool:
+    def needs_preload(self) -> bool:
         """Whether the keys must be loaded before the workload starts."""
-        return not self.mix.keys() <= {Kind.UPDATE, Kind.BATCH}
+        return not self.mix.keys() <= {BenchOperation.UPDATE, BenchOperation.BATCH}
 
 
-def _only(name: str, kind: Kind) -> Workload:
-    return Workload(name, {kind: 1.0}, KeyChoice.UNIFORM)
+def _single_kind_workload(name: str, kind: BenchOperation) -> BenchWorkload:
+    return BenchWorkload(name, {kind: 1.0}, KeyDistribution.UNIFORM)
 
 
-def mixed(name: str, reads: float) -> Workload:
+def mixed_workload(name: str, read_share: float) -> BenchWorkload:
     """Returns a workload of reads and updates on uniformly chosen keys."""
-    mix = {Kind.READ: reads, Kind.UPDATE: 1.0 - reads}
-    return Workload(name, {kind: share for kind, share in mix.items() if share}, KeyChoice.UNIFORM)
+    mix = {BenchOperation.READ: read_share, BenchOperation.UPDATE: 1.0 - read_share}
+    return BenchWorkload(
+        name, {kind: share for kind, share in mix.items() if share}, KeyDistribution.UNIFORM
+    )
 
 
-def batches(count: int) -> Workload:
+def batch_workload(count: int) -> BenchWorkload:
     """Returns a workload of `put_many` calls, each with `count` uniformly chosen keys."""
-    return Workload("batch", {Kind.BATCH: 1.0}, KeyChoice.UNIFORM, count)
+    return BenchWorkload("batch", {BenchOperation.BATCH: 1.0}, KeyDistribution.UNIFORM, count)
 
 
-PUT: Final = _only("put", Kind.UPDATE)
-GET: Final = _only("get", Kind.READ)
+PUT: Final = _single_kind_workload("put", BenchOperation.UPDATE)
+GET: Final = _single_kind_workload("get", BenchOperation.READ)
 
-YCSB: Final[Mapping[str, Workload]] = {
+YCSB: Final[Mapping[str, BenchWorkload]] = {
     each.name: each
     for each in (
-        Workload("ycsb-a", {Kind.READ: 0.5, Kind.UPDATE: 0.5}, KeyChoice.ZIPFIAN),
-        Workload("ycsb-b", {Kind.READ: 0.95, Kind.UPDATE: 0.05}, KeyChoice.ZIPFIAN),
-        Workload("ycsb-c", {Kind.READ: 1.0}, KeyChoice.ZIPFIAN),
-        Workload("ycsb-d", {Kind.READ: 0.95, Kind.INSERT: 0.05}, KeyChoice.LATEST),
-        Workload("ycsb-e", {Kind.SCAN: 0.95, Kind.INSERT: 0.05}, KeyChoice.ZIPFIAN),
-        Workload("ycsb-f", {Kind.READ: 0.5, Kind.READ_MODIFY_WRITE: 0.5}, KeyChoice.ZIPFIAN),
+        BenchWorkload(
+            "ycsb-a",
+            {BenchOperation.READ: 0.5, BenchOperation.UPDATE: 0.5},
+            KeyDistribution.ZIPFIAN,
+        ),
+        BenchWorkload(
+            "ycsb-b",
+            {BenchOperation.READ: 0.95, BenchOperation.UPDATE: 0.05},
+            KeyDistribution.ZIPFIAN,
+        ),
+        BenchWorkload("ycsb-c", {BenchOperation.READ: 1.0}, KeyDistribution.ZIPFIAN),
+        BenchWorkload(
+            "ycsb-d",
+            {BenchOperation.READ: 0.95, BenchOperation.INSERT: 0.05},
+            KeyDistribution.LATEST,
+        ),
+        BenchWorkload(
+            "ycsb-e",
+            {BenchOperation.SCAN: 0.95, BenchOperation.INSERT: 0.05},
+            KeyDistribution.ZIPFIAN,
+        ),
+        BenchWorkload(
+            "ycsb-f",
+            {BenchOperation.READ: 0.5, BenchOperation.READ_MODIFY_WRITE: 0.5},
+            KeyDistribution.ZIPFIAN,
+        ),
     )
 }
 
@@ -110,7 +132,7 @@ def key_of(number: int) -> bytes:
     return b"%b%08d" % (KEY_PREFIX, number)
 
 
-class Operations:
+class OperationSource:
     """Draws the operations of one benchmark caller, in the proportions of its workload."""
 
     __slots__ = (
@@ -130,7 +152,7 @@ class Operations:
     def __init__(
         self,
         client: AsyncClient,
-        workload: Workload,
+        workload: BenchWorkload,
         counter: KeyCounter,
         value: bytes,
         random: Random,
@@ -141,20 +163,20 @@ class Operations:
         self._value = value
         self._random = random
         self._draw = random.random
-        self._choose = generator(workload.choice, counter, random)
-        by_kind: dict[Kind, Callable[[], Awaitable[object]]] = {
-            Kind.READ: self._read,
-            Kind.UPDATE: self._update,
-            Kind.INSERT: self._insert,
-            Kind.SCAN: self._scan,
-            Kind.READ_MODIFY_WRITE: self._read_modify_write,
-            Kind.BATCH: self._batch,
+        self._choose = key_generator(workload.choice, counter, random)
+        by_kind: dict[BenchOperation, Callable[[], Awaitable[object]]] = {
+            BenchOperation.READ: self._read,
+            BenchOperation.UPDATE: self._update,
+            BenchOperation.INSERT: self._insert,
+            BenchOperation.SCAN: self._scan,
+            BenchOperation.READ_MODIFY_WRITE: self._read_modify_write,
+            BenchOperation.BATCH: self._batch,
         }
         self._kinds = [(kind, by_kind[kind]) for kind in workload.mix]
         self._bounds = list(accumulate(workload.mix.values()))
         self._only = self._kinds[0] if len(self._kinds) == 1 else None
 
-    def next(self) -> tuple[Kind, Callable[[], Awaitable[object]]]:
+    def next(self) -> tuple[BenchOperation, Callable[[], Awaitable[object]]]:
         """Returns the kind of the next operation, and the function that starts it."""
         if self._only is not None:
             return self._only
@@ -171,11 +193,11 @@ class Operations:
         return self._client.put(key_of(self._choose()), self._value)
 
     async def _insert(self) -> None:
-        place = self._counter.insert()
+        position = self._counter.begin_insert()
         try:
-            await self._client.put(key_of(self._counter.number(place)), self._value)
+            await self._client.put(key_of(self._counter.key_number(position)), self._value)
         finally:
-            self._counter.end_insert(place)
+            self._counter.end_insert(position)
 
     async def _scan(self) -> None:
         start = key_of(self._choose())
@@ -195,10 +217,10 @@ class Operations:
         return self._client.put_many(keys)
 
 
-def generator(choice: KeyChoice, counter: KeyCounter, random: Random) -> Generator:
+def key_generator(choice: KeyDistribution, counter: KeyCounter, random: Random) -> KeyGenerator:
     """Returns the key generator for `choice`. Zipfian draws only from the initial keys."""
-    if choice is KeyChoice.UNIFORM:
+    if choice is KeyDistribution.UNIFORM:
         return Uniform(counter.count, random)
-    if choice is KeyChoice.ZIPFIAN:
+    if choice is KeyDistribution.ZIPFIAN:
         return ScrambledZipfian(counter.count, random)
     return SkewedLatest(counter, random)

@@ -20,8 +20,8 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _TIMEOUT_S: Final = 20.0
-_NEEDED: Final = ("ip", "iptables")
-_ENDED: Final = ("Z", "X")
+_REQUIRED_COMMANDS: Final = ("ip", "iptables")
+_DEAD_STATES: Final = ("Z", "X")
 """The states of a dead process in /proc/PID/stat, after the command name in parentheses."""
 
 
@@ -39,13 +39,14 @@ async def in_thread(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> 
         raise
 
 
-def output_of(
-    command: Sequence[str], timeout_s: float, *, shown: str, hears_ctrl_c: bool = True
+def run_command(
+    command: Sequence[str], timeout_s: float, *, display_name: str, is_interruptible: bool = True
 ) -> str:
     """Runs `command` and returns its output.
 
-    On a failure or timeout, raises Unavailable with `shown` as the command's name and its last line
-    of output. Unless `hears_ctrl_c` is set, the command finishes even if the user presses Ctrl-C.
+    On a failure or timeout, raises Unavailable with `display_name` as the command's name and its
+    last line of output. Unless `is_interruptible` is set, the command finishes even if the user
+    presses Ctrl-C.
     """
     try:
         done = subprocess.run(  # noqa: S603 - no shell, and nothing of it comes from a network
@@ -54,23 +55,23 @@ def output_of(
             check=False,
             text=True,
             timeout=timeout_s,
-            start_new_session=not hears_ctrl_c,
+            start_new_session=not is_interruptible,
         )
     except (OSError, subprocess.TimeoutExpired) as problem:
-        raise Unavailable(f"{shown} failed: {problem}") from problem
+        raise Unavailable(f"{display_name} failed: {problem}") from problem
     if done.returncode != 0:
         last = (done.stderr.strip() or done.stdout.strip() or "no output").splitlines()[-1]
-        raise Unavailable(f"{shown} failed: {last}")
+        raise Unavailable(f"{display_name} failed: {last}")
     return done.stdout
 
 
-def missing() -> str | None:
+def why_namespaces_unavailable() -> str | None:
     """Returns the reason why network namespaces are unavailable, or None."""
     if sys.platform != "linux":
         return "they exist only on Linux"
     if os.geteuid() != 0:
         return "only root may make them: run it as root"
-    for name in _NEEDED:
+    for name in _REQUIRED_COMMANDS:
         if shutil.which(name) is None:
             return f"there is no {name} command: install it"
     return None
@@ -78,27 +79,29 @@ def missing() -> str | None:
 
 def run(command: Sequence[str]) -> str:
     """Runs `command` and returns its output. Raises Unavailable if it fails."""
-    return output_of(command, _TIMEOUT_S, shown=f"`{' '.join(command)}`", hears_ctrl_c=False)
+    return run_command(
+        command, _TIMEOUT_S, display_name=f"`{' '.join(command)}`", is_interruptible=False
+    )
 
 
-def entering(namespace: str) -> tuple[str, ...]:
+def namespace_exec_prefix(namespace: str) -> tuple[str, ...]:
     """Returns the command prefix that execs a program in `namespace`, keeping the pid."""
     return (shutil.which("ip") or "ip", "netns", "exec", namespace)
 
 
 def routes() -> list[dict[str, Any]]:
     """Returns this machine's IPv4 routes from all tables."""
-    return _listed("-4", "route", "show", "table", "all")
+    return _ip_json("-4", "route", "show", "table", "all")
 
 
 def namespaces() -> list[str]:
     """Returns the names of all named network namespaces."""
-    return [str(each["name"]) for each in _listed("netns", "list")]
+    return [str(each["name"]) for each in _ip_json("netns", "list")]
 
 
 def links() -> list[str]:
     """Returns the names of all links in this process's namespace."""
-    return [str(each["ifname"]) for each in _listed("link", "show")]
+    return [str(each["ifname"]) for each in _ip_json("link", "show")]
 
 
 def kill_all_in(namespace: str) -> None:
@@ -108,16 +111,16 @@ def kill_all_in(namespace: str) -> None:
             os.kill(int(pid), signal.SIGKILL)
 
 
-def runs(pid: int) -> bool:
+def is_running(pid: int) -> bool:
     """Returns whether process `pid` exists and is not a zombie."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(errors="replace")
     except (FileNotFoundError, ProcessLookupError):
         return False
-    return stat.rpartition(")")[2].split()[0] not in _ENDED
+    return stat.rpartition(")")[2].split()[0] not in _DEAD_STATES
 
 
-def _listed(*words: str) -> list[dict[str, Any]]:
+def _ip_json(*words: str) -> list[dict[str, Any]]:
     """Returns the JSON objects that `ip -j` lists.
 
     Some versions of `ip` print nothing for an empty list, and `{}` for entries that they omit.

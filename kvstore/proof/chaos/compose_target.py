@@ -12,12 +12,12 @@ from typing import Any, Final
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.node.settings.container_number import PLACEHOLDER
 from kvstore.node.settings.settings_fields import parse_nodes
-from kvstore.proof.chaos.commands import in_thread, output_of
-from kvstore.proof.chaos.target import Part, Target
+from kvstore.proof.chaos.commands import in_thread, run_command
+from kvstore.proof.chaos.target import ChaosTarget, ClusterPart
 
 _TIMEOUT_S: Final = 120.0
 _BUILD_TIMEOUT_S: Final = 900.0
-_ASK_TIMEOUT_S: Final = 10.0
+_QUERY_TIMEOUT_S: Final = 10.0
 
 
 @dataclass(slots=True)
@@ -30,7 +30,7 @@ class _Container:
     address: str
 
 
-class ComposeTarget(Target):
+class ComposeTarget(ChaosTarget):
     """A cluster under test that runs in the containers of a compose file, as its own project.
 
     The variable KVSTORE_NODE_ID identifies each container's node.
@@ -45,28 +45,28 @@ class ComposeTarget(Target):
             raise ConfigurationError(f"compose is {file}, and there is no such file")
         self._compose = [*_compose_command(), "-f", str(file), "-p", f"kvstore-chaos-{seed}"]
         self._containers: dict[str, _Container] = {}
-        self._ended: set[str] = set()
+        self._stopped: set[str] = set()
 
     @property
     def endpoints(self) -> str:
         """The addresses of all containers."""
         return ",".join(each.address for each in self._containers.values())
 
-    def refusal(self, part: Part) -> str | None:
+    def why_unsupported(self, part: ClusterPart) -> str | None:
         """Returns why faults cannot break `part`, or None if they can.
 
         Containers allow only process faults and the isolation of a node.
         """
-        if part in (Part.PROCESSES, Part.PLUGS):
+        if part in (ClusterPart.PROCESSES, ClusterPart.NODE_CONNECTIVITY):
             return None
         return "containers can be killed, paused, restarted and isolated; leave --compose out"
 
-    async def open(self, parts: frozenset[Part], folder: Path) -> None:
+    async def open(self, parts: frozenset[ClusterPart], folder: Path) -> None:
         """Starts the containers, building the image if it is missing."""
         await in_thread(_run, [*self._compose, "up", "-d"], _BUILD_TIMEOUT_S)
         ids = (await in_thread(_run, [*self._compose, "ps", "-q"])).split()
         found = json.loads(await in_thread(_run, ["docker", "inspect", *ids])) if ids else []
-        self._containers = dict(sorted(filter(None, map(_container, found))))
+        self._containers = dict(sorted(filter(None, map(_parse_container, found))))
         self.nodes = tuple(self._containers)
         if not self._containers:
             raise ConfigurationError("the compose file has no container with KVSTORE_NODE_ID")
@@ -75,29 +75,29 @@ class ComposeTarget(Target):
         """Stops and removes the containers and their volumes."""
         await in_thread(_run, [*self._compose, "down", "--volumes", "--timeout", "10"])
 
-    def end_now(self) -> None:
+    def close_now(self) -> None:
         """Kills and removes the containers and their volumes."""
         _run([*self._compose, "kill"])
         _run([*self._compose, "down", "--volumes", "--timeout", "0"])
 
     async def kill(self, node: str) -> None:
         """Sends SIGKILL to the node's container."""
-        self._ended.add(node)
+        self._stopped.add(node)
         await self._docker("kill", "--signal", "KILL", node=node)
 
     async def stop(self, node: str) -> None:
         """Stops the node's container gracefully."""
-        self._ended.add(node)
+        self._stopped.add(node)
         await self._docker("stop", node=node)
 
     async def start(self, node: str) -> None:
         """Starts the node's container."""
         await self._docker("start", node=node)
-        self._ended.discard(node)
+        self._stopped.discard(node)
 
     async def start_all(self) -> None:
         """Starts all containers that a fault has killed or stopped."""
-        for node in sorted(self._ended):
+        for node in sorted(self._stopped):
             await self.start(node)
 
     async def pause(self, node: str) -> None:
@@ -117,13 +117,13 @@ class ComposeTarget(Target):
         container = self._containers[node]
         await self._docker("network", "connect", "--ip", container.ip, container.network, node=node)
 
-    async def fallen(self) -> str | None:
+    async def describe_crashed_node(self) -> str | None:
         """Describes a container that exited although no fault stopped it, or returns None."""
         for node, container in self._containers.items():
-            if node in self._ended:
+            if node in self._stopped:
                 continue
-            asked = ["docker", "inspect", "--format", "{{.State.Status}}", container.id]
-            state = (await in_thread(_run, asked, _ASK_TIMEOUT_S)).strip()
+            command = ["docker", "inspect", "--format", "{{.State.Status}}", container.id]
+            state = (await in_thread(_run, command, _QUERY_TIMEOUT_S)).strip()
             if state == "exited":
                 return f"the container of {node} exited although no fault stopped it"
         return None
@@ -132,17 +132,19 @@ class ComposeTarget(Target):
         await in_thread(_run, ["docker", *words, self._containers[node].id])
 
 
-def _container(found: dict[str, Any]) -> tuple[str, _Container] | None:
+def _parse_container(inspected: dict[str, Any]) -> tuple[str, _Container] | None:
     """Returns a node's name and container from `docker inspect` output; None for a non-node."""
-    settings = dict(line.partition("=")[::2] for line in found["Config"]["Env"])
+    settings = dict(line.partition("=")[::2] for line in inspected["Config"]["Env"])
     node = settings.get("KVSTORE_NODE_ID")
     if node is None or PLACEHOLDER in node:  # faults hit only the initial nodes
         return None
     addresses = parse_nodes(settings.get("KVSTORE_INITIAL_NODES", ""))
     if node not in addresses:
         raise ConfigurationError(f"KVSTORE_INITIAL_NODES of container {node} does not name {node}")
-    network, place = next(iter(found["NetworkSettings"]["Networks"].items()))
-    return node, _Container(found["Id"], network, place["IPAddress"], addresses[node])
+    network, network_settings = next(iter(inspected["NetworkSettings"]["Networks"].items()))
+    return node, _Container(
+        inspected["Id"], network, network_settings["IPAddress"], addresses[node]
+    )
 
 
 def _compose_command() -> list[str]:
@@ -151,14 +153,14 @@ def _compose_command() -> list[str]:
     if shutil.which("docker") is None:
         raise ConfigurationError(f"there is no docker command here: install Docker, or {advice}")
     try:
-        _run(["docker", "info"], _ASK_TIMEOUT_S)
+        _run(["docker", "info"], _QUERY_TIMEOUT_S)
     except Unavailable as problem:
-        sentence = f"no Docker engine answers ({problem}): start it, or {advice}"
-        raise ConfigurationError(sentence) from problem
+        message = f"no Docker engine answers ({problem}): start it, or {advice}"
+        raise ConfigurationError(message) from problem
     for command in (["docker", "compose"], ["docker-compose"]):
         if shutil.which(command[0]) is not None:
             try:
-                _run([*command, "version"], _ASK_TIMEOUT_S)
+                _run([*command, "version"], _QUERY_TIMEOUT_S)
             except Unavailable:
                 continue
             return command
@@ -166,4 +168,4 @@ def _compose_command() -> list[str]:
 
 
 def _run(command: Sequence[str], timeout_s: float = _TIMEOUT_S) -> str:
-    return output_of(command, timeout_s, shown=" ".join(command[:2]))
+    return run_command(command, timeout_s, display_name=" ".join(command[:2]))

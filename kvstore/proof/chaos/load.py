@@ -10,10 +10,10 @@ from random import Random
 from kvstore.client import AsyncClient
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.errors import KVStoreError
-from kvstore.proof.chaos.recorder import Recorder
+from kvstore.proof.chaos.recorder import ChaosRecorder
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.workloads import Workload
-from kvstore.proof.workloads.session import Session
+from kvstore.proof.workloads.session import WorkloadSession
 from kvstore.security.tls import Tls
 
 _TIMEOUT_S = 3.0
@@ -22,14 +22,14 @@ _NEAR_CACHE_BYTES = 1 << 20
 """Every second client has a near cache of this size."""
 
 
-class Load:
+class ChaosLoad:
     """The clients of a chaos run and the workloads that they run."""
 
     def __init__(
         self,
         endpoints: str,
         open_channel: OpenChannel,
-        recorder: Recorder,
+        recorder: ChaosRecorder,
         workloads: Sequence[Workload],
         *,
         clients: int,
@@ -74,10 +74,10 @@ class Load:
     def start(self) -> None:
         """Starts the clients."""
         self._tasks = [
-            asyncio.create_task(self._ask(number)) for number in range(1, self._clients + 1)
+            asyncio.create_task(self._run_client(number)) for number in range(1, self._clients + 1)
         ]
 
-    def check(self) -> None:
+    def raise_if_failed(self) -> None:
         """Raises any exception that ended a client early, which is a bug in this tool."""
         for task in self._tasks:
             if task.done() and not task.cancelled():
@@ -98,7 +98,9 @@ class Load:
                 numbered = enumerate(self._workloads, self._clients + 1)
                 await asyncio.gather(
                     *(
-                        _read_all(workload, Session(number, client, self._recorder, self.client))
+                        _read_all(
+                            workload, WorkloadSession(number, client, self._recorder, self.client)
+                        )
                         for number, workload in numbered
                     )
                 )
@@ -111,12 +113,12 @@ class Load:
         async with self.client(_READ_BACK_TIMEOUT_S) as client:
             await client.delete_range(prefix=prefix)
 
-    async def _ask(self, number: int) -> None:
+    async def _run_client(self, number: int) -> None:
         """Runs client `number`, which performs steps of random workloads until the load stops."""
         random = Random(f"chaos {self._seed} client {number}")
         near_cache_bytes = _NEAR_CACHE_BYTES if number % 2 else 0
         async with self.client(None, near_cache_bytes, number) as client:
-            session = Session(number, client, self._recorder, self.client)
+            session = WorkloadSession(number, client, self._recorder, self.client)
             while not self._stopping.is_set():
                 try:
                     await random.choice(self._workloads).step(session, random)
@@ -136,6 +138,6 @@ class Load:
             return
 
 
-async def _read_all(workload: Workload, session: Session) -> None:
+async def _read_all(workload: Workload, session: WorkloadSession) -> None:
     for key in workload.all_objects():
         await workload.read_back(session, key)

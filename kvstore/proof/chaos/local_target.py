@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from kvstore.client.admin.draining import DrainWatch
+from kvstore.client.admin.draining import DrainProgress
 from kvstore.client.transport.channel import Channel, DirectChannel, OpenChannel
 from kvstore.cluster.partition.outlook import SILENT_AFTER_S
 from kvstore.errors import Unavailable
@@ -17,14 +17,14 @@ from kvstore.local import LocalCluster
 from kvstore.local.certs import FOLDER as CERTS
 from kvstore.proof.chaos import NetworkKind
 from kvstore.proof.chaos.commands import in_thread
-from kvstore.proof.chaos.machine import Clocks, SmallDisks, disks_refusal
-from kvstore.proof.chaos.mesh import CLIENTS, Mesh, Pair, ProxyMesh, both_ways
+from kvstore.proof.chaos.machine import NodeClocks, SmallDisks, why_disks_unavailable
+from kvstore.proof.chaos.mesh import CLIENTS, Mesh, ProxyMesh, SenderReceiver, both_ways
 from kvstore.proof.chaos.namespace_mesh import NamespaceMesh
 from kvstore.proof.chaos.running_target import ProcessTarget
-from kvstore.proof.chaos.target import ELECTION_TIMEOUT_MS_DEFAULT, ClockMove, Part
+from kvstore.proof.chaos.target import ELECTION_TIMEOUT_MS_DEFAULT, ClockMove, ClusterPart
 from kvstore.security import certificates
 from kvstore.security.login import NO_LOGIN, Login
-from kvstore.security.tls import Credentials, Tls
+from kvstore.security.tls import Tls, TlsCredentials
 
 _SETTINGS: Final[dict[str, object]] = {
     # Small segments make logs roll over, so that nodes that were down for long need snapshots. Both
@@ -35,7 +35,7 @@ _SETTINGS: Final[dict[str, object]] = {
     "replace_after": SILENT_AFTER_S,
 }
 _DATA_FOLDER: Final = "data"
-_EMPTIED_S_MAX: Final = 120.0
+_DRAIN_TIMEOUT_S: Final = 120.0
 _POLL_S: Final = 0.2
 
 
@@ -51,27 +51,27 @@ class LocalTarget(ProcessTarget):
         partitions: int = 16,
         network: NetworkKind = NetworkKind.PROXY,
         secure: bool = False,
-        tell: Callable[[str], None] = lambda _sentence: None,
+        notify: Callable[[str], None] = lambda _sentence: None,
     ) -> None:
         """Raises ConfigurationError if the requested kind of network is unavailable.
 
-        `secure` turns on TLS and auth. `tell` receives notices for the user, one sentence each.
+        `secure` turns on TLS and auth. `notify` receives notices for the user, one sentence each.
         """
         super().__init__()
         self._folder = Path()
         self.nodes = tuple(f"n{number}" for number in range(1, nodes + 1))
         self._partitions = partitions
         self._mesh: Mesh = (
-            NamespaceMesh(self.nodes, tell)
+            NamespaceMesh(self.nodes, notify)
             if network is NetworkKind.NAMESPACES
             else ProxyMesh(self.nodes, self._address_of)
         )
         self.mesh = self._mesh
         self._disks = SmallDisks()
-        self._clocks = Clocks()
-        self._client_ways: dict[str, str] = {}
+        self._clocks = NodeClocks()
+        self._client_routes: dict[str, str] = {}
         self._is_secure = secure
-        self._credentials: Credentials | None = None
+        self._credentials: TlsCredentials | None = None
         """The TLS credentials of clients that present no certificate."""
 
     @property
@@ -94,15 +94,15 @@ class LocalTarget(ProcessTarget):
         """The nodes' maximum election timeout, which the environment may override."""
         return int(os.environ.get("KVSTORE_ELECTION_TIMEOUT_MS_MAX") or ELECTION_TIMEOUT_MS_DEFAULT)
 
-    def refusal(self, part: Part) -> str | None:
+    def why_unsupported(self, part: ClusterPart) -> str | None:
         """Returns why the network or this machine cannot break `part`, or None if they can."""
-        if part is Part.SPEED and not self._mesh.can_delay:
+        if part is ClusterPart.LINK_SPEED and not self._mesh.can_delay:
             return "iptables can drop packets but not delay them: use --network proxy"
-        if part is Part.MEMBERS and not isinstance(self._mesh, ProxyMesh):
+        if part is ClusterPart.MEMBERS and not isinstance(self._mesh, ProxyMesh):
             return "a new node has no namespace: use --network proxy"
-        return disks_refusal() if part is Part.DISKS else None
+        return why_disks_unavailable() if part is ClusterPart.DISKS else None
 
-    async def open(self, parts: frozenset[Part], folder: Path) -> None:
+    async def open(self, parts: frozenset[ClusterPart], folder: Path) -> None:
         """Starts the network and the cluster, with small disks and movable clocks if needed."""
         self._folder = folder
         await self._mesh.open()
@@ -111,21 +111,21 @@ class LocalTarget(ProcessTarget):
             partitions=self._partitions,
             data_dir=self._folder,
             settings=_SETTINGS,
-            node_settings=self._node_settings(moves_clocks=Part.CLOCKS in parts),
+            node_settings=self._node_settings(moves_clocks=ClusterPart.CLOCKS in parts),
             places=self._mesh.places,
             secure=self._is_secure or None,
         )
         await in_thread(self._cluster.up)
         if self.tls is not None:
-            self._credentials = Credentials(Tls(self.tls.ca))
-        if Part.DISKS in parts:
+            self._credentials = TlsCredentials(Tls(self.tls.ca))
+        if ClusterPart.DISKS in parts:
             await in_thread(self._cluster.down)
             for node in self.nodes:
                 await in_thread(self._disks.mount, self._folder / node)
             await in_thread(self._cluster.up)
         addresses = self._cluster.addresses
-        to = self._mesh.ways(CLIENTS)
-        self._client_ways = {addresses[node]: way for node, way in to.items()}
+        to = self._mesh.routes_from(CLIENTS)
+        self._client_routes = {addresses[node]: address for node, address in to.items()}
 
     async def close(self) -> None:
         """Stops the cluster, and removes its data, disks, clock files and network."""
@@ -138,24 +138,24 @@ class LocalTarget(ProcessTarget):
         finally:
             await self._mesh.close()
 
-    def end_now(self) -> None:
+    def close_now(self) -> None:
         """Kills the nodes, and removes their data, disks, clock files and network."""
         if self._cluster is not None:
             self._cluster.kill_all()
             shutil.rmtree(self._folder, ignore_errors=True)
         self._disks.unmount()
         self._clocks.remove()
-        self._mesh.end_now()
+        self._mesh.close_now()
 
     async def rejoin(self, node: str) -> None:
         """Deletes the node's data, and restarts the node with the `rejoin` setting."""
         await in_thread(shutil.rmtree, self._folder / node / _DATA_FOLDER)
         await in_thread(self.cluster.start, node, rejoin=True, wait=False)
-        self._ended.discard(node)
+        self._stopped.discard(node)
 
     async def renew_certificate(self, node: str) -> None:
         """Writes a new certificate for the node."""
-        await in_thread(certificates.create, self._folder / CERTS, [node])
+        await in_thread(certificates.create_certificates, self._folder / CERTS, [node])
 
     async def add(self) -> str:
         """Adds a node, which connects to its peers without the proxy. Returns its name."""
@@ -167,43 +167,43 @@ class LocalTarget(ProcessTarget):
 
     async def drain(self, node: str) -> None:
         """Starts draining a node."""
-        async with self.client(timeout_s=_EMPTIED_S_MAX) as client:
+        async with self.client(timeout_s=_DRAIN_TIMEOUT_S) as client:
             await client.reshape("drain", node)
 
     async def undrain(self, node: str) -> None:
         """Lets a drained node hold replicas again."""
-        async with self.client(timeout_s=_EMPTIED_S_MAX) as client:
+        async with self.client(timeout_s=_DRAIN_TIMEOUT_S) as client:
             await client.reshape("undrain", node)
 
-    async def emptied(self, node: str) -> None:
+    async def wait_until_drained(self, node: str) -> None:
         """Waits until the node holds no replicas. Raises Unavailable on a timeout."""
-        watch, left = DrainWatch(node), "nobody answers"
-        async with self.client(timeout_s=_EMPTIED_S_MAX) as client:
+        watch, left = DrainProgress(node), "nobody answers"
+        async with self.client(timeout_s=_DRAIN_TIMEOUT_S) as client:
             try:
-                async with asyncio.timeout(_EMPTIED_S_MAX):
+                async with asyncio.timeout(_DRAIN_TIMEOUT_S):
                     while True:
-                        left = watch.left(await client.status())
+                        left = watch.describe_remaining(await client.status())
                         if not left:
                             return
                         await asyncio.sleep(_POLL_S)
             except TimeoutError:
-                raise Unavailable(f"{_EMPTIED_S_MAX:.0f} s later, {left}") from None
+                raise Unavailable(f"{_DRAIN_TIMEOUT_S:.0f} s later, {left}") from None
 
     async def cut_off(self, node: str) -> None:
         """Cuts the node's links to all peers and clients."""
-        await self._mesh.cut(self._around(node))
+        await self._mesh.cut(self._directions_of(node))
 
     async def connect(self, node: str) -> None:
         """Restores the node's links."""
-        await self._mesh.clear(self._around(node))
+        await self._mesh.clear(self._directions_of(node))
 
     async def fill_disk(self, node: str) -> None:
         """Fills the node's small disk."""
         await in_thread(self._disks.fill, self._folder / node)
 
-    async def make_room(self, node: str) -> None:
+    async def free_disk(self, node: str) -> None:
         """Frees the space that `fill_disk` allocated."""
-        await in_thread(self._disks.make_room, self._folder / node)
+        await in_thread(self._disks.free_space, self._folder / node)
 
     async def move_clocks(self, node: str, move: ClockMove) -> None:
         """Makes the node's clocks jump or change their rate, by rewriting its clock file."""
@@ -213,16 +213,16 @@ class LocalTarget(ProcessTarget):
         """Returns each node's own settings: its routes to its peers, and its clock file."""
         settings: dict[str, dict[str, str]] = {}
         for node in self.nodes:
-            ways = ",".join(f"{to}={at}" for to, at in self._mesh.ways(node).items())
-            settings[node] = {"peer_via": ways} if ways else {}
+            routes = ",".join(f"{to}={at}" for to, at in self._mesh.routes_from(node).items())
+            settings[node] = {"peer_via": routes} if routes else {}
         if moves_clocks:
             # Next to the cluster's folder, which must be empty when the cluster is created.
             folder = self._folder.with_name(f"{self._folder.name}-clocks")
-            for node, path in self._clocks.make(self.nodes, folder).items():
+            for node, path in self._clocks.create_files(self.nodes, folder).items():
                 settings[node]["clock_file"] = str(path)
         return settings
 
-    def _around(self, node: str) -> list[Pair]:
+    def _directions_of(self, node: str) -> list[SenderReceiver]:
         """Returns the (sender, receiver) pairs for all traffic to and from `node`."""
         others = [other for other in (*self.nodes, CLIENTS) if other != node]
         return [pair for other in others for pair in both_ways(node, other)]
@@ -231,4 +231,4 @@ class LocalTarget(ProcessTarget):
         return self.cluster.addresses[node]
 
     def _channel(self, address: str, login: Login = NO_LOGIN) -> Channel:
-        return DirectChannel(self._client_ways.get(address, address), self._credentials, login)
+        return DirectChannel(self._client_routes.get(address, address), self._credentials, login)

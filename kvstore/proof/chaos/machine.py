@@ -18,17 +18,17 @@ _NS_PER_S: Final = 1_000_000_000
 
 
 _DISK_MIB: Final = 256
-_STUFFING: Final = "stuffing"
+_FILLER_FILE: Final = "stuffing"
 
 
-class Clocks:
+class NodeClocks:
     """The clock files of a local cluster, through which faults skew each node's clocks."""
 
     def __init__(self) -> None:
         self._folder: Path | None = None
         self._writers: dict[str, ClockWriter] = {}
 
-    def make(self, nodes: Iterable[str], folder: Path) -> dict[str, Path]:
+    def create_files(self, nodes: Iterable[str], folder: Path) -> dict[str, Path]:
         """Creates `folder` with a clock file per node, set to the machine's time.
 
         Returns the path of each node's file. Raises OSError.
@@ -52,7 +52,7 @@ class Clocks:
             shutil.rmtree(self._folder, ignore_errors=True)
 
 
-def disks_refusal() -> str | None:
+def why_disks_unavailable() -> str | None:
     """Returns why small disks cannot be mounted here, or None if they can."""
     if os.geteuid() != 0:
         return "only root may mount the small file systems that are filled: run it as root"
@@ -92,15 +92,15 @@ class SmallDisks:
     def fill(self, folder: Path) -> None:
         """Allocates all free space on the disk at `folder`."""
         found = os.statvfs(folder)
-        descriptor = os.open(folder / _STUFFING, os.O_RDWR | os.O_CREAT)
+        descriptor = os.open(folder / _FILLER_FILE, os.O_RDWR | os.O_CREAT)
         try:
             os.posix_fallocate(descriptor, 0, found.f_bavail * found.f_frsize)
         finally:
             os.close(descriptor)
 
-    def make_room(self, folder: Path) -> None:
+    def free_space(self, folder: Path) -> None:
         """Frees the space that `fill` allocated on the disk at `folder`."""
-        (folder / _STUFFING).unlink(missing_ok=True)
+        (folder / _FILLER_FILE).unlink(missing_ok=True)
 
     def unmount(self) -> None:
         """Unmounts all disks, discarding their contents."""

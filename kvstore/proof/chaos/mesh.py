@@ -10,16 +10,16 @@ from itertools import permutations
 from typing import Final
 
 from kvstore.local import Place
-from kvstore.proof.chaos.proxy import HOST, Direction, Link
+from kvstore.proof.chaos.proxy import HOST, LinkDirection, ProxyLink
 
 CLIENTS: Final = "clients"
 """The name of the load's clients in the mesh. They connect to nodes, never the reverse."""
 
-Pair = tuple[str, str]
+SenderReceiver = tuple[str, str]
 """One direction of traffic: the names of the sender and the receiver."""
 
 
-def both_ways(one: str, other: str) -> tuple[Pair, Pair]:
+def both_ways(one: str, other: str) -> tuple[SenderReceiver, SenderReceiver]:
     """Returns both directions between `one` and `other`."""
     return (one, other), (other, one)
 
@@ -42,19 +42,21 @@ class Mesh(ABC):
         """The nodes' namespaces and addresses, if they have their own. Known after `open`."""
         return {}
 
-    def ways(self, dialler: str) -> dict[str, str]:
-        """Returns, by node, the address at which `dialler` must connect to that node.
+    def routes_from(self, caller: str) -> dict[str, str]:
+        """Returns, by node, the address at which `caller` must connect to that node.
 
-        `dialler` is a node's name or CLIENTS. Nodes that it reaches directly are left out.
+        `caller` is a node's name or CLIENTS. Nodes that it reaches directly are left out.
         """
         return {}
 
     @abstractmethod
-    async def cut(self, pairs: Sequence[Pair]) -> None:
+    async def cut(self, pairs: Sequence[SenderReceiver]) -> None:
         """Blocks all traffic in these directions."""
 
     @abstractmethod
-    async def slow(self, pairs: Sequence[Pair], *, delay_s: float, bytes_per_s: float) -> None:
+    async def slow(
+        self, pairs: Sequence[SenderReceiver], *, delay_s: float, bytes_per_s: float
+    ) -> None:
         """Delays and throttles the traffic in these directions."""
 
     @abstractmethod
@@ -62,14 +64,14 @@ class Mesh(ABC):
         """Resets the connections between `one` and `other`. New connections still succeed."""
 
     @abstractmethod
-    async def clear(self, pairs: Sequence[Pair] | None = None) -> None:
+    async def clear(self, pairs: Sequence[SenderReceiver] | None = None) -> None:
         """Removes the faults from these directions, or from all if `pairs` is None."""
 
     @abstractmethod
     async def close(self) -> None:
         """Tears down the network, after all nodes have exited."""
 
-    def end_now(self) -> None:  # noqa: B027 - a proxy ends with the program
+    def close_now(self) -> None:  # noqa: B027 - a proxy ends with the program
         """Tears down the network synchronously, because the program is about to exit."""
 
 
@@ -84,36 +86,38 @@ class ProxyMesh(Mesh):
         """`address_of` returns the address on which the named node listens."""
         self._nodes = tuple(nodes)
         self._address_of = address_of
-        self.directions: Final[dict[Pair, Direction]] = {}
-        self._links: dict[Pair, Link] = {}
+        self.directions: Final[dict[SenderReceiver, LinkDirection]] = {}
+        self._links: dict[SenderReceiver, ProxyLink] = {}
 
     async def open(self) -> None:
         """Opens a proxy port for every link, without any faults."""
         everyone = (*self._nodes, CLIENTS)
-        self.directions.update({pair: Direction() for pair in permutations(everyone, 2)})
-        for dialler, to in permutations(everyone, 2):
+        self.directions.update({pair: LinkDirection() for pair in permutations(everyone, 2)})
+        for caller, to in permutations(everyone, 2):
             if to == CLIENTS:
                 continue
-            link = Link(
+            link = ProxyLink(
                 partial(self._address_of, to),
-                self.directions[dialler, to],
-                self.directions[to, dialler],
+                self.directions[caller, to],
+                self.directions[to, caller],
             )
             await link.open()
-            self._links[dialler, to] = link
+            self._links[caller, to] = link
 
-    def ways(self, dialler: str) -> dict[str, str]:
-        """Returns, by node, the proxy address that `dialler` must connect to."""
+    def routes_from(self, caller: str) -> dict[str, str]:
+        """Returns, by node, the proxy address that `caller` must connect to."""
         return {
-            to: f"{HOST}:{link.port}" for (who, to), link in self._links.items() if who == dialler
+            to: f"{HOST}:{link.port}" for (who, to), link in self._links.items() if who == caller
         }
 
-    async def cut(self, pairs: Sequence[Pair]) -> None:
+    async def cut(self, pairs: Sequence[SenderReceiver]) -> None:
         """Blocks these directions. The proxy buffers the bytes until they are cleared."""
         for pair in pairs:
             self.directions[pair].cut()
 
-    async def slow(self, pairs: Sequence[Pair], *, delay_s: float, bytes_per_s: float) -> None:
+    async def slow(
+        self, pairs: Sequence[SenderReceiver], *, delay_s: float, bytes_per_s: float
+    ) -> None:
         """Delays and throttles the traffic in these directions."""
         for pair in pairs:
             self.directions[pair].slow(delay_s=delay_s, bytes_per_s=bytes_per_s)
@@ -124,7 +128,7 @@ class ProxyMesh(Mesh):
             if pair in self._links:
                 self._links[pair].reset()
 
-    async def clear(self, pairs: Sequence[Pair] | None = None) -> None:
+    async def clear(self, pairs: Sequence[SenderReceiver] | None = None) -> None:
         """Removes the faults from these directions, or from all if `pairs` is None."""
         for pair in self.directions if pairs is None else pairs:
             if not self.directions[pair].is_clear:

@@ -40,9 +40,9 @@ _MAGIC: Final = b"KVCLOCK1"
 _STATE: Final = Struct("<QQQq")
 _CRC: Final = Struct("<I")
 _STATE_END: Final = len(_MAGIC) + _STATE.size
-BYTES: Final = _STATE_END + _CRC.size
-_TRIES: Final = 100
-_LOOK_EVERY_S: Final = 0.02
+CLOCK_FILE_BYTES: Final = _STATE_END + _CRC.size
+_READ_ATTEMPTS: Final = 100
+_POLL_EVERY_S: Final = 0.02
 """In machine time: the longest that a timer takes to notice that the clock was moved."""
 _EARLY_S_MAX: Final = 0.001
 """uvloop rounds its timers to milliseconds."""
@@ -136,19 +136,20 @@ class MovedClock:
         try:
             with path.open("rb") as file:
                 size = os.fstat(file.fileno()).st_size
-                if size != BYTES:
+                if size != CLOCK_FILE_BYTES:
                     raise ConfigurationError(
-                        f"clock-file is {path}, of {size} bytes; a clock file has {BYTES}: leave "
-                        "the setting out, `kvstore chaos` makes such files for its own nodes"
+                        f"clock-file is {path}, of {size} bytes; a clock file has"
+                        f" {CLOCK_FILE_BYTES}: leave the setting out, `kvstore chaos` makes such"
+                        " files for its own nodes"
                     )
-                self._map = mmap.mmap(file.fileno(), BYTES, access=mmap.ACCESS_READ)
+                self._map = mmap.mmap(file.fileno(), CLOCK_FILE_BYTES, access=mmap.ACCESS_READ)
         except OSError as problem:
             raise ConfigurationError(
                 f"clock-file is {path}, which cannot be read: {problem.strerror}; leave the setting"
                 " out, `kvstore chaos` makes such files for its own nodes"
             ) from problem
         self._content = b""
-        self._state = self._first(path)
+        self._state = self._read_initial_state(path)
         self._last_ns = 0
 
     @property
@@ -177,7 +178,7 @@ class MovedClock:
         """Returns the machine's wall clock time plus the injected offset."""
         return (time.time_ns() + self.state.wall_offset_ns) // 1_000_000
 
-    def _first(self, path: Path) -> ClockState:
+    def _read_initial_state(self, path: Path) -> ClockState:
         """Reads the clock file's state, retrying while it is being written.
 
         Raises ConfigurationError if it is not a clock file or is damaged.
@@ -187,7 +188,7 @@ class MovedClock:
                 f"clock-file is {path}, which is not a clock file: it begins with "
                 f"{self._map[: len(_MAGIC)]!r}, not {_MAGIC!r}"
             )
-        for _ in range(_TRIES):
+        for _ in range(_READ_ATTEMPTS):
             found = _decode(self._map[:])
             if found is not None:
                 return found
@@ -209,7 +210,7 @@ class MovedLoop(uvloop.Loop):
         self._armed_by = clock.state
         self._pending: dict[int, tuple[asyncio.TimerHandle, asyncio.Handle]] = {}
         """Each timer and the uvloop handle that fires it, by id, since two timers may be equal."""
-        super().call_later(_LOOK_EVERY_S, self._look)
+        super().call_later(_POLL_EVERY_S, self._poll_clock)
 
     def time(self) -> float:
         """Returns the time of the moved clock."""
@@ -255,7 +256,7 @@ class MovedLoop(uvloop.Loop):
         else:
             timer._run()
 
-    def _look(self) -> None:
+    def _poll_clock(self) -> None:
         """Rearms all timers if the clock was moved, and schedules the next check."""
         state = self._clock.state
         if state != self._armed_by:
@@ -263,4 +264,4 @@ class MovedLoop(uvloop.Loop):
             for timer, armed in list(self._pending.values()):
                 armed.cancel()
                 self._arm(timer)
-        super().call_later(_LOOK_EVERY_S, self._look)
+        super().call_later(_POLL_EVERY_S, self._poll_clock)

@@ -18,9 +18,9 @@ from ipaddress import IPv4Network
 from typing import Any, Final
 
 from kvstore.errors import ConfigurationError
-from kvstore.proof.chaos.mesh import CLIENTS, Pair
+from kvstore.proof.chaos.mesh import CLIENTS, SenderReceiver
 
-Command = tuple[str, ...]
+CommandLine = tuple[str, ...]
 
 _PREFIX: Final = "kvchaos-"
 """With a seven-digit pid, a link name reaches its limit of 15 characters."""
@@ -40,7 +40,7 @@ _RESET: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Rule:
+class IptablesRule:
     """One iptables rule in a node's namespace."""
 
     node: str
@@ -75,7 +75,7 @@ class NetworkPlan:
         number = _HOST_OF_CLIENTS if name == CLIENTS else 1 + self.nodes.index(name)
         return str(self.subnet[number])
 
-    def making(self) -> Iterator[Command]:
+    def setup_commands(self) -> Iterator[CommandLine]:
         """Yields the commands that build the network, without any faults."""
         hub = self.namespace(_HUB)
         yield ("ip", "netns", "add", hub)
@@ -86,15 +86,15 @@ class NetworkPlan:
             yield ("ip", "netns", "add", own)
             yield _veth(("eth0", "netns", own), (node, "netns", hub))
             yield ("ip", "-n", hub, "link", "set", node, "master", _HUB, "up")
-            yield ("ip", "-n", own, "address", "add", self._with_bits(node), "dev", "eth0")
+            yield ("ip", "-n", own, "address", "add", self._cidr_address(node), "dev", "eth0")
             yield ("ip", "-n", own, "link", "set", "lo", "up")
             yield ("ip", "-n", own, "link", "set", "eth0", "up")
         yield _veth((self.link,), (CLIENTS, "netns", hub))
         yield ("ip", "-n", hub, "link", "set", CLIENTS, "master", _HUB, "up")
-        yield ("ip", "address", "add", self._with_bits(CLIENTS), "dev", self.link)
+        yield ("ip", "address", "add", self._cidr_address(CLIENTS), "dev", self.link)
         yield ("ip", "link", "set", self.link, "up")
 
-    def cutting(self, pairs: Iterable[Pair]) -> list[Rule]:
+    def drop_rules(self, pairs: Iterable[SenderReceiver]) -> list[IptablesRule]:
         """Returns the rules that drop packets in these directions.
 
         Packets are dropped at the receiver. Packets to the clients are dropped at the sender, so
@@ -102,7 +102,7 @@ class NetworkPlan:
         """
         return [self._rule(pair, _DROP) for pair in pairs]
 
-    def resetting(self, one: str, other: str) -> list[Rule]:
+    def reset_rules(self, one: str, other: str) -> list[IptablesRule]:
         """Returns the rule that answers packets between the two sides with a TCP reset.
 
         One rule on one node is enough, because the other side's kernel does the rest.
@@ -110,54 +110,54 @@ class NetworkPlan:
         pair = (one, other) if other != CLIENTS else (other, one)
         return [self._rule(pair, _RESET)]
 
-    def adding(self, alike: Sequence[Rule]) -> Command:
+    def add_command(self, rule_group: Sequence[IptablesRule]) -> CommandLine:
         """Returns a command that adds, all or nothing, rules that differ only in their address."""
-        return self._iptables("-A", alike)
+        return self._iptables("-A", rule_group)
 
-    def removing(self, alike: Sequence[Rule]) -> Command:
+    def delete_command(self, rule_group: Sequence[IptablesRule]) -> CommandLine:
         """Returns the iptables command that deletes rules that differ only in their address."""
-        return self._iptables("-D", alike)
+        return self._iptables("-D", rule_group)
 
-    def _rule(self, pair: Pair, action: tuple[str, ...]) -> Rule:
+    def _rule(self, pair: SenderReceiver, action: tuple[str, ...]) -> IptablesRule:
         sender, receiver = pair
         if receiver == CLIENTS:
-            return Rule(sender, ("OUTPUT", "-d"), self.address(CLIENTS), action)
-        return Rule(receiver, ("INPUT", "-s"), self.address(sender), action)
+            return IptablesRule(sender, ("OUTPUT", "-d"), self.address(CLIENTS), action)
+        return IptablesRule(receiver, ("INPUT", "-s"), self.address(sender), action)
 
-    def _iptables(self, how: str, alike: Sequence[Rule]) -> Command:
-        first = alike[0]
+    def _iptables(self, operation: str, rule_group: Sequence[IptablesRule]) -> CommandLine:
+        first = rule_group[0]
         chain, option = first.match
         return (
             *("ip", "netns", "exec", self.namespace(first.node)),
-            *("iptables", "-w", str(_LOCK_WAIT_S), how, chain),
-            *(option, ",".join(rule.address for rule in alike), *first.action),
+            *("iptables", "-w", str(_LOCK_WAIT_S), operation, chain),
+            *(option, ",".join(rule.address for rule in rule_group), *first.action),
         )
 
-    def _with_bits(self, name: str) -> str:
+    def _cidr_address(self, name: str) -> str:
         return f"{self.address(name)}/{_SUBNET_BITS}"
 
 
-def _veth(one: Command, other: Command) -> Command:
+def _veth(one: CommandLine, other: CommandLine) -> CommandLine:
     return ("ip", "link", "add", *one, "type", "veth", "peer", "name", *other)
 
 
-def grouped(rules: Iterable[Rule]) -> list[list[Rule]]:
+def group_rules(rules: Iterable[IptablesRule]) -> list[list[IptablesRule]]:
     """Groups the rules that differ only in their address, and so can share one command."""
-    groups: dict[tuple[object, ...], list[Rule]] = {}
+    groups: dict[tuple[object, ...], list[IptablesRule]] = {}
     for rule in rules:
         groups.setdefault((rule.node, rule.match, rule.action), []).append(rule)
     return list(groups.values())
 
 
 @dataclass(frozen=True, slots=True)
-class Remains:
+class RunLeftovers:
     """The namespaces and links that one chaos run has left behind."""
 
     pid: int
     namespaces: tuple[str, ...]
     links: tuple[str, ...]
 
-    def removing(self) -> list[Command]:
+    def cleanup_commands(self) -> list[CommandLine]:
         """Returns the commands that remove these namespaces and links.
 
         A namespace and its links disappear once no process is left in it.
@@ -168,7 +168,7 @@ class Remains:
         ]
 
 
-def remains(namespaces: Iterable[str], links: Iterable[str]) -> list[Remains]:
+def group_leftovers(namespaces: Iterable[str], links: Iterable[str]) -> list[RunLeftovers]:
     """Returns the namespaces and links that belong to chaos runs, grouped by run."""
     found: dict[int, tuple[list[str], list[str]]] = {}
     for index, names in enumerate((namespaces, links)):
@@ -176,7 +176,7 @@ def remains(namespaces: Iterable[str], links: Iterable[str]) -> list[Remains]:
             pid = _pid_of(name)
             if pid is not None:
                 found.setdefault(pid, ([], []))[index].append(name)
-    return [Remains(pid, tuple(n), tuple(ls)) for pid, (n, ls) in sorted(found.items())]
+    return [RunLeftovers(pid, tuple(n), tuple(ls)) for pid, (n, ls) in sorted(found.items())]
 
 
 def _pid_of(name: str) -> int | None:

@@ -31,7 +31,7 @@ _RESET: Final = struct.pack("ii", 1, 0)
 """A linger time of zero, which closes the connection with RST."""
 
 
-class Direction:
+class LinkDirection:
     """The faults on the traffic from one sender to one receiver: cut, delayed or throttled.
 
     A cut loses no bytes. They arrive once it is cleared, as if TCP had retransmitted them.
@@ -55,20 +55,20 @@ class Direction:
     def cut(self) -> None:
         """Holds back all bytes until `clear` is called."""
         self._is_cut = True
-        self._tell()
+        self._wake_waiters()
 
     def slow(self, *, delay_s: float = 0.0, bytes_per_s: float = 0.0) -> None:
         """Delays bytes by `delay_s`, and limits their rate unless `bytes_per_s` is 0."""
         self._delay_s = delay_s
         self._bytes_per_s = bytes_per_s
-        self._tell()
+        self._wake_waiters()
 
     def clear(self) -> None:
         """Removes all faults. Bytes that were held back go first."""
         self._is_cut = False
         self._delay_s = self._bytes_per_s = 0.0
         self._free_at_s = _NEVER_S
-        self._tell()
+        self._wake_waiters()
 
     async def admit(self, size: int, read_at_s: float) -> None:
         """Waits until `size` bytes that were read at loop time `read_at_s` may pass."""
@@ -85,84 +85,88 @@ class Direction:
             return 0.0
         return max(read_at_s + self._delay_s, self._free_at_s) - self._loop.time()
 
-    def _tell(self) -> None:
+    def _wake_waiters(self) -> None:
         """Wakes the tasks that wait in `admit`, because the faults have changed."""
         changed, self._changed = self._changed, self._loop.create_future()
         changed.set_result(None)
 
 
-class _Connection:
+class _ProxiedConnection:
     """One TCP connection that the proxy relays, subject to the faults of its two directions."""
 
     def __init__(
         self,
-        near: tuple[asyncio.StreamReader, asyncio.StreamWriter],
-        forward: Direction,
-        backward: Direction,
+        downstream: tuple[asyncio.StreamReader, asyncio.StreamWriter],
+        forward: LinkDirection,
+        backward: LinkDirection,
     ) -> None:
-        self._near = near
-        self._far: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+        self._downstream = downstream
+        self._upstream: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._forward = forward
         self._backward = backward
-        self._over = asyncio.Event()
+        self._closed = asyncio.Event()
 
-    async def carry(self, address: str) -> None:
+    async def relay(self, address: str) -> None:
         """Connects to `address`, and relays bytes until one side's close has reached the other."""
         loop = asyncio.get_running_loop()
         host, _, port = address.rpartition(":")
         try:
-            await self._until_over(self._forward.admit(0, loop.time()))
-            if self._over.is_set():
+            await self._await_unless_closed(self._forward.admit(0, loop.time()))
+            if self._closed.is_set():
                 return
             try:
-                self._far = await asyncio.open_connection(host, int(port), limit=_CHUNK_BYTES)
+                self._upstream = await asyncio.open_connection(host, int(port), limit=_CHUNK_BYTES)
             except OSError:
-                await self._until_over(self._backward.admit(0, loop.time()))
+                await self._await_unless_closed(self._backward.admit(0, loop.time()))
                 return
             async with asyncio.TaskGroup() as group:
                 pumps = [
-                    *self._pumps(group, self._near[0], self._far[1], self._forward),
-                    *self._pumps(group, self._far[0], self._near[1], self._backward),
+                    *self._start_pumps(
+                        group, self._downstream[0], self._upstream[1], self._forward
+                    ),
+                    *self._start_pumps(
+                        group, self._upstream[0], self._downstream[1], self._backward
+                    ),
                 ]
-                await self._over.wait()
+                await self._closed.wait()
                 for pump in pumps:
                     pump.cancel()
         finally:
-            await self._end()
+            await self._abort_both_sides()
 
     def reset(self) -> None:
         """Resets the connection on both sides."""
-        self._over.set()
+        self._closed.set()
 
-    async def _until_over(self, wait: Coroutine[Any, Any, None]) -> None:
+    async def _await_unless_closed(self, wait: Coroutine[Any, Any, None]) -> None:
         """Awaits `wait`, or cancels it as soon as the connection is closed or reset."""
         task = asyncio.ensure_future(wait)
-        over = asyncio.ensure_future(self._over.wait())
+        closed = asyncio.ensure_future(self._closed.wait())
         try:
-            await asyncio.wait((task, over), return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait((task, closed), return_when=asyncio.FIRST_COMPLETED)
         finally:
             task.cancel()
-            over.cancel()
+            closed.cancel()
 
-    def _pumps(
+    def _start_pumps(
         self,
         group: asyncio.TaskGroup,
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
-        direction: Direction,
+        direction: LinkDirection,
     ) -> tuple[asyncio.Task[None], asyncio.Task[None]]:
         """Starts the two tasks that copy from `reader` to `writer` through a bounded queue."""
         queue: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(_CHUNKS_MAX)
         return (
-            group.create_task(_take(reader, queue)),
-            group.create_task(self._give(queue, writer, direction)),
+            group.create_task(_read_chunks(reader, queue)),
+            group.create_task(self._write_chunks(queue, writer, direction)),
         )
 
-    async def _give(
+    async def _write_chunks(
         self,
         queue: asyncio.Queue[tuple[float, bytes]],
         writer: asyncio.StreamWriter,
-        direction: Direction,
+        direction: LinkDirection,
     ) -> None:
         """Writes the queued chunks to `writer` as soon as the faults of `direction` allow."""
         while True:
@@ -170,7 +174,7 @@ class _Connection:
             await direction.admit(len(chunk), read_at_s)
             if not chunk:
                 # The sender's close has arrived, so the receiver has nobody left to send to.
-                self._over.set()
+                self._closed.set()
                 return
             if writer.transport.is_closing():
                 return  # The receiver is gone. Its close travels in the other direction.
@@ -180,15 +184,15 @@ class _Connection:
             except OSError:
                 return
 
-    async def _end(self) -> None:
-        for _, writer in filter(None, (self._near, self._far)):
-            _break(writer)
-        for _, writer in filter(None, (self._near, self._far)):
+    async def _abort_both_sides(self) -> None:
+        for _, writer in filter(None, (self._downstream, self._upstream)):
+            _abort_with_reset(writer)
+        for _, writer in filter(None, (self._downstream, self._upstream)):
             with contextlib.suppress(OSError):
                 await writer.wait_closed()
 
 
-def _break(writer: asyncio.StreamWriter) -> None:
+def _abort_with_reset(writer: asyncio.StreamWriter) -> None:
     """Closes a connection with RST, discarding unsent data, unless it is already closed."""
     if not writer.transport.is_closing():
         with contextlib.suppress(OSError):
@@ -197,7 +201,9 @@ def _break(writer: asyncio.StreamWriter) -> None:
     writer.transport.abort()
 
 
-async def _take(reader: asyncio.StreamReader, queue: asyncio.Queue[tuple[float, bytes]]) -> None:
+async def _read_chunks(
+    reader: asyncio.StreamReader, queue: asyncio.Queue[tuple[float, bytes]]
+) -> None:
     """Queues incoming chunks with their times. EOF or an error becomes an empty chunk."""
     loop = asyncio.get_running_loop()
     while True:
@@ -210,15 +216,17 @@ async def _take(reader: asyncio.StreamReader, queue: asyncio.Queue[tuple[float, 
             return
 
 
-class Link:
+class ProxyLink:
     """The proxy port through which one node connects to another, and its connections."""
 
-    def __init__(self, address: Callable[[], str], forward: Direction, backward: Direction) -> None:
+    def __init__(
+        self, address: Callable[[], str], forward: LinkDirection, backward: LinkDirection
+    ) -> None:
         """`address` is called for each new connection, and returns the target's address."""
         self._address = address
         self._forward = forward
         self._backward = backward
-        self._connections: dict[_Connection, asyncio.Task[None]] = {}
+        self._connections: dict[_ProxiedConnection, asyncio.Task[None]] = {}
         self._server: asyncio.Server | None = None
         self.port = 0
         """The listening port, set by `open`."""
@@ -251,7 +259,7 @@ class Link:
         if self._server is None or len(self._connections) >= _CONNECTIONS_MAX:
             writer.transport.abort()
             return
-        connection = _Connection((reader, writer), self._forward, self._backward)
-        task = asyncio.get_running_loop().create_task(connection.carry(self._address()))
+        connection = _ProxiedConnection((reader, writer), self._forward, self._backward)
+        task = asyncio.get_running_loop().create_task(connection.relay(self._address()))
         self._connections[connection] = task
         task.add_done_callback(lambda _task: self._connections.pop(connection, None))

@@ -13,35 +13,35 @@ from typing import Final
 
 from kvstore.errors import Fenced, PermissionDenied, Unauthenticated
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.operation import Ending, Kind, Operation
-from kvstore.proof.workloads.session import Answer, Journal
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
+from kvstore.proof.workloads.session import OperationJournal, RecordedResult
 from kvstore.proof.workloads.visitors import INVARIANT as PERMISSIONS
 
 HISTORY_FILE: Final = "history.jsonl"
 EVENTS_FILE: Final = "events.jsonl"
-_SHUT_OUT: Final = (PermissionDenied.__name__, Unauthenticated.__name__)
+_AUTH_ERRORS: Final = (PermissionDenied.__name__, Unauthenticated.__name__)
 
 
-class Recorder(Journal):
+class ChaosRecorder(OperationJournal):
     """Writes the history and the events of one run into `folder`. Raises OSError."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(time.monotonic_ns)
         self._history = (folder / HISTORY_FILE).open("w", encoding="utf-8", newline="\n")
         self._events = (folder / EVENTS_FILE).open("w", encoding="utf-8", newline="\n")
-        self.endings: Final[Counter[Ending]] = Counter()
+        self.outcomes: Final[Counter[OpOutcome]] = Counter()
         """The number of operations, by outcome."""
         self.reads: Final[Counter[str]] = Counter()
         """The number of successful reads, by consistency level."""
         self.errors: Final[Counter[str]] = Counter()
         """The number of errors, by class name."""
-        self._told: Counter[str] = Counter()
-        self._told_ns = self.now_ns()
+        self._recorded_errors: Counter[str] = Counter()
+        self._errors_recorded_ns = self.now_ns()
 
     @property
     def operations(self) -> int:
         """The number of operations that have ended."""
-        return self.endings.total()
+        return self.outcomes.total()
 
     def begin(self, operation: Operation, ttl_s: float | None) -> None:
         """Records the future expiry of the key, if the starting `operation` sets a TTL.
@@ -52,26 +52,26 @@ class Recorder(Journal):
         if ttl_s is not None:
             end = Operation(
                 operation.client,
-                Kind.DELETE,
+                OpKind.DELETE,
                 operation.key,
                 operation.invoked_ns,
-                Ending.UNKNOWN,
+                OpOutcome.UNKNOWN,
             )
             self._write(end)
 
-    def end(self, operation: Operation, answer: Answer, error: str | None) -> None:
+    def end(self, operation: Operation, result: RecordedResult, error: str | None) -> None:
         """Counts a completed operation and writes it to the history.
 
         `error` is the class name of its exception, if any. An auth error is recorded as a
         violation, because the load's clients have all permissions.
         """
-        self.endings[operation.outcome] += 1
+        self.outcomes[operation.outcome] += 1
         if operation.is_read and operation.is_ok:
             self.reads[operation.level] += 1
         # Fenced is not counted as an error: fences exist to refuse writes.
         if error is not None and error != Fenced.__name__:
             self.errors[error] += 1
-        if error in _SHUT_OUT:
+        if error in _AUTH_ERRORS:
             detail = f"client {operation.client} has all permissions, but got {error}"
             self.event("violation", promise=PERMISSIONS, detail=detail)
         self._write(operation)
@@ -85,14 +85,14 @@ class Recorder(Journal):
         record = {"at_ns": self.now_ns() if at_ns is None else at_ns, "event": event, **fields}
         self._events.write(json.dumps(record, ensure_ascii=False) + "\n")
 
-    def tell_errors(self) -> None:
+    def record_error_counts(self) -> None:
         """Records the number of errors of each kind since the last call."""
         for kind, count in self.errors.items():
-            since = count - self._told[kind]
+            since = count - self._recorded_errors[kind]
             if since:
-                self.event("error", self._told_ns, kind=kind, count=since)
-        self._told = Counter(self.errors)
-        self._told_ns = self.now_ns()
+                self.event("error", self._errors_recorded_ns, kind=kind, count=since)
+        self._recorded_errors = Counter(self.errors)
+        self._errors_recorded_ns = self.now_ns()
 
     def flush(self) -> None:
         """Flushes both files, so that other processes can read them."""

@@ -12,23 +12,23 @@ from random import Random
 from typing import Final
 
 from kvstore.errors import Unavailable
-from kvstore.proof.chaos.faults.fault import Fault, Round, Scene
-from kvstore.proof.chaos.recorder import Recorder
-from kvstore.proof.chaos.target import NodeState, Part, Target
-from kvstore.proof.chaos.watcher import Prober, Watch, Watcher, Wholeness
+from kvstore.proof.chaos.faults.fault import ChaosContext, ChaosRound, Fault
+from kvstore.proof.chaos.recorder import ChaosRecorder
+from kvstore.proof.chaos.target import ChaosTarget, ClusterPart, NodeState
+from kvstore.proof.chaos.watcher import HealthCheck, LeaderMonitor, RecoveryProber, RecoveryTimer
 
 RECOVERY_S_MAX: Final = 60.0
 _POLL_S: Final = 0.1
 _CALM_S: Final = (0.5, 2.0)
-_CONNECTIONS: Final = (Part.PLUGS, Part.LINKS, Part.SPEED)
+_NETWORK_PARTS: Final = (ClusterPart.NODE_CONNECTIVITY, ClusterPart.LINKS, ClusterPart.LINK_SPEED)
 
-WaitUntil = Callable[[float], Awaitable[None]]
+InterruptibleSleep = Callable[[float], Awaitable[None]]
 """Sleeps for the given seconds, or less if the run is ending."""
 
 
-def schedule(
+def draw_rounds(
     seed: int, kinds: Sequence[type[Fault]], nodes: Sequence[str], election_timeout_s: float
-) -> Iterator[Round]:
+) -> Iterator[ChaosRound]:
     """Yields the faults of a chaos run forever, one per round.
 
     Each kind occurs once before any kind repeats. The same arguments give the same rounds in every
@@ -40,18 +40,18 @@ def schedule(
     while kinds:
         for kind in random.sample(list(kinds), len(kinds)):
             number += 1
-            yield Round(
+            yield ChaosRound(
                 number,
                 kind,
                 tuple(random.sample(list(nodes), len(nodes))),
-                hold_s=kind.draw_hold_s(random, election_timeout_s),
+                duration_s=kind.draw_duration_s(random, election_timeout_s),
                 calm_s=random.uniform(*_CALM_S),
                 strength=random.random(),
             )
 
 
 @dataclass(slots=True)
-class Summary:
+class ChaosSummary:
     """The counts and recovery times of a chaos run. The field names appear in JSON output."""
 
     operations: int = 0
@@ -90,16 +90,16 @@ def quantile(values: Sequence[float], fraction: float) -> float | None:
     return ordered[min(len(ordered) - 1, int(fraction * len(ordered)))]
 
 
-class Rounds:
+class FaultRunner:
     """Injects and heals the faults of one run. No other code injects faults."""
 
     def __init__(
         self,
-        target: Target,
-        recorder: Recorder,
-        prober: Prober,
-        watcher: Watcher,
-        summary: Summary,
+        target: ChaosTarget,
+        recorder: ChaosRecorder,
+        prober: RecoveryProber,
+        watcher: LeaderMonitor,
+        summary: ChaosSummary,
     ) -> None:
         self._target = target
         self._recorder = recorder
@@ -112,38 +112,44 @@ class Rounds:
         self.states: Final = dict.fromkeys(target.nodes, NodeState.RUNNING)
         self.connected_since_s = 0.0
         """The time since which no fault has disturbed the network."""
-        self.now: str = ""
+        self.current_fault: str = ""
         """A description of the active fault, or empty if there is none."""
 
-    async def run(self, round_: Round, wait: WaitUntil) -> None:
+    async def run(self, round_: ChaosRound, wait: InterruptibleSleep) -> None:
         """Injects one fault, holds it by awaiting `wait`, heals it, and waits for recovery.
 
         Raises KVStoreError if the cluster does not recover.
         """
-        scene = Scene(self._target, round_, self._watcher.leading, self.whole, self._note)
-        fault, name = round_.kind(scene), round_.kind.name
-        self.now = f"{name} begins"
+        context = ChaosContext(
+            self._target,
+            round_,
+            self._watcher.busiest_leader,
+            self.wait_until_healthy,
+            self._record_node_state,
+        )
+        fault, name = round_.kind(context), round_.kind.name
+        self.current_fault = f"{name} begins"
         self._watcher.is_calm = False
         begun_ns = self._recorder.now_ns()
         self._fault, self._has_begun = fault, False
-        if round_.kind.breaks in _CONNECTIONS:
+        if round_.kind.breaks in _NETWORK_PARTS:
             self.connected_since_s = math.inf
-        begun = await fault.begin()
+        injected = await fault.begin()
         self._has_begun = True
         self._summary.faults[name] += 1
-        self.now = f"{name} of {', '.join(begun.targets)}: {begun.detail}"
+        self.current_fault = f"{name} of {', '.join(injected.targets)}: {injected.detail}"
         self._recorder.event(
             "fault-begins",
             begun_ns,
             fault=name,
-            targets=list(begun.targets),
+            targets=list(injected.targets),
             id=round_.number,
-            detail=begun.detail,
+            detail=injected.detail,
         )
-        watch = None if fault.is_over_once_begun else self._prober.watch()
-        await wait(round_.hold_s)
-        if watch is not None and watch.done.done():
-            self._recovered(round_.number, "begin", watch, self._summary.since_begin_ms)
+        timer = None if fault.ends_within_begin else self._prober.start_timer()
+        await wait(round_.duration_s)
+        if timer is not None and timer.done.done():
+            self._record_recovery(round_.number, "begin", timer, self._summary.since_begin_ms)
         await self.heal(round_.number)
 
     async def heal(self, number: int = 0) -> None:
@@ -154,30 +160,32 @@ class Rounds:
         fault, self._fault = self._fault, None
         if fault is None:
             return
-        self.now = f"{fault.name} is healed"
+        self.current_fault = f"{fault.name} is healed"
         if self._has_begun:
             self._recorder.event("fault-ends", id=fault.round.number)
-        watch = self._prober.watch()
+        timer = self._prober.start_timer()
         await fault.heal()
-        await self.whole()
-        await watch.done
-        if fault.breaks in _CONNECTIONS:
+        await self.wait_until_healthy()
+        await timer.done
+        if fault.breaks in _NETWORK_PARTS:
             self.connected_since_s = time.monotonic()
         if self._has_begun:
-            self._recovered(number, "end", watch, self._summary.since_end_ms)
-        self.now = ""
+            self._record_recovery(number, "end", timer, self._summary.since_end_ms)
+        self.current_fault = ""
 
-    async def whole(self) -> None:
+    async def wait_until_healthy(self) -> None:
         """Waits until every partition has accepted a new write, and every node has caught up.
 
         Raises Unavailable if that takes too long.
         """
-        watch = self._prober.watch()
-        wholeness = Wholeness(self._target.nodes)
+        timer = self._prober.start_timer()
+        health = HealthCheck(self._target.nodes)
         deadline_s = time.monotonic() + RECOVERY_S_MAX
         missing = "a partition accepts no writes"
-        while not watch.done.done() or (missing := wholeness.missing(await self._watcher.look())):
-            await self.check()
+        while not timer.done.done() or (
+            missing := health.describe_problem(await self._watcher.poll())
+        ):
+            await self.raise_if_node_crashed()
             if time.monotonic() > deadline_s:
                 raise Unavailable(
                     f"the cluster did not recover within {RECOVERY_S_MAX:.0f} s: {missing}"
@@ -185,22 +193,24 @@ class Rounds:
             await asyncio.sleep(_POLL_S)
         self._watcher.is_calm = self._fault is None
 
-    async def check(self) -> None:
+    async def raise_if_node_crashed(self) -> None:
         """Raises Unavailable if a node has exited although no fault stopped it."""
-        fallen = await self._target.fallen()
-        if fallen is not None:
-            raise Unavailable(fallen)
+        crash = await self._target.describe_crashed_node()
+        if crash is not None:
+            raise Unavailable(crash)
 
-    def _recovered(self, number: int, since: str, watch: Watch, into: list[float]) -> None:
-        """Records the recovery time that `watch` measured, as an event and in the list `into`.
+    def _record_recovery(
+        self, number: int, since: str, timer: RecoveryTimer, into: list[float]
+    ) -> None:
+        """Records the recovery time that `timer` measured, as an event and in the list `into`.
 
         `since` is "begin" or "end": the point of the fault from which it was measured.
         """
-        after_ms = round(watch.done.result(), 1)
+        after_ms = round(timer.done.result(), 1)
         into.append(after_ms)
-        at_ns = watch.since_ns + int(after_ms * 1e6)
+        at_ns = timer.since_ns + int(after_ms * 1e6)
         self._recorder.event("recovered", at_ns, id=number, since=since, after_ms=after_ms)
 
-    def _note(self, node: str, state: NodeState) -> None:
+    def _record_node_state(self, node: str, state: NodeState) -> None:
         self.states[node] = state
         self._recorder.event("node", node=node, state=state.value)

@@ -14,21 +14,21 @@ from typing import Any, Final
 
 from kvstore.errors import KVStoreError
 from kvstore.proof.chaos.faults.fault import Fault
-from kvstore.proof.chaos.load import Load
-from kvstore.proof.chaos.recorder import Recorder
-from kvstore.proof.chaos.rounds import Rounds, Summary, schedule
-from kvstore.proof.chaos.target import Target
-from kvstore.proof.chaos.users import RunUsers
-from kvstore.proof.chaos.watcher import Prober, Watcher, probe_keys
-from kvstore.proof.judge.operation import Ending
+from kvstore.proof.chaos.load import ChaosLoad
+from kvstore.proof.chaos.recorder import ChaosRecorder
+from kvstore.proof.chaos.rounds import ChaosSummary, FaultRunner, draw_rounds
+from kvstore.proof.chaos.target import ChaosTarget
+from kvstore.proof.chaos.users import ChaosUsers
+from kvstore.proof.chaos.watcher import LeaderMonitor, RecoveryProber, probe_keys
+from kvstore.proof.judge.operation import OpOutcome
 from kvstore.proof.workloads import WORKLOADS
 
 RUN_FILE: Final = "run.json"
 FORMAT: Final = 1
 _READ_BACK_S: Final = 120.0
 _READ_BACK_INTERRUPTED_S: Final = 15.0
-_TELL_EVERY_S: Final = 1.0
-_NEEDLESS_MAX: Final = 2
+_FLUSH_EVERY_S: Final = 1.0
+_NEEDLESS_ELECTIONS_MAX: Final = 2
 """The elections tolerated per partition while no fault is active; a busy machine causes some."""
 _LOGS_FOLDER: Final = "logs"
 _CLUSTER_FOLDER: Final = "cluster"
@@ -36,7 +36,7 @@ _TOKENS_FOLDER: Final = "tokens"
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class ChaosPlan:
     """The options of a chaos run: its workloads, kinds of fault, clients and duration."""
 
     command: tuple[str, ...]
@@ -57,18 +57,18 @@ class Plan:
     """Whether the cluster is secure, with users and tokens that change during the run."""
 
 
-class Run:
+class ChaosRun:
     """One chaos run. Its attributes can be read while it is running, to show progress."""
 
-    def __init__(self, plan: Plan, target: Target) -> None:
+    def __init__(self, plan: ChaosPlan, target: ChaosTarget) -> None:
         self.plan: Final = plan
         self.target: Final = target
-        self.summary: Final = Summary()
-        self.recorder: Final = Recorder(plan.folder)
+        self.summary: Final = ChaosSummary()
+        self.recorder: Final = ChaosRecorder(plan.folder)
         self.phase = "starting the cluster"
-        self.rounds: Rounds | None = None
-        self.watcher: Watcher | None = None
-        self.users: RunUsers | None = None
+        self.rounds: FaultRunner | None = None
+        self.watcher: LeaderMonitor | None = None
+        self.users: ChaosUsers | None = None
         """None if auth is off."""
         self.began_s: float | None = None
         """The monotonic time at which the faults began."""
@@ -92,38 +92,38 @@ class Run:
             return self.plan.duration_s
         return max(0.0, self.began_s + self.plan.duration_s - time.monotonic())
 
-    async def run(self) -> Summary:
+    async def run(self) -> ChaosSummary:
         """Starts the cluster, injects faults under load, cleans up, and returns the summary.
 
         A cluster that does not recover is reported in the summary. Raises ConfigurationError or
         OSError if the run cannot begin.
         """
-        self._write_plan()
+        self._write_run_file()
         parts = frozenset(kind.breaks for kind in self.plan.kinds)
         try:
             try:
                 await self.target.open(parts, self.plan.folder / _CLUSTER_FOLDER)
-                await self._loaded()
+                await self._run_with_load()
             finally:
                 self.phase = "ending the cluster"
-                self._keep_logs()
+                self._copy_logs()
                 await self.target.close()
         finally:
             self.phase = "done"
             shutil.rmtree(self.plan.folder / _TOKENS_FOLDER, ignore_errors=True)
-            self._count()
-            self.recorder.tell_errors()
+            self._fill_summary()
+            self.recorder.record_error_counts()
             self.recorder.close()
-            self._write_plan()
+            self._write_run_file()
         return self.summary
 
-    async def _loaded(self) -> None:
+    async def _run_with_load(self) -> None:
         """Starts the clients and monitors, injects the faults, and reads all keys back."""
         plan, target = self.plan, self.target
         async with AsyncExitStack() as stack:
             self.phase = "preparing"
             users = await self._open_users()
-            load = Load(
+            load = ChaosLoad(
                 target.endpoints,
                 target.open_channel,
                 self.recorder,
@@ -136,23 +136,23 @@ class Run:
             )
             # The observer bypasses network faults.
             observer = await stack.enter_async_context(target.client())
-            watcher = self.watcher = Watcher(observer, self.recorder)
+            watcher = self.watcher = LeaderMonitor(observer, self.recorder)
             partitions = len((await observer.cluster_map(timeout_s=30.0)).partitions)
-            prober = Prober(
+            prober = RecoveryProber(
                 await stack.enter_async_context(load.client()),
                 probe_keys(plan.prefix, partitions),
             )
             prober.start()
             stack.push_async_callback(prober.close)
-            rounds = self.rounds = Rounds(target, self.recorder, prober, watcher, self.summary)
+            rounds = self.rounds = FaultRunner(target, self.recorder, prober, watcher, self.summary)
             load.start()
             if users is not None:
                 users.connected_since_s = lambda: rounds.connected_since_s
                 await stack.enter_async_context(_in_background(users.run()))
-            async with _in_background(watcher.run()), _in_background(self._tell()):
-                await self._survived(self._break(rounds, load))
+            async with _in_background(watcher.run()), _in_background(self._flush_periodically()):
+                await self._catch_and_report(self._inject_faults(rounds, load))
                 self.phase = "healing"
-                await self._survived(rounds.heal())
+                await self._catch_and_report(rounds.heal())
                 self.phase = "ending the load"
                 await load.stop()
                 await prober.close()
@@ -161,45 +161,46 @@ class Run:
                 self.summary.read_back = await load.read_back(limit_s)
                 if target.is_shared:
                     self.phase = "deleting its keys"
-                    await self._survived(load.delete(plan.prefix))
+                    await self._catch_and_report(load.delete(plan.prefix))
             if users is not None:
                 self.summary.permissions_checked = users.checks
             self.summary.leader_changes = watcher.changes
-            self.summary.needless_elections = watcher.needless
-            if watcher.needless > _NEEDLESS_MAX * partitions:
+            self.summary.needless_elections = watcher.needless_elections
+            if watcher.needless_elections > _NEEDLESS_ELECTIONS_MAX * partitions:
                 self.summary.trouble = self.summary.trouble or (
-                    f"leaders were elected {watcher.needless} times while no fault was active"
+                    f"leaders were elected {watcher.needless_elections} times while no fault was"
+                    " active"
                 )
 
-    async def _open_users(self) -> RunUsers | None:
+    async def _open_users(self) -> ChaosUsers | None:
         plan = self.plan
         if not plan.has_users:
             return None
         folder = plan.folder / _TOKENS_FOLDER
-        self.users = users = RunUsers(
+        self.users = users = ChaosUsers(
             self.target, self.recorder, folder, clients=plan.clients, seed=plan.seed
         )
         await users.open()
         return users
 
-    async def _break(self, rounds: Rounds, load: Load) -> None:
+    async def _inject_faults(self, rounds: FaultRunner, load: ChaosLoad) -> None:
         """Injects faults until the time is up. The last one may still need healing."""
         self.phase = "waiting for a healthy cluster"
-        await rounds.whole()
+        await rounds.wait_until_healthy()
         self.phase = "running"
         self.began_s = time.monotonic()
         plan, target = self.plan, self.target
         timeout_s = target.election_timeout_ms / 1000
-        for round_ in schedule(plan.seed, plan.kinds, target.nodes, timeout_s):
+        for round_ in draw_rounds(plan.seed, plan.kinds, target.nodes, timeout_s):
             await self._wait(round_.calm_s)
-            load.check()
+            load.raise_if_failed()
             if self._stop.is_set() or self.left_s <= 0:
                 break
             await rounds.run(round_, self._wait)
         await self._wait(self.left_s)
-        await rounds.check()
+        await rounds.raise_if_node_crashed()
 
-    async def _survived(self, work: Awaitable[None]) -> None:
+    async def _catch_and_report(self, work: Awaitable[None]) -> None:
         """Awaits `work`. A KVStoreError is not raised; the run's first one goes in the summary."""
         try:
             await work
@@ -212,20 +213,20 @@ class Run:
             async with asyncio.timeout(min(wait_s, self.left_s)):
                 await self._stop.wait()
 
-    async def _tell(self) -> None:
+    async def _flush_periodically(self) -> None:
         """Records the error counts and flushes the run's files every second, until cancelled."""
         while True:
-            await asyncio.sleep(_TELL_EVERY_S)
-            self.recorder.tell_errors()
+            await asyncio.sleep(_FLUSH_EVERY_S)
+            self.recorder.record_error_counts()
             self.recorder.flush()
 
-    def _count(self) -> None:
+    def _fill_summary(self) -> None:
         """Copies the recorder's counts to the summary, and flags a run with incomplete results."""
-        endings, summary = self.recorder.endings, self.summary
+        outcomes, summary = self.recorder.outcomes, self.summary
         summary.operations = self.recorder.operations
-        summary.done = endings[Ending.OK]
-        summary.refused = endings[Ending.FAIL]
-        summary.unknown = endings[Ending.UNKNOWN]
+        summary.done = outcomes[OpOutcome.OK]
+        summary.refused = outcomes[OpOutcome.FAIL]
+        summary.unknown = outcomes[OpOutcome.UNKNOWN]
         summary.reads.update(self.recorder.reads)
         summary.errors.update(self.recorder.errors)
         if summary.trouble is None and not summary.done:
@@ -233,16 +234,16 @@ class Run:
         elif summary.trouble is None and not (summary.read_back or summary.interrupted):
             summary.trouble = "not everything could be read back in the end"
 
-    def _keep_logs(self) -> None:
+    def _copy_logs(self) -> None:
         for log in self.target.logs():
             with suppress(OSError):
                 folder = self.plan.folder / _LOGS_FOLDER
                 folder.mkdir(exist_ok=True)
                 shutil.copyfile(log, folder / f"{log.parent.name}.log")
 
-    def _write_plan(self) -> None:
+    def _write_run_file(self) -> None:
         plan = self.plan
-        found = {
+        record = {
             "format": FORMAT,
             "command": list(plan.command),
             "version": plan.version,
@@ -260,7 +261,7 @@ class Run:
             "interrupted": self.summary.interrupted or self.phase != "done",
         }
         path = self.plan.folder / RUN_FILE
-        path.write_text(json.dumps(found, indent=2) + "\n", encoding="utf-8")
+        path.write_text(json.dumps(record, indent=2) + "\n", encoding="utf-8")
 
 
 @asynccontextmanager
@@ -274,7 +275,7 @@ async def _in_background(work: Coroutine[Any, Any, None]) -> AsyncIterator[None]
             await task
 
 
-def fresh_folder(parent: Path, seed: int) -> Path:
+def create_run_folder(parent: Path, seed: int) -> Path:
     """Creates a new folder in `parent`, named after the seed. Raises OSError."""
     for number in range(1, 1000):
         folder = parent / (f"chaos-{seed}" if number == 1 else f"chaos-{seed}-{number}")

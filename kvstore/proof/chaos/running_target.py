@@ -10,7 +10,7 @@ from typing import Final
 from kvstore.errors import ConfigurationError, InvariantViolation
 from kvstore.local import LocalCluster, ProcessState
 from kvstore.proof.chaos.commands import in_thread
-from kvstore.proof.chaos.target import Part, Target
+from kvstore.proof.chaos.target import ChaosTarget, ClusterPart
 from kvstore.security.tls import Tls
 from kvstore.spelling.values import split_list
 
@@ -18,13 +18,13 @@ _LOG_LINES_SHOWN: Final = 8
 _OPEN_TIMEOUT_S: Final = 10.0
 
 
-class ProcessTarget(Target):
+class ProcessTarget(ChaosTarget):
     """The base class of clusters under test whose nodes are processes on this machine."""
 
     def __init__(self) -> None:
         super().__init__()
         self._cluster: LocalCluster | None = None
-        self._ended: set[str] = set()
+        self._stopped: set[str] = set()
         """The nodes that a fault has killed or stopped."""
 
     @property
@@ -36,25 +36,25 @@ class ProcessTarget(Target):
 
     async def kill(self, node: str) -> None:
         """Sends SIGKILL to the node."""
-        self._ended.add(node)
+        self._stopped.add(node)
         await in_thread(self.cluster.kill, node)
 
     async def stop(self, node: str) -> None:
         """Stops the node gracefully, and waits until it has exited."""
-        self._ended.add(node)
+        self._stopped.add(node)
         await in_thread(self.cluster.stop, node)
 
     async def start(self, node: str) -> None:
         """Starts the node, without waiting until it serves."""
         await in_thread(self.cluster.start, node, wait=False)
-        self._ended.discard(node)
+        self._stopped.discard(node)
 
     async def start_all(self) -> None:
         """Starts all nodes that a fault has killed or stopped."""
-        for node in sorted(self._ended):
+        for node in sorted(self._stopped):
             if self.cluster.process_state(node) is ProcessState.DOWN:
                 await self.start(node)
-        self._ended.clear()
+        self._stopped.clear()
 
     async def pause(self, node: str) -> None:
         """Sends SIGSTOP to the node."""
@@ -64,12 +64,12 @@ class ProcessTarget(Target):
         """Sends SIGCONT to the node."""
         await in_thread(self.cluster.resume, node)
 
-    async def fallen(self) -> str | None:
+    async def describe_crashed_node(self) -> str | None:
         """Describes a node that exited although no fault stopped it, or returns None."""
         if self._cluster is None:
             return None
         for node in self.nodes:
-            if node not in self._ended and self.cluster.process_state(node) is ProcessState.DOWN:
+            if node not in self._stopped and self.cluster.process_state(node) is ProcessState.DOWN:
                 last = self.cluster.logs(node, _LOG_LINES_SHOWN).rstrip()
                 return f"{node} exited although no fault stopped it; its log ends with:\n{last}"
         return None
@@ -107,7 +107,7 @@ class RunningTarget(ProcessTarget):
         super().__init__()
         self._tls, self._token = tls, token
         self._endpoints = endpoints
-        self._owned = owned
+        self._allows_faults = owned
         self._data_dir = data_dir
         if data_dir is not None:
             self._cluster = LocalCluster.attach(data_dir)
@@ -134,18 +134,18 @@ class RunningTarget(ProcessTarget):
         """The token that the user gave."""
         return self._token
 
-    def refusal(self, part: Part) -> str | None:
+    def why_unsupported(self, part: ClusterPart) -> str | None:
         """Returns why faults cannot break `part`, or None if they can.
 
         Only process faults are possible, and only if the user allows faults and has named the
         cluster's folder.
         """
-        if not self._owned:
+        if not self._allows_faults:
             return (
                 f"the cluster at {self._endpoints} was not started by this run, so faults need "
                 "--i-own-this-cluster"
             )
-        if part is not Part.PROCESSES:
+        if part is not ClusterPart.PROCESSES:
             return (
                 "faults can reach only the processes of a running cluster, not its network, "
                 "clocks or data; leave --endpoints out for a cluster that this command starts "
@@ -158,7 +158,7 @@ class RunningTarget(ProcessTarget):
             )
         return None
 
-    async def open(self, parts: frozenset[Part], folder: Path) -> None:
+    async def open(self, parts: frozenset[ClusterPart], folder: Path) -> None:
         """Fetches the names of the nodes. Raises Unavailable if no node responds."""
         async with self.client(timeout_s=_OPEN_TIMEOUT_S) as client:
             self.nodes = tuple([str(n.node_id) for n in (await client.cluster_map()).nodes])
@@ -166,7 +166,7 @@ class RunningTarget(ProcessTarget):
     async def close(self) -> None:
         """Does nothing, because the cluster does not belong to this run."""
 
-    def end_now(self) -> None:
+    def close_now(self) -> None:
         """Resumes paused nodes. Killed nodes stay down, which is easy to notice."""
         if self._cluster is not None:
             for node in self.nodes:

@@ -20,15 +20,15 @@ ELECTION_TIMEOUT_MS_DEFAULT: Final = 1200
 
 
 @unique
-class Part(Enum):
+class ClusterPart(Enum):
     """A part of a cluster that a kind of fault breaks, and that a target may support or not."""
 
     PROCESSES = auto()
-    PLUGS = auto()
+    NODE_CONNECTIVITY = auto()
     """A node's connection to all other nodes and to the clients."""
     LINKS = auto()
     """The connections between two nodes, each direction separately."""
-    SPEED = auto()
+    LINK_SPEED = auto()
     """The delay and throughput of links."""
     DISKS = auto()
     DATA = auto()
@@ -65,7 +65,7 @@ class ClockMove:
         return ", ".join(parts) or "as it is"
 
 
-class Target(ABC):
+class ChaosTarget(ABC):
     """The interface through which faults act on the cluster under test.
 
     Faults break only the parts for which `why_unsupported` returns None. Methods must be awaited
@@ -113,11 +113,11 @@ class Target(ABC):
         return ELECTION_TIMEOUT_MS_DEFAULT
 
     @abstractmethod
-    def refusal(self, part: Part) -> str | None:
+    def why_unsupported(self, part: ClusterPart) -> str | None:
         """Returns the reason why faults cannot be injected into `part`, or None if they can."""
 
     @abstractmethod
-    async def open(self, parts: frozenset[Part], folder: Path) -> None:
+    async def open(self, parts: frozenset[ClusterPart], folder: Path) -> None:
         """Prepares the cluster so that faults can break `parts`.
 
         A target that owns its cluster starts it, with its data in `folder`. The folder is created
@@ -129,82 +129,82 @@ class Target(ABC):
         """Stops what `open` started, and removes its data."""
 
     @abstractmethod
-    def end_now(self) -> None:
+    def close_now(self) -> None:
         """Cleans up synchronously and without waiting, because the program is about to exit."""
 
     async def kill(self, node: str) -> None:
         """Kills a node without warning."""
-        self._cannot(f"kill {node}")
+        self._raise_unsupported(f"kill {node}")
 
     async def stop(self, node: str) -> None:
         """Stops a node gracefully, and waits until it has exited."""
-        self._cannot(f"stop {node}")
+        self._raise_unsupported(f"stop {node}")
 
     async def start(self, node: str) -> None:
         """Starts a node that is down, without waiting until it serves."""
-        self._cannot(f"start {node}")
+        self._raise_unsupported(f"start {node}")
 
     async def start_all(self) -> None:
         """Starts all nodes that were killed or stopped, without waiting until they serve."""
-        self._cannot("start all nodes")
+        self._raise_unsupported("start all nodes")
 
     async def rejoin(self, node: str) -> None:
         """Deletes the data of a node that is down, and lets it rejoin under a new identity."""
-        self._cannot(f"wipe {node}")
+        self._raise_unsupported(f"wipe {node}")
 
     async def pause(self, node: str) -> None:
         """Suspends a node's process, as SIGSTOP does."""
-        self._cannot(f"pause {node}")
+        self._raise_unsupported(f"pause {node}")
 
     async def resume(self, node: str) -> None:
         """Resumes a node that `pause` suspended."""
-        self._cannot(f"resume {node}")
+        self._raise_unsupported(f"resume {node}")
 
     async def cut_off(self, node: str) -> None:
         """Disconnects a node from the network."""
-        self._cannot(f"cut off {node}")
+        self._raise_unsupported(f"cut off {node}")
 
     async def connect(self, node: str) -> None:
         """Reconnects a node to the network."""
-        self._cannot(f"connect {node}")
+        self._raise_unsupported(f"connect {node}")
 
     async def fill_disk(self, node: str) -> None:
         """Uses up all free space on a node's disk."""
-        self._cannot(f"fill the disk of {node}")
+        self._raise_unsupported(f"fill the disk of {node}")
 
-    async def make_room(self, node: str) -> None:
+    async def free_disk(self, node: str) -> None:
         """Frees the space that `fill_disk` used up on a node's disk."""
-        self._cannot(f"empty the disk of {node}")
+        self._raise_unsupported(f"empty the disk of {node}")
 
     async def move_clocks(self, node: str, move: ClockMove) -> None:
         """Makes a node's clocks jump or change their rate, as `move` specifies."""
-        self._cannot(f"move the clocks of {node}")
+        self._raise_unsupported(f"move the clocks of {node}")
 
     async def renew_certificate(self, node: str) -> None:
         """Replaces a node's certificate with a new one."""
-        self._cannot(f"renew the certificate of {node}")
+        self._raise_unsupported(f"renew the certificate of {node}")
 
     async def add(self) -> str:
         """Adds a new node, and returns its name once it serves."""
-        self._cannot("add a node")
+        self._raise_unsupported("add a node")
 
     async def remove(self, node: str) -> None:
         """Moves a node's replicas to other nodes, and removes it from the cluster."""
-        self._cannot(f"remove {node}")
+        self._raise_unsupported(f"remove {node}")
 
     async def drain(self, node: str) -> None:
         """Starts moving all of a node's replicas to other nodes."""
-        self._cannot(f"drain {node}")
+        self._raise_unsupported(f"drain {node}")
 
     async def undrain(self, node: str) -> None:
         """Lets a drained node hold replicas again."""
-        self._cannot(f"undrain {node}")
+        self._raise_unsupported(f"undrain {node}")
 
-    async def emptied(self, node: str) -> None:
+    async def wait_until_drained(self, node: str) -> None:
         """Waits until a node holds no replicas. Raises Unavailable on a timeout."""
-        self._cannot(f"wait until {node} holds nothing")
+        self._raise_unsupported(f"wait until {node} holds nothing")
 
-    async def fallen(self) -> str | None:
+    async def describe_crashed_node(self) -> str | None:
         """Describes a node that exited although no fault stopped it, or returns None."""
         return None
 
@@ -212,5 +212,5 @@ class Target(ABC):
         """Returns the nodes' log files, if there are any."""
         return ()
 
-    def _cannot(self, what: str) -> NoReturn:
+    def _raise_unsupported(self, what: str) -> NoReturn:
         raise InvariantViolation(f"asked to {what}, which this target does not support")

@@ -16,12 +16,18 @@ from random import Random
 from typing import Any, Final
 
 from kvstore.client import AsyncClient
-from kvstore.client.admin.access import Users
-from kvstore.proof.chaos.recorder import Recorder
-from kvstore.proof.chaos.target import Target
+from kvstore.client.admin.access import UserManager
+from kvstore.proof.chaos.recorder import ChaosRecorder
+from kvstore.proof.chaos.target import ChaosTarget
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.workloads.visitors import Visitor, change, insist, introduce, visit
-from kvstore.security.access import Role, hash_of
+from kvstore.proof.workloads.visitors import (
+    ProbeUser,
+    check_access,
+    create_user,
+    retry_until_acknowledged,
+    toggle_permission,
+)
+from kvstore.security.access import Role, hash_token
 
 _ROLE: Final = "load"
 _VISITORS: Final = 4
@@ -31,7 +37,7 @@ _TOKEN_EVERY_S: Final = (0.2, 2.0)
 _CERTIFICATE_EVERY_S: Final = (5.0, 15.0)
 _OLD_TOKEN_S: Final = 1.0
 """How long an old token stays valid. Clients reread their token files more often than this."""
-_LATE_S: Final = 3.0
+_PROPAGATION_S_MAX: Final = 3.0
 """The time allowed for a permission change to take effect.
 
 It is generous, because real machines may be busy; the simulation checks the documented limit.
@@ -39,11 +45,11 @@ It is generous, because real machines may be busy; the simulation checks the doc
 _TIMEOUT_S: Final = 3.0
 
 
-class RunUsers:
+class ChaosUsers:
     """Creates the users of a run, and keeps changing tokens, certificates and permissions."""
 
     def __init__(
-        self, target: Target, recorder: Recorder, folder: Path, *, clients: int, seed: int
+        self, target: ChaosTarget, recorder: ChaosRecorder, folder: Path, *, clients: int, seed: int
     ) -> None:
         """`folder` will be created to hold the token files."""
         self._target = target
@@ -51,7 +57,7 @@ class RunUsers:
         self._folder = folder
         self._names = [f"client-{number}" for number in range(clients + 1)]
         self._random = Random(f"chaos {seed} users")
-        self._visitors = [Visitor(f"visitor-{number}") for number in range(1, _VISITORS + 1)]
+        self._visitors = [ProbeUser(f"visitor-{number}") for number in range(1, _VISITORS + 1)]
         self.connected_since_s: Callable[[], float] = lambda: 0.0
         """Returns the loop time since which no fault has disturbed the network."""
 
@@ -62,20 +68,20 @@ class RunUsers:
     @property
     def checks(self) -> int:
         """How often a probe user was correctly allowed or denied access."""
-        return sum(sum(visitor.checked.values()) for visitor in self._visitors)
+        return sum(sum(visitor.verified_counts.values()) for visitor in self._visitors)
 
     async def open(self) -> None:
         """Creates the load's users with their role and token files, and the probe users."""
         self._folder.mkdir(mode=0o700)
         async with self._target.client(timeout_s=_TIMEOUT_S) as client:
-            users = Users(client)
-            await insist(partial(users.set_role, Role(_ROLE, (b"",), (b"",))))
+            users = UserManager(client)
+            await retry_until_acknowledged(partial(users.set_role, Role(_ROLE, (b"",), (b"",))))
             for name in self._names:
-                await insist(partial(users.add, name))
-                await insist(partial(users.grant, name, _ROLE))
-                self._write(name, await users.new_token(name))
+                await retry_until_acknowledged(partial(users.add, name))
+                await retry_until_acknowledged(partial(users.grant, name, _ROLE))
+                self._write_token(name, await users.new_token(name))
             for visitor in self._visitors:
-                await insist(partial(introduce, users, visitor))
+                await retry_until_acknowledged(partial(create_user, users, visitor))
 
     async def run(self) -> None:
         """Keeps changing permissions, tokens and certificates while probe users test their access.
@@ -86,14 +92,16 @@ class RunUsers:
             self._target.client(timeout_s=_TIMEOUT_S) as client,
             asyncio.TaskGroup() as group,
         ):
-            users = Users(client)
-            group.create_task(self._again(_CHANGE_EVERY_S, lambda: self._change(users)))
-            group.create_task(self._again(_TOKEN_EVERY_S, lambda: self._renew_token(users)))
-            group.create_task(self._again(_CERTIFICATE_EVERY_S, self._renew_certificate))
+            users = UserManager(client)
+            group.create_task(
+                self._repeat(_CHANGE_EVERY_S, lambda: self._change_permissions(users))
+            )
+            group.create_task(self._repeat(_TOKEN_EVERY_S, lambda: self._renew_token(users)))
+            group.create_task(self._repeat(_CERTIFICATE_EVERY_S, self._renew_certificate))
             for visitor in self._visitors:
-                group.create_task(self._visit(visitor))
+                group.create_task(self._probe_access(visitor))
 
-    async def _again(
+    async def _repeat(
         self, every_s: tuple[float, float], work: Callable[[], Coroutine[Any, Any, None]]
     ) -> None:
         """Runs `work` again and again, after random pauses in the range `every_s`."""
@@ -101,28 +109,28 @@ class RunUsers:
             await asyncio.sleep(self._random.uniform(*every_s))
             await work()
 
-    async def _change(self, users: Users) -> None:
-        await change(users, self._random.choice(self._visitors), self._random)
+    async def _change_permissions(self, users: UserManager) -> None:
+        await toggle_permission(users, self._random.choice(self._visitors), self._random)
 
-    async def _renew_token(self, users: Users) -> None:
+    async def _renew_token(self, users: UserManager) -> None:
         name = self._random.choice(self._names)
-        await insist(partial(self._replace_token, users, name))
+        await retry_until_acknowledged(partial(self._replace_token, users, name))
 
-    async def _replace_token(self, users: Users, name: str) -> None:
+    async def _replace_token(self, users: UserManager, name: str) -> None:
         """Rotates a token in the documented way. Safe to repeat after any interruption."""
         file = self._folder / name
-        shown = hash_of(file.read_text(encoding="ascii").strip())
+        current = hash_token(file.read_text(encoding="ascii").strip())
         found, _roles = await users.list()
         ids = next(user.token_ids for user in found if user.name == name)
-        old = "" if shown is None else shown.id
+        old = "" if current is None else current.id
         for token_id in ids:
             if token_id != old:
                 await users.revoke_token(name, token_id)
-        self._write(name, await users.new_token(name))
+        self._write_token(name, await users.new_token(name))
         await asyncio.sleep(_OLD_TOKEN_S)
         await users.revoke_token(name, old)
 
-    def _write(self, name: str, token: str) -> None:
+    def _write_token(self, name: str, token: str) -> None:
         scratch = self._folder / f".{name}"
         scratch.write_text(f"{token}\n", encoding="ascii")
         os.replace(scratch, self._folder / name)
@@ -130,7 +138,7 @@ class RunUsers:
     async def _renew_certificate(self) -> None:
         await self._target.renew_certificate(self._random.choice(self._target.nodes))
 
-    async def _visit(self, visitor: Visitor) -> None:
+    async def _probe_access(self, visitor: ProbeUser) -> None:
         """Keeps checking that the cluster enforces a probe user's current permissions."""
         while True:
             token = visitor.token
@@ -138,7 +146,13 @@ class RunUsers:
                 while visitor.token == token:
                     await asyncio.sleep(_VISIT_EVERY_S)
                     try:
-                        await visit(client, visitor, self._random, self._reaches, _LATE_S)
+                        await check_access(
+                            client,
+                            visitor,
+                            self._random,
+                            self._is_connected_since,
+                            _PROPAGATION_S_MAX,
+                        )
                     except Violation as found:
                         self._recorder.event(
                             "violation", promise=found.invariant, detail=found.detail
@@ -154,6 +168,6 @@ class RunUsers:
             token=token,
         )
 
-    def _reaches(self, _node: str, since_s: float) -> bool:
+    def _is_connected_since(self, _node: str, since_s: float) -> bool:
         """Returns whether no fault has disturbed the network since the loop time `since_s`."""
         return self.connected_since_s() <= since_s

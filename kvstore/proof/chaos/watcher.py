@@ -13,34 +13,34 @@ from kvstore.client.admin.status import ClusterStatus, GroupStatus
 from kvstore.codec.routing import partition_for
 from kvstore.errors import KVStoreError
 from kvstore.local.waiting import entries_behind
-from kvstore.proof.chaos.recorder import Recorder
+from kvstore.proof.chaos.recorder import ChaosRecorder
 
-_LOOK_EVERY_S: Final = 0.5
-_LOOK_TIMEOUT_S: Final = 1.0
+_POLL_EVERY_S: Final = 0.5
+_POLL_TIMEOUT_S: Final = 1.0
 _WRITE_EVERY_S: Final = 0.1
 _WRITE_TIMEOUT_S: Final = 0.25
 _RETRY_S: Final = 0.01
-_WATCHES_MAX: Final = 3
+_TIMERS_MAX: Final = 3
 
 
-class Watcher:
+class LeaderMonitor:
     """Polls which node leads each partition, records changes, and counts needless elections.
 
     A recovered cluster without an active fault has no reason to hold an election, except to return
     leadership to a partition's preferred node.
     """
 
-    def __init__(self, client: AsyncClient, recorder: Recorder) -> None:
+    def __init__(self, client: AsyncClient, recorder: ChaosRecorder) -> None:
         self._client = client
         self._recorder = recorder
-        self._places: list[str | None] = []
+        self._leaders: list[str | None] = []
         self._groups: Sequence[GroupStatus] = ()
         """The partitions' status at the last poll, if no fault or recovery was in progress."""
         self.is_calm = False
         """Whether no fault is active, and the cluster has recovered from the last one."""
-        self.needless = 0
+        self.needless_elections = 0
         """The number of elections while no fault or recovery was in progress."""
-        self.leads: dict[str, int] = {}
+        self.leader_counts: dict[str, int] = {}
         """How many partitions each node led at the last poll."""
         self.changes = 0
         """The number of leader changes so far, over all partitions."""
@@ -48,44 +48,44 @@ class Watcher:
     async def run(self) -> None:
         """Polls the leaders periodically, until it is cancelled."""
         while True:
-            await self.look()
-            await asyncio.sleep(_LOOK_EVERY_S)
+            await self.poll()
+            await asyncio.sleep(_POLL_EVERY_S)
 
-    async def look(self) -> ClusterStatus | None:
+    async def poll(self) -> ClusterStatus | None:
         """Fetches the cluster's status, and records any leader changes.
 
         Returns the status, or None if no node responded.
         """
         try:
-            status = await self._client.status(timeout_s=_LOOK_TIMEOUT_S)
+            status = await self._client.status(timeout_s=_POLL_TIMEOUT_S)
         except KVStoreError:
             return None
         if self.is_calm:
-            self.needless += needless_elections(self._groups, status.partitions)
+            self.needless_elections += count_needless_elections(self._groups, status.partitions)
             self._groups = status.partitions
         else:
             self._groups = ()
-        places = [None if g.leader is None else str(g.leader) for g in status.partitions]
-        if places != self._places:
+        leaders = [None if g.leader is None else str(g.leader) for g in status.partitions]
+        if leaders != self._leaders:
             changes = sum(
                 now is not None and now != before
-                for now, before in zip(places, self._places, strict=False)
+                for now, before in zip(leaders, self._leaders, strict=False)
             )
-            self._places = places
+            self._leaders = leaders
             self.changes += changes
-            count = Counter(place for place in places if place is not None)
-            self.leads = {str(n.node_id): count[str(n.node_id)] for n in status.nodes}
-            self._recorder.event("leaders", leaders=self.leads, changes=changes)
+            count = Counter(leader for leader in leaders if leader is not None)
+            self.leader_counts = {str(n.node_id): count[str(n.node_id)] for n in status.nodes}
+            self._recorder.event("leaders", leaders=self.leader_counts, changes=changes)
         return status
 
-    async def leading(self) -> str | None:
+    async def busiest_leader(self) -> str | None:
         """Returns the node that now leads the most partitions, or None if there is no leader."""
-        await self.look()
-        led = {node: count for node, count in self.leads.items() if count}
+        await self.poll()
+        led = {node: count for node, count in self.leader_counts.items() if count}
         return max(led, key=lambda node: led[node], default=None)
 
 
-def needless_elections(before: Sequence[GroupStatus], now: Sequence[GroupStatus]) -> int:
+def count_needless_elections(before: Sequence[GroupStatus], now: Sequence[GroupStatus]) -> int:
     """Counts the partitions that held an election between two status reports.
 
     An election that only returned leadership to the preferred node does not count.
@@ -99,7 +99,7 @@ def needless_elections(before: Sequence[GroupStatus], now: Sequence[GroupStatus]
     return count
 
 
-class Wholeness:
+class HealthCheck:
     """Checks whether a cluster has fully recovered from a fault.
 
     Nodes need to catch up only with what was committed when the check began.
@@ -109,7 +109,7 @@ class Wholeness:
         self._nodes = tuple(nodes)
         self._targets: dict[str, dict[int, int]] = {node: {} for node in self._nodes}
 
-    def missing(self, status: ClusterStatus | None) -> str:
+    def describe_problem(self, status: ClusterStatus | None) -> str:
         """Describes something that has not yet recovered, or returns "" if everything has."""
         if status is None:
             return "no node answers"
@@ -129,7 +129,7 @@ class Wholeness:
         return ""
 
 
-class Watch:
+class RecoveryTimer:
     """Times a recovery: until every partition acknowledges a write that began after `since_ns`."""
 
     __slots__ = ("_waiting", "done", "since_ns")
@@ -148,7 +148,7 @@ class Watch:
                 self.done.set_result((time.monotonic_ns() - self.since_ns) / 1e6)
 
 
-class Prober:
+class RecoveryProber:
     """Writes one key per partition continuously, to measure recovery times.
 
     The recovery time after an event lasts until every partition has acknowledged a write that began
@@ -161,7 +161,7 @@ class Prober:
         self._client = client
         self._keys = keys
         self._stopping = False
-        self._watches: list[Watch] = []
+        self._timers: list[RecoveryTimer] = []
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
@@ -171,12 +171,12 @@ class Prober:
             for partition, key in enumerate(self._keys)
         ]
 
-    def watch(self) -> Watch:
+    def start_timer(self) -> RecoveryTimer:
         """Returns a timer that runs from now until every partition has accepted a new write."""
-        watch = Watch(len(self._keys), time.monotonic_ns())
-        self._watches = [each for each in self._watches if not each.done.done()][-_WATCHES_MAX:]
-        self._watches.append(watch)
-        return watch
+        timer = RecoveryTimer(len(self._keys), time.monotonic_ns())
+        self._timers = [each for each in self._timers if not each.done.done()][-_TIMERS_MAX:]
+        self._timers.append(timer)
+        return timer
 
     async def close(self) -> None:
         """Stops writing, and waits for the writes in flight."""
@@ -191,8 +191,8 @@ class Prober:
             except KVStoreError:
                 await asyncio.sleep(_RETRY_S)
                 continue
-            for watch in self._watches:
-                watch.on_written(partition, invoked_ns)
+            for timer in self._timers:
+                timer.on_written(partition, invoked_ns)
             # Align the writes in time, so that they are batched into few calls.
             await asyncio.sleep(_WRITE_EVERY_S - self._loop.time() % _WRITE_EVERY_S)
 

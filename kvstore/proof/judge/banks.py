@@ -13,18 +13,18 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from kvstore.proof.judge.counters import Bounds, Valued, number_of
+from kvstore.proof.judge.counters import CounterBounds, OperationAmount, parse_number
 from kvstore.proof.judge.finding import Finding
-from kvstore.proof.judge.operation import Ending, Kind, Operation
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 
-_MOVE: Final = re.compile(rb"(\d+) from (\d+) to (\d+)")
+_TRANSFER_PATTERN: Final = re.compile(rb"(\d+) from (\d+) to (\d+)")
 """The input of a transfer: the amount, and the indexes of the source and target accounts."""
-_BETWEEN_MAX: Final = 30
+_TRANSFERS_SHOWN_MAX: Final = 30
 """A finding lists at most this many transfers between two reads; more would not help."""
 
-Moves = dict[int, list[Valued]]
+TransfersByAccount = dict[int, list[OperationAmount]]
 """By account index: each transfer, with the (signed) amount that it added to the account."""
-Read = tuple[Operation, list[int]]
+BankRead = tuple[Operation, list[int]]
 """A read of a bank, with the balance of each account."""
 
 
@@ -35,33 +35,35 @@ def judge_bank(operations: Sequence[Operation], total: int) -> list[Finding]:
     produce them.
     """
     findings = []
-    reads: list[Read] = []
+    reads: list[BankRead] = []
     for read in _reads(operations):
-        numbers = _numbers(read.outputs or ())
-        if numbers is None:
+        balances_read = _parse_balances(read.outputs or ())
+        if balances_read is None:
             findings.append(Finding("bank", "an account's balance is not a number", (read,)))
-        elif sum(numbers) != total:
-            detail = f"the accounts add up to {sum(numbers)}, not to {total}"
+        elif sum(balances_read) != total:
+            detail = f"the accounts add up to {sum(balances_read)}, not to {total}"
             findings.append(Finding("bank", detail, (read,)))
         else:
-            reads.append((read, numbers))
-    for account, moves in _moves(operations).items():
-        findings.extend(_judge_account(account, moves, reads))
+            reads.append((read, balances_read))
+    for account, transfers in _transfers_by_account(operations).items():
+        findings.extend(_judge_account(account, transfers, reads))
     return findings
 
 
-def usual_total(operations: Iterable[Operation]) -> tuple[int, int, int] | None:
+def most_common_total(operations: Iterable[Operation]) -> tuple[int, int, int] | None:
     """Infers a bank's total: the sum of balances that most of its reads show.
 
     Returns that total, the number of reads that show it, and the number of all reads. Ties go to
     the total seen first. Returns None if no read gives a total.
     """
-    every = [_numbers(read.outputs or ()) for read in _reads(operations)]
-    sums = Counter([sum(numbers) for numbers in every if numbers is not None])
+    all_balances = [_parse_balances(read.outputs or ()) for read in _reads(operations)]
+    sums = Counter(
+        [sum(balances_read) for balances_read in all_balances if balances_read is not None]
+    )
     if not sums:
         return None
     ((total, count),) = sums.most_common(1)
-    return total, count, len(every)
+    return total, count, len(all_balances)
 
 
 def _reads(operations: Iterable[Operation]) -> list[Operation]:
@@ -69,62 +71,68 @@ def _reads(operations: Iterable[Operation]) -> list[Operation]:
     reads = [
         each
         for each in operations
-        if each.op is Kind.BALANCES and each.outputs is not None and each.is_linearizable
+        if each.op is OpKind.BALANCES and each.outputs is not None and each.is_linearizable
     ]
     return sorted(reads, key=lambda read: read.invoked_ns)
 
 
-def _numbers(balances: Sequence[bytes]) -> list[int] | None:
+def _parse_balances(balances: Sequence[bytes]) -> list[int] | None:
     """Parses the balances. Returns None if one is not a number."""
-    numbers = [number_of(balance) for balance in balances]
-    return None if None in numbers else [number for number in numbers if number is not None]
+    balances_read = [parse_number(balance) for balance in balances]
+    return (
+        None
+        if None in balances_read
+        else [number for number in balances_read if number is not None]
+    )
 
 
-def _moves(operations: Iterable[Operation]) -> Moves:
+def _transfers_by_account(operations: Iterable[Operation]) -> TransfersByAccount:
     """Groups the transfers by account. The result is empty if any transfer lacks its details."""
-    moves: Moves = {}
+    transfers: TransfersByAccount = {}
     for each in operations:
-        if each.op is not Kind.TRANSFER:
+        if each.op is not OpKind.TRANSFER:
             continue
-        said = _MOVE.fullmatch(each.input or b"")
-        if said is None:
+        parsed = _TRANSFER_PATTERN.fullmatch(each.input or b"")
+        if parsed is None:
             return {}
-        amount, source, target = map(int, said.groups())
+        amount, source, target = map(int, parsed.groups())
         for account, added in ((source, -amount), (target, amount)):
-            of_account = moves.setdefault(account, [])
-            if each.outcome is not Ending.FAIL:
+            of_account = transfers.setdefault(account, [])
+            if each.outcome is not OpOutcome.FAIL:
                 of_account.append((each, added))
-    return moves
+    return transfers
 
 
-def _judge_account(account: int, moves: list[Valued], reads: Iterable[Read]) -> list[Finding]:
+def _judge_account(
+    account: int, transfers: list[OperationAmount], reads: Iterable[BankRead]
+) -> list[Finding]:
     """Returns findings for reads whose balance of `account` contradicts an earlier read.
 
     After a contradiction, later reads are compared with the contradicting read.
     """
     findings = []
-    bounds = Bounds(moves)
-    least: tuple[int, Operation] | None = None
+    bounds = CounterBounds(transfers)
+    lower: tuple[int, Operation] | None = None
     """The lower bound on the initial balance, and the read that gives it."""
-    most: tuple[int, Operation] | None = None
-    for read, numbers in reads:
-        if account >= len(numbers):
+    upper: tuple[int, Operation] | None = None
+    for read, balances_read in reads:
+        if account >= len(balances_read):
             continue
-        low, high = bounds.of(read)
-        found = numbers[account]
-        at_least, at_most = (found - high, read), (found - low, read)
-        if least is None or most is None:
-            least, most = at_least, at_most
-        elif at_least[0] > most[0] or at_most[0] < least[0]:
-            earlier = most[1] if at_least[0] > most[0] else least[1]
+        low, high = bounds.during(read)
+        balance = balances_read[account]
+        at_least, at_most = (balance - high, read), (balance - low, read)
+        if lower is None or upper is None:
+            lower, upper = at_least, at_most
+        elif at_least[0] > upper[0] or at_most[0] < lower[0]:
+            earlier = upper[1] if at_least[0] > upper[0] else lower[1]
             detail = (
-                f"account {account} held {found}; given the transfers since an earlier read, it"
-                f" must have held {least[0] + low} to {most[0] + high}"
+                f"account {account} held {balance}; given the transfers since an earlier read, it"
+                f" must have held {lower[0] + low} to {upper[0] + high}"
             )
-            findings.append(Finding("bank", detail, _shown(earlier, moves, read)))
-            least, most = at_least, at_most
+            findings.append(Finding("bank", detail, _evidence(earlier, transfers, read)))
+            lower, upper = at_least, at_most
         else:
-            least, most = max(least, at_least, key=_amount), min(most, at_most, key=_amount)
+            lower, upper = max(lower, at_least, key=_amount), min(upper, at_most, key=_amount)
     return findings
 
 
@@ -132,7 +140,9 @@ def _amount(bound: tuple[int, Operation]) -> int:
     return bound[0]
 
 
-def _shown(earlier: Operation, moves: Iterable[Valued], read: Operation) -> tuple[Operation, ...]:
+def _evidence(
+    earlier: Operation, transfers: Iterable[OperationAmount], read: Operation
+) -> tuple[Operation, ...]:
     """Returns the operations to show for two reads of a bank that contradict each other.
 
     These are both reads and, if there are only a few, the transfers that may lie between them.
@@ -140,8 +150,8 @@ def _shown(earlier: Operation, moves: Iterable[Valued], read: Operation) -> tupl
     end_ns = read.returned_ns or read.invoked_ns
     between = [
         each
-        for each, _amount in moves
+        for each, _amount in transfers
         if each.invoked_ns <= end_ns
         and (each.returned_ns is None or each.returned_ns >= earlier.invoked_ns)
     ]
-    return (earlier, *(between if len(between) <= _BETWEEN_MAX else ()), read)
+    return (earlier, *(between if len(between) <= _TRANSFERS_SHOWN_MAX else ()), read)

@@ -11,8 +11,13 @@ from typing import Any, Final
 from kvstore.codec.change import Fence
 from kvstore.codec.text import from_json, to_json
 from kvstore.proof.judge import fields
-from kvstore.proof.judge.fields import Record
-from kvstore.proof.judge.stream import Stream, position_of, stream_from_record, stream_to_record
+from kvstore.proof.judge.fields import JsonObject
+from kvstore.proof.judge.stream import (
+    RecordedStream,
+    parse_position,
+    stream_from_record,
+    stream_to_record,
+)
 
 
 @unique
@@ -61,11 +66,11 @@ class Action(StrEnum):
     """Watches the key. The changes are recorded in the call's stream."""
 
 
-WRITES: Final = frozenset(Action) - {Action.GET, Action.COMPARE, Action.WATCH}
+WRITE_ACTIONS: Final = frozenset(Action) - {Action.GET, Action.COMPARE, Action.WATCH}
 
 
 @unique
-class Scope(StrEnum):
+class AtomicScope(StrEnum):
     """Which accesses of a call take effect atomically."""
 
     CALL = "call"
@@ -74,7 +79,7 @@ class Scope(StrEnum):
 
 
 @unique
-class Refusal(StrEnum):
+class RefusalReason(StrEnum):
     """Why a write was refused. A refusal changes nothing, but reveals something about the data."""
 
     CONDITION = "condition"
@@ -83,7 +88,7 @@ class Refusal(StrEnum):
 
 
 @dataclass(slots=True)
-class Access:
+class KeyAccess:
     """What a call of the mixed workload did with one key, and the result if the caller got one."""
 
     action: Action
@@ -103,15 +108,15 @@ class Access:
 
 
 @dataclass(slots=True)
-class Call:
+class MixedCall:
     """One client call of the mixed workload, which uses all features on the same keys.
 
     The workload fills in the results while the call is in flight.
     """
 
     features: tuple[Feature, ...] = ()
-    accesses: list[Access] = field(default_factory=list)
-    scope: Scope = Scope.CALL
+    accesses: list[KeyAccess] = field(default_factory=list)
+    scope: AtomicScope = AtomicScope.CALL
     is_spread: bool = False
     """Whether the call is a cross-partition transaction."""
     is_session_read: bool = False
@@ -125,8 +130,8 @@ class Call:
     """Set if the call acquired a lock: the partition of the lock's key."""
     feature_level: int = 0
     """The cluster had at least this feature level when a fenced call began."""
-    refusal: Refusal | None = None
-    stream: Stream | None = None
+    refusal: RefusalReason | None = None
+    stream: RecordedStream | None = None
     """What a watch delivered."""
     is_reference: bool = False
     """Whether `stream` is part of the reference stream, against which all calls are checked.
@@ -138,38 +143,38 @@ class Call:
     """The time within which the call must succeed; set only while the cluster is healthy."""
 
     @property
-    def writes(self) -> list[Access]:
+    def writes(self) -> list[KeyAccess]:
         """The accesses that may change a key."""
-        return [each for each in self.accesses if each.action in WRITES]
+        return [each for each in self.accesses if each.action in WRITE_ACTIONS]
 
     @property
     def is_linearizable(self) -> bool:
         """Whether the call must be linearizable, which all but session and stale reads are."""
         return not self.is_session_read and self.staleness_s is None
 
-    def by_key(self) -> dict[bytes, list[Access]]:
+    def by_key(self) -> dict[bytes, list[KeyAccess]]:
         """Returns the accesses of each key, in order."""
-        keys: dict[bytes, list[Access]] = {}
+        keys: dict[bytes, list[KeyAccess]] = {}
         for each in self.accesses:
             keys.setdefault(each.key, []).append(each)
         return keys
 
 
-def call_to_record(call: Call) -> dict[str, object]:
+def call_to_record(call: MixedCall) -> dict[str, object]:
     """Returns the JSON object for `call`, omitting fields that have their default."""
-    return _to_record(call, _CALL_READERS, Call())
+    return _to_record(call, _CALL_READERS, MixedCall())
 
 
-def call_from_record(record: Record, name: str) -> Call:
+def call_from_record(record: JsonObject, name: str) -> MixedCall:
     """Parses the call in field `name`. Raises ValueError, naming the bad field and its value."""
-    return Call(**_from_record(record[name], _CALL_READERS, "call"))
+    return MixedCall(**_from_record(record[name], _CALL_READERS, "call"))
 
 
-_Readers = Mapping[str, Callable[[Record, str], Any]]
+_FieldParsers = Mapping[str, Callable[[JsonObject, str], Any]]
 """By field name, the function that parses that field of a JSON object."""
 
 
-def _to_record(value: object, readers: _Readers, default: object = None) -> dict[str, object]:
+def _to_record(value: object, readers: _FieldParsers, default: object = None) -> dict[str, object]:
     """Returns the attributes named in `readers` as JSON, except those equal to `default`'s."""
     found = {name: getattr(value, name) for name in readers}
     return {
@@ -181,73 +186,80 @@ def _to_json(value: object) -> object:
     match value:
         case bytes():
             return to_json(value)
-        case Access():
+        case KeyAccess():
             return _to_record(value, _ACCESS_READERS)
         case Fence():
             return _to_record(value, _FENCE_READERS)
-        case Stream():
+        case RecordedStream():
             return stream_to_record(value)
         case list() | tuple():
             return [_to_json(each) for each in value]
     return value
 
 
-def _from_record(value: object, readers: _Readers, what: str, *required: str) -> dict[str, Any]:
+def _from_record(
+    value: object, readers: _FieldParsers, what: str, *required: str
+) -> dict[str, Any]:
     """Parses the JSON object `value` with `readers`, and returns its fields by name.
 
     Raises ValueError, calling the object a `what`, if a field is unknown or a `required` one is
     missing.
     """
     if not isinstance(value, dict) or not set(required) <= value.keys() <= readers.keys():
-        raise ValueError(f"{fields.shown(value)} is no {what}; its fields are {', '.join(readers)}")
+        raise ValueError(
+            f"{fields.format_value(value)} is no {what}; its fields are {', '.join(readers)}"
+        )
     return {name: readers[name](value, name) for name in value}
 
 
-def _data(record: Record, name: str) -> bytes:
+def _parse_bytes(record: JsonObject, name: str) -> bytes:
     return from_json(record[name], name)
 
 
-def _features(record: Record, name: str) -> tuple[Feature, ...]:
-    return tuple(fields.member({name: each}, name, Feature) for each in fields.texts(record, name))
+def _parse_features(record: JsonObject, name: str) -> tuple[Feature, ...]:
+    return tuple(
+        fields.enum_member({name: each}, name, Feature) for each in fields.texts(record, name)
+    )
 
 
-def _accesses(record: Record, name: str) -> list[Access]:
+def _parse_accesses(record: JsonObject, name: str) -> list[KeyAccess]:
     value = record[name]
     if not isinstance(value, list):
-        raise fields.wrong(record, name, "a list")
+        raise fields.field_error(record, name, "a list")
     return [
-        Access(**_from_record(each, _ACCESS_READERS, "access", "action", "key")) for each in value
+        KeyAccess(**_from_record(each, _ACCESS_READERS, "access", "action", "key"))
+        for each in value
     ]
 
 
-def _fence(record: Record, name: str) -> Fence:
+def _parse_fence(record: JsonObject, name: str) -> Fence:
     return Fence(**_from_record(record[name], _FENCE_READERS, "fence", *_FENCE_READERS))
 
 
-_FENCE_READERS: Final[_Readers] = {"lock": _data, "token": fields.integer}
-_ACCESS_READERS: Final[_Readers] = {
-    "action": partial(fields.member, kind=Action),
-    "key": _data,
-    "value": _data,
+_FENCE_READERS: Final[_FieldParsers] = {"lock": _parse_bytes, "token": fields.integer}
+_ACCESS_READERS: Final[_FieldParsers] = {
+    "action": partial(fields.enum_member, kind=Action),
+    "key": _parse_bytes,
+    "value": _parse_bytes,
     "ttl_s": fields.number,
     "keep_ttl": fields.boolean,
     "if_revision": fields.integer,
-    "if_value": _data,
+    "if_value": _parse_bytes,
     "revision": fields.integer,
     "result": fields.integer,
 }
-_CALL_READERS: Final[_Readers] = {
-    "features": _features,
-    "accesses": _accesses,
-    "scope": partial(fields.member, kind=Scope),
+_CALL_READERS: Final[_FieldParsers] = {
+    "features": _parse_features,
+    "accesses": _parse_accesses,
+    "scope": partial(fields.enum_member, kind=AtomicScope),
     "is_spread": fields.boolean,
     "is_session_read": fields.boolean,
     "staleness_s": fields.number,
-    "revisions": position_of,
-    "fence": _fence,
+    "revisions": parse_position,
+    "fence": _parse_fence,
     "lock_partition": fields.integer,
     "feature_level": fields.integer,
-    "refusal": partial(fields.member, kind=Refusal),
+    "refusal": partial(fields.enum_member, kind=RefusalReason),
     "stream": stream_from_record,
     "is_reference": fields.boolean,
     "limit_s": fields.number,

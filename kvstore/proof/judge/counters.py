@@ -19,12 +19,12 @@ from typing import Final
 from kvstore.codec.text import to_cell
 from kvstore.errors import ConfigurationError
 from kvstore.proof.judge.finding import Finding
-from kvstore.proof.judge.operation import Ending, Kind, Operation
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 
-Valued = tuple[Operation, int]
+OperationAmount = tuple[Operation, int]
 """An operation and a number: the value that a read returned, or the amount of an increment."""
 
-_BETWEEN_MAX: Final = 30
+_INCREMENTS_SHOWN_MAX: Final = 30
 
 
 _EXPLAINED_MAX: Final = 10
@@ -32,7 +32,7 @@ _EXPLAINED_MAX: Final = 10
 
 
 def explain_read(
-    read: Valued, reads: Sequence[Valued], increments: Sequence[Valued]
+    read: OperationAmount, reads: Sequence[OperationAmount], increments: Sequence[OperationAmount]
 ) -> Finding | None:
     """Returns a short proof that a counter `read` is wrong, or None if there is no such proof.
 
@@ -48,7 +48,7 @@ def explain_read(
     )
     if earlier is None:
         return None
-    before, held = earlier
+    before, value = earlier
     possible = [
         each
         for each in increments
@@ -57,24 +57,26 @@ def explain_read(
     certain = [
         each for each in possible if _precedes(before, each[0]) and _precedes(each[0], operation)
     ]
-    most, least = held + _sum(possible), held + _sum(certain)
-    head = f"it held {found} after it had held {held}"
-    if found > most and len(possible) <= _BETWEEN_MAX:
-        detail = f"{head}; the increments in between add up to at most {most - held}"
-        return Finding("counter", detail, _shown(before, possible, operation))
-    if found < least and len(certain) <= _BETWEEN_MAX:
-        detail = f"{head}; the increments in between add up to at least {least - held}"
-        return Finding("counter", detail, _shown(before, certain, operation))
+    most, least = value + _sum(possible), value + _sum(certain)
+    head = f"it held {found} after it had held {value}"
+    if found > most and len(possible) <= _INCREMENTS_SHOWN_MAX:
+        detail = f"{head}; the increments in between add up to at most {most - value}"
+        return Finding("counter", detail, _evidence(before, possible, operation))
+    if found < least and len(certain) <= _INCREMENTS_SHOWN_MAX:
+        detail = f"{head}; the increments in between add up to at least {least - value}"
+        return Finding("counter", detail, _evidence(before, certain, operation))
     return None
 
 
-def _shown(before: Operation, between: Sequence[Valued], read: Operation) -> tuple[Operation, ...]:
+def _evidence(
+    before: Operation, between: Sequence[OperationAmount], read: Operation
+) -> tuple[Operation, ...]:
     """Returns two reads and the increments between them, in order of invocation."""
     every = (before, *[each for each, _amount in between], read)
     return tuple(sorted(every, key=lambda each: each.invoked_ns))
 
 
-def _sum(increments: Sequence[Valued]) -> int:
+def _sum(increments: Sequence[OperationAmount]) -> int:
     return sum([amount for _each, amount in increments])
 
 
@@ -91,53 +93,61 @@ def judge_counter(operations: Sequence[Operation]) -> list[Finding]:
     increments = [
         (each, _amount(each))
         for each in operations
-        if each.op is Kind.INCREMENT and not _has_failed(each)
+        if each.op is OpKind.INCREMENT and not _has_failed(each)
     ]
-    bounds = Bounds(increments)
-    sums = [(each, by, _came_to(each)) for each, by in increments if each.output is not None]
-    findings = _judge_sums(sums, bounds)
-    reads: list[Valued] = []
+    bounds = CounterBounds(increments)
+    totals = [
+        (each, amount, _reported_total(each))
+        for each, amount in increments
+        if each.output is not None
+    ]
+    findings = _judge_totals(totals, bounds)
+    reads: list[OperationAmount] = []
     explained = 0
     for read in operations:
-        if read.op is not Kind.GET or not read.is_ok or not read.is_linearizable:
+        if read.op is not OpKind.GET or not read.is_ok or not read.is_linearizable:
             continue
-        found = 0 if read.output is None else number_of(read.output)
-        low, high = bounds.of(read)
+        found = 0 if read.output is None else parse_number(read.output)
+        low, high = bounds.during(read)
         if found is not None and low <= found <= high:
             reads.append((read, found))
             continue
         finding = None
-        if found is not None and not bounds.may_fall and explained < _EXPLAINED_MAX:
+        if found is not None and not bounds.may_decrease and explained < _EXPLAINED_MAX:
             explained += 1
             finding = explain_read((read, found), reads, increments)
-        held = to_cell(read.output or b"") if found is None else found
-        detail = f"it held {held}; it must have held {low} to {high}"
+        value = to_cell(read.output or b"") if found is None else found
+        detail = f"it held {value}; it must have held {low} to {high}"
         findings.append(finding or Finding("counter", detail, (read,)))
-    if not bounds.may_fall:
-        findings.extend(_fallen([*reads, *((each, came_to) for each, _by, came_to in sums)]))
+    if not bounds.may_decrease:
+        findings.extend(
+            _judge_monotonic_reads([*reads, *((each, total) for each, _delta, total in totals)])
+        )
     return findings
 
 
-def _judge_sums(sums: Sequence[tuple[Operation, int, int]], bounds: Bounds) -> list[Finding]:
-    """Checks the totals that increments reported. `sums` holds (increment, amount, total)."""
+def _judge_totals(
+    totals: Sequence[tuple[Operation, int, int]], bounds: CounterBounds
+) -> list[Finding]:
+    """Checks the totals that increments reported. `totals` holds (increment, amount, total)."""
     findings = []
-    for each, by, came_to in sums:
-        low, high = bounds.of(each)
-        low, high = low + max(by, 0), high + min(by, 0)
-        if not low <= came_to <= high:
-            detail = f"an increment returned {came_to}; it must have returned {low} to {high}"
+    for each, amount, total in totals:
+        low, high = bounds.during(each)
+        low, high = low + max(amount, 0), high + min(amount, 0)
+        if not low <= total <= high:
+            detail = f"an increment returned {total}; it must have returned {low} to {high}"
             findings.append(Finding("counter", detail, (each,)))
-    if not bounds.may_fall:
-        for one, other in pairwise(sorted(sums, key=lambda each: each[2])):
+    if not bounds.may_decrease:
+        for one, other in pairwise(sorted(totals, key=lambda each: each[2])):
             if other[2] - other[1] < one[2]:
                 detail = f"increments returned {one[2]} and {other[2]}: one of them is lost"
                 findings.append(Finding("counter", detail, (one[0], other[0])))
     return findings
 
 
-def _came_to(increment: Operation) -> int:
+def _reported_total(increment: Operation) -> int:
     """Returns the new total that an increment reported. Raises ConfigurationError if invalid."""
-    number = number_of(increment.output or b"")
+    number = parse_number(increment.output or b"")
     if number is None:
         raise ConfigurationError(
             f'output of increment is "{to_cell(increment.output or b"")}", not a number'
@@ -146,15 +156,15 @@ def _came_to(increment: Operation) -> int:
 
 
 def _has_failed(operation: Operation) -> bool:
-    return operation.outcome is Ending.FAIL
+    return operation.outcome is OpOutcome.FAIL
 
 
-def _fallen(reads: Sequence[Valued]) -> list[Finding]:
+def _judge_monotonic_reads(reads: Sequence[OperationAmount]) -> list[Finding]:
     """Returns findings for reads that returned less than a read that ended before they began."""
     findings = []
     by_end = sorted(reads, key=lambda read: read[0].returned_ns or 0)
     ended = 0
-    most: Valued | None = None
+    most: OperationAmount | None = None
     for read, found in sorted(reads, key=lambda read: read[0].invoked_ns):
         while (by_end[ended][0].returned_ns or 0) < read.invoked_ns:
             if most is None or by_end[ended][1] > most[1]:
@@ -166,7 +176,7 @@ def _fallen(reads: Sequence[Valued]) -> list[Finding]:
     return findings
 
 
-class _Steps:
+class _PrefixSums:
     """Prefix sums over timestamped amounts."""
 
     def __init__(self, amounts: list[tuple[int, int]]) -> None:
@@ -183,32 +193,32 @@ class _Steps:
         return self._sums[bisect_right(self._moments, moment)]
 
 
-class Bounds:
+class CounterBounds:
     """Computes the lowest and highest value that a counter can have had during a read.
 
     The counter starts at 0. Increments acknowledged before the read began must count, and others
     that began before it ended may count.
     """
 
-    def __init__(self, rises: Sequence[Valued]) -> None:
-        self.may_fall = any(n < 0 for _each, n in rises)
-        ends = [(each.returned_ns, n) for each, n in rises if each.returned_ns is not None]
-        self._sure_up = _Steps([(end_ns, n) for end_ns, n in ends if n > 0])
-        self._sure_down = _Steps([(end_ns, n) for end_ns, n in ends if n < 0])
-        self._begun_up = _Steps([(each.invoked_ns, n) for each, n in rises if n > 0])
-        self._begun_down = _Steps([(each.invoked_ns, n) for each, n in rises if n < 0])
+    def __init__(self, increments: Sequence[OperationAmount]) -> None:
+        self.may_decrease = any(n < 0 for _each, n in increments)
+        ends = [(each.returned_ns, n) for each, n in increments if each.returned_ns is not None]
+        self._acked_up = _PrefixSums([(end_ns, n) for end_ns, n in ends if n > 0])
+        self._acked_down = _PrefixSums([(end_ns, n) for end_ns, n in ends if n < 0])
+        self._begun_up = _PrefixSums([(each.invoked_ns, n) for each, n in increments if n > 0])
+        self._begun_down = _PrefixSums([(each.invoked_ns, n) for each, n in increments if n < 0])
 
-    def of(self, read: Operation) -> tuple[int, int]:
+    def during(self, read: Operation) -> tuple[int, int]:
         """Returns the lowest and highest possible result of the completed `read`."""
         begin_ns, end_ns = read.invoked_ns, read.returned_ns or read.invoked_ns
-        low = self._sure_up.before(begin_ns) + self._begun_down.until(end_ns)
-        high = self._begun_up.until(end_ns) + self._sure_down.before(begin_ns)
+        low = self._acked_up.before(begin_ns) + self._begun_down.until(end_ns)
+        high = self._begun_up.until(end_ns) + self._acked_down.before(begin_ns)
         return low, high
 
 
 def _amount(increment: Operation) -> int:
     """Returns the amount that an increment adds. Raises ConfigurationError if it is invalid."""
-    number = number_of(increment.input or b"0")
+    number = parse_number(increment.input or b"0")
     if number is None:
         raise ConfigurationError(
             f'input of increment is "{to_cell(increment.input or b"")}", not a decimal number'
@@ -216,7 +226,7 @@ def _amount(increment: Operation) -> int:
     return number
 
 
-def number_of(value: bytes) -> int | None:
+def parse_number(value: bytes) -> int | None:
     """Parses `value` as a decimal number. Returns None if it is not one."""
     try:
         return int(value)

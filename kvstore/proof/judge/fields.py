@@ -9,77 +9,77 @@ from typing import Final, TypeVar
 
 T = TypeVar("T")
 E = TypeVar("E", bound=Enum)
-Record = Mapping[str, object]
+JsonObject = Mapping[str, object]
 _SHOWN_MAX: Final = 60
 
 
-def integer(record: Record, name: str) -> int:
+def integer(record: JsonObject, name: str) -> int:
     """Returns the field as a non-negative integer."""
     value = record.get(name)
     if not isinstance(value, int) or isinstance(value, bool) or value < 0:
-        raise wrong(record, name, "a whole number of 0 or more")
+        raise field_error(record, name, "a whole number of 0 or more")
     return value
 
 
-def optional(read: Callable[[Record, str], T], record: Record, name: str) -> T | None:
+def optional(read: Callable[[JsonObject, str], T], record: JsonObject, name: str) -> T | None:
     """Parses the field `name` with `read`, or returns None if the field is null or missing."""
     return None if record.get(name) is None else read(record, name)
 
 
-def number(record: Record, name: str) -> float:
+def number(record: JsonObject, name: str) -> float:
     """Returns the field as a finite, non-negative number."""
     value = record.get(name)
     if not isinstance(value, int | float) or isinstance(value, bool) or not 0 <= value < 1e18:
-        raise wrong(record, name, "a number of 0 or more")
+        raise field_error(record, name, "a number of 0 or more")
     return float(value)
 
 
-def text(record: Record, name: str) -> str:
+def text(record: JsonObject, name: str) -> str:
     """Returns the field as a string."""
     value = record.get(name)
     if not isinstance(value, str):
-        raise wrong(record, name, "a string")
+        raise field_error(record, name, "a string")
     return value
 
 
-def texts(record: Record, name: str) -> tuple[str, ...]:
+def texts(record: JsonObject, name: str) -> tuple[str, ...]:
     """Returns the field, a list of strings, as a tuple."""
     value = record.get(name)
     if not isinstance(value, list) or not all(isinstance(each, str) for each in value):
-        raise wrong(record, name, "a list of strings")
+        raise field_error(record, name, "a list of strings")
     return tuple(value)
 
 
-def boolean(record: Record, name: str) -> bool:
+def boolean(record: JsonObject, name: str) -> bool:
     """Returns the field as a boolean."""
     value = record.get(name)
     if not isinstance(value, bool):
-        raise wrong(record, name, "true or false")
+        raise field_error(record, name, "true or false")
     return value
 
 
-def one_of(record: Record, name: str, known: Sequence[str]) -> str:
+def one_of(record: JsonObject, name: str, known: Sequence[str]) -> str:
     """Returns the field, which must be one of the strings in `known`."""
     value = record.get(name)
     if not isinstance(value, str) or value not in known:
-        raise wrong(record, name, f"one of {', '.join(known)}")
+        raise field_error(record, name, f"one of {', '.join(known)}")
     return value
 
 
-def member(record: Record, name: str, kind: type[E]) -> E:
+def enum_member(record: JsonObject, name: str, kind: type[E]) -> E:
     """Returns the member of the enum `kind` whose value is in the field."""
     try:
         return kind(record.get(name))
     except ValueError:
         known = ", ".join(str(each.value) for each in kind)
-        raise wrong(record, name, f"one of {known}") from None
+        raise field_error(record, name, f"one of {known}") from None
 
 
-def counts(record: Record, name: str) -> dict[str, int]:
+def counts(record: JsonObject, name: str) -> dict[str, int]:
     """Returns the field as a JSON object of non-negative integers."""
     value = record.get(name)
     if not isinstance(value, dict):
-        raise wrong(record, name, "an object of whole numbers")
+        raise field_error(record, name, "an object of whole numbers")
     return {key: integer(value, key) for key in value}
 
 
@@ -87,7 +87,7 @@ class NotJson(ValueError):
     """A line is not valid JSON, perhaps because it is truncated."""
 
 
-def parsed(line: str | bytes) -> dict[str, object]:
+def parse_object(line: str | bytes) -> dict[str, object]:
     """Parses `line` as a JSON object. Raises ValueError if it is not one."""
     try:
         record = json.loads(line)
@@ -102,17 +102,17 @@ def parsed(line: str | bytes) -> dict[str, object]:
     return record
 
 
-def wrong(record: Record, name: str, kind: str) -> ValueError:
+def field_error(record: JsonObject, name: str, kind: str) -> ValueError:
     """Returns the error for a field that is missing or invalid.
 
     `kind` describes the expected value, such as "a list".
     """
     if name not in record:
         return ValueError(f"field {name} is missing; it has to be {kind}")
-    return ValueError(f"{name} is {shown(record[name])}, not {kind}")
+    return ValueError(f"{name} is {format_value(record[name])}, not {kind}")
 
 
-def shown(value: object) -> str:
+def format_value(value: object) -> str:
     """Returns `value` as JSON, truncated if it is long."""
     text = json.dumps(value, ensure_ascii=False)
     return text if len(text) <= _SHOWN_MAX else text[: _SHOWN_MAX - 1] + "…"

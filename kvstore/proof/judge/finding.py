@@ -7,19 +7,19 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.codec.text import to_cell
-from kvstore.proof.judge.call import Access, Action, Call
-from kvstore.proof.judge.operation import Ending, Kind, Operation, Step
-from kvstore.proof.judge.stream import Stream
+from kvstore.proof.judge.call import Action, KeyAccess, MixedCall
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, TxnStep
+from kvstore.proof.judge.stream import RecordedStream
 
-HEADER: Final = ("client", "operation", "answer", "invoked", "returned")
+TABLE_HEADER: Final = ("client", "operation", "answer", "invoked", "returned")
 _VALUE_CHARACTERS_MAX: Final = 40
 _VALUES_MAX: Final = 20
 
 
 def operations_table(operations: Sequence[Operation]) -> str:
     """Formats one line per operation, with times in milliseconds since the earliest."""
-    rows = [HEADER, *operation_rows(operations)]
-    widths = [max(len(row[column]) for row in rows) for column in range(len(HEADER))]
+    rows = [TABLE_HEADER, *operation_rows(operations)]
+    widths = [max(len(row[column]) for row in rows) for column in range(len(TABLE_HEADER))]
     return "\n".join(
         "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
         for row in rows
@@ -32,100 +32,100 @@ def operation_rows(operations: Sequence[Operation]) -> list[tuple[str, ...]]:
     return [_row(operation, start_ns) for operation in operations]
 
 
-def question(operation: Operation) -> str:
+def format_request(operation: Operation) -> str:
     """Formats an operation's request for display, such as `cas "k": "1" → "2"`.
 
     A read that is not linearizable also shows its consistency level: `session get "k"`.
     """
     if operation.call is not None:
-        return _call(operation.call)
+        return _format_call(operation.call)
     if operation.steps is not None:
-        return short_question(operation)
+        return format_short_request(operation)
     level = "" if operation.is_linearizable else f"{operation.level} "
-    asked = f"{level}{operation.op.value} {_shown(operation.key)}"
-    arguments = _arguments(operation)
-    return f"{asked}: {arguments}" if arguments else asked
+    request = f"{level}{operation.op.value} {_format_value(operation.key)}"
+    arguments = _format_arguments(operation)
+    return f"{request}: {arguments}" if arguments else request
 
 
-def short_question(operation: Operation) -> str:
+def format_short_request(operation: Operation) -> str:
     """Formats an operation's request without its key, such as `cas "1" → "2"`."""
     if operation.call is not None:
-        return _call(operation.call)
-    return f"{operation.op.value} {_arguments(operation)}".rstrip()
+        return _format_call(operation.call)
+    return f"{operation.op.value} {_format_arguments(operation)}".rstrip()
 
 
-def _arguments(operation: Operation) -> str:
+def _format_arguments(operation: Operation) -> str:
     if operation.steps is not None:
-        return ", ".join([_step(step) for step in operation.steps])
-    if operation.op is Kind.CAS:
-        return f"{_shown(operation.expected)} → {_shown(operation.input)}"
-    return "" if operation.input is None else _shown(operation.input)
+        return ", ".join([_format_step(step) for step in operation.steps])
+    if operation.op is OpKind.CAS:
+        return f"{_format_value(operation.expected)} → {_format_value(operation.input)}"
+    return "" if operation.input is None else _format_value(operation.input)
 
 
-def _step(step: Step) -> str:
+def _format_step(step: TxnStep) -> str:
     """Formats one operation of a transaction, such as `get "k" = "1"` or `append "k" "2"`."""
-    equals = "= " if step.op is Kind.GET else ""
-    return f"{step.op.value} {_shown(step.key)} {equals}{_shown(step.value)}"
+    equals = "= " if step.op is OpKind.GET else ""
+    return f"{step.op.value} {_format_value(step.key)} {equals}{_format_value(step.value)}"
 
 
-def _call(call: Call) -> str:
+def _format_call(call: MixedCall) -> str:
     """Formats a call, such as `transaction put, token 7: get "k" = "1", put "j" "2" ttl 0.1`."""
     token = "" if call.fence is None else f", token {call.fence.token}"
-    accesses = ", ".join([_access(each) for each in call.accesses])
+    accesses = ", ".join([_format_access(each) for each in call.accesses])
     return f"{' '.join(call.features) or 'reference'}{token}: {accesses}".removesuffix(": ")
 
 
-def _access(access: Access) -> str:
-    words = [access.action.value, _shown(access.key)]
+def _format_access(access: KeyAccess) -> str:
+    words = [access.action.value, _format_value(access.key)]
     if access.action is Action.GET:
-        words.append(f"= {_shown(access.value)}")
+        words.append(f"= {_format_value(access.value)}")
     elif access.value is not None:
-        words.append(_shown(access.value))
+        words.append(_format_value(access.value))
     details = {
         "ttl": access.ttl_s,
         "if revision": access.if_revision,
-        "if value": access.if_value and _shown(access.if_value),
+        "if value": access.if_value and _format_value(access.if_value),
         "revision": access.revision or None,
         "→": access.result,
     }
     return " ".join([*words, *(f"{name} {x!s}" for name, x in details.items() if x is not None)])
 
 
-def answer(operation: Operation) -> str:
+def format_response(operation: Operation) -> str:
     """Formats an operation's result for display, or "fail" or "unknown" if it has none."""
-    if operation.outcome is not Ending.OK:
+    if operation.outcome is not OpOutcome.OK:
         return str(operation.outcome.value)
-    told = "ok"
+    response = "ok"
     match operation.op:
-        case Kind.GET:
-            told = _shown(operation.output)
-        case Kind.MEMBERS | Kind.BALANCES | Kind.SCAN:
-            told = _many(operation.outputs or ())
-        case Kind.WATCH if operation.stream is not None:
-            told = _stream(operation.stream)
-        case Kind.MIXED if operation.call is not None and operation.call.refusal is not None:
-            told = f"refused: {operation.call.refusal.value}"
-        case Kind.CAS:
-            told = "written" if operation.applied else "not written"
-        case Kind.DELETE if operation.applied is not None:
-            told = "deleted" if operation.applied else "no such key"
-        case Kind.INCREMENT | Kind.APPEND if operation.output is not None:
-            told = f"came to {to_cell(operation.output)}"
-    return told
+        case OpKind.GET:
+            response = _format_value(operation.output)
+        case OpKind.MEMBERS | OpKind.BALANCES | OpKind.SCAN:
+            response = _format_values(operation.outputs or ())
+        case OpKind.WATCH if operation.stream is not None:
+            response = _format_stream(operation.stream)
+        case OpKind.MIXED if operation.call is not None and operation.call.refusal is not None:
+            response = f"refused: {operation.call.refusal.value}"
+        case OpKind.CAS:
+            response = "written" if operation.applied else "not written"
+        case OpKind.DELETE if operation.applied is not None:
+            response = "deleted" if operation.applied else "no such key"
+        case OpKind.INCREMENT | OpKind.APPEND if operation.output is not None:
+            response = f"came to {to_cell(operation.output)}"
+    return response
 
 
-def _many(values: Sequence[bytes]) -> str:
-    shown = " ".join(_shown(each) for each in values[:_VALUES_MAX]) or "nothing"
+def _format_values(values: Sequence[bytes]) -> str:
+    shown = " ".join(_format_value(each) for each in values[:_VALUES_MAX]) or "nothing"
     more = len(values) - _VALUES_MAX
     return f"{shown} and {more} more" if more > 0 else shown
 
 
-def _stream(stream: Stream) -> str:
+def _format_stream(stream: RecordedStream) -> str:
     """Formats changes by partition, such as `1: 17 put "k" "v", 19 delete "k"`."""
     by_partition: dict[int, list[str]] = {}
     for each in stream.changes[:_VALUES_MAX]:
-        value = "" if each.value is None else f" {_shown(each.value)}"
-        change = f"{each.revision} {each.kind.value} {_shown(each.key)}{value}"
+        value = "" if each.value is None else f" {_format_value(each.value)}"
+        change = f"{each.revision} {each.kind.value} {_format_value(each.key)}{value}"
         by_partition.setdefault(each.partition, []).append(change)
     parts = [f"{partition}: {', '.join(changes)}" for partition, changes in by_partition.items()]
     more = len(stream.changes) - _VALUES_MAX
@@ -136,18 +136,18 @@ def _row(operation: Operation, start_ns: int) -> tuple[str, ...]:
     returned_ns = operation.returned_ns
     return (
         str(operation.client),
-        question(operation),
-        answer(operation),
-        _time(operation.invoked_ns - start_ns),
-        "" if returned_ns is None else _time(returned_ns - start_ns),
+        format_request(operation),
+        format_response(operation),
+        _format_time(operation.invoked_ns - start_ns),
+        "" if returned_ns is None else _format_time(returned_ns - start_ns),
     )
 
 
-def _time(elapsed_ns: int) -> str:
+def _format_time(elapsed_ns: int) -> str:
     return f"{elapsed_ns / 1e6:.3f} ms"
 
 
-def _shown(value: bytes | None) -> str:
+def _format_value(value: bytes | None) -> str:
     if value is None:
         return "absent"
     cell = to_cell(value)
@@ -160,7 +160,7 @@ def _shown(value: bytes | None) -> str:
 class Finding:
     """A violated guarantee, and the evidence for it in a history."""
 
-    promise: str
+    guarantee: str
     """The name of the violated guarantee, such as "register" or "monotonic reads"."""
     detail: str
     operations: tuple[Operation, ...]
@@ -175,7 +175,7 @@ class Finding:
     def headline(self) -> str:
         """Returns a one-line summary."""
         of_key = "" if self.key is None else f' "{to_cell(self.key)}"'
-        return f"{self.promise}{of_key}: {self.detail}"
+        return f"{self.guarantee}{of_key}: {self.detail}"
 
     def text(self) -> str:
         """Returns the headline, the table of operations and the reasons."""

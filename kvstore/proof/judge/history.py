@@ -16,15 +16,15 @@ from kvstore.codec.text import from_json, to_json
 from kvstore.errors import ConfigurationError
 from kvstore.proof.judge import fields
 from kvstore.proof.judge.call import call_from_record, call_to_record
-from kvstore.proof.judge.fields import Record
+from kvstore.proof.judge.fields import JsonObject
 from kvstore.proof.judge.operation import (
-    READS,
-    READS_OF_MANY,
-    Ending,
-    Kind,
+    MULTI_READ_KINDS,
+    READ_KINDS,
     Operation,
-    Receipt,
-    Step,
+    OpKind,
+    OpOutcome,
+    RecordedReceipt,
+    TxnStep,
 )
 from kvstore.proof.judge.stream import stream_from_record, stream_to_record
 
@@ -45,7 +45,7 @@ class History:
     """The recorded operations of all clients. Only their times matter, not their list order."""
 
     operations: list[Operation] = field(default_factory=list)
-    missing_end: str | None = None
+    truncation_reason: str | None = None
     """Why the end of the history is missing, or None if the history is complete."""
 
     def add(self, operation: Operation) -> None:
@@ -67,7 +67,7 @@ class History:
 
         Raises ConfigurationError for the first invalid line, giving `name`, the line number, the
         field and its value. With `may_be_torn`, an unterminated last line that is not JSON is
-        skipped and reported in `missing_end`.
+        skipped and reported in `truncation_reason`.
         """
         history = cls()
         for number, line in enumerate(lines, 1):
@@ -78,7 +78,7 @@ class History:
             except fields.NotJson as problem:
                 if not may_be_torn or line[-1:] in ("\n", b"\n"):
                     raise ConfigurationError(f"{name}, line {number}: {problem}") from problem
-                history.missing_end = f"its last line, {number}, is torn, and was left out"
+                history.truncation_reason = f"its last line, {number}, is torn, and was left out"
             except ValueError as problem:
                 raise ConfigurationError(f"{name}, line {number}: {problem}") from problem
         return history
@@ -146,82 +146,86 @@ def _optional_json(data: bytes | None) -> object:
 
 def _decode(line: str | bytes) -> Operation:
     """Parses one line. Raises ValueError, naming the bad field and its value."""
-    record = fields.parsed(line)
+    record = fields.parse_object(line)
     for name in _REQUIRED:
         if name not in record:
             raise ValueError(f"field {name} is missing")
     for name, value in record.items():
         if name not in _FIELDS:
-            raise ValueError(f"field {name} is not known; its value is {fields.shown(value)}")
+            raise ValueError(
+                f"field {name} is not known; its value is {fields.format_value(value)}"
+            )
     applied = record["applied"]
     if applied is not None and not isinstance(applied, bool):
-        raise fields.wrong(record, "applied", "true, false or null")
-    op = fields.member(record, "op", Kind)
-    many = op in READS_OF_MANY
+        raise fields.field_error(record, "applied", "true, false or null")
+    op = fields.enum_member(record, "op", OpKind)
+    many = op in MULTI_READ_KINDS
     return Operation(
         client=fields.integer(record, "client"),
         op=op,
-        key=_bytes(record["key"], "key"),
-        input=fields.optional(_data, record, "input"),
-        expected=fields.optional(_data, record, "expected"),
-        output=None if many else fields.optional(_data, record, "output"),
-        outputs=fields.optional(_list, record, "output") if many else None,
+        key=_decode_bytes(record["key"], "key"),
+        input=fields.optional(_parse_bytes, record, "input"),
+        expected=fields.optional(_parse_bytes, record, "expected"),
+        output=None if many else fields.optional(_parse_bytes, record, "output"),
+        outputs=fields.optional(_parse_list, record, "output") if many else None,
         applied=applied,
         invoked_ns=fields.integer(record, "invoked_ns"),
         returned_ns=fields.optional(fields.integer, record, "returned_ns"),
-        outcome=fields.member(record, "outcome", Ending),
+        outcome=fields.enum_member(record, "outcome", OpOutcome),
         node=fields.optional(fields.text, record, "node"),
         partition=fields.optional(fields.integer, record, "partition"),
-        receipt=fields.optional(_receipt, record, "receipt"),
+        receipt=fields.optional(_parse_receipt, record, "receipt"),
         stream=fields.optional(stream_from_record, record, "stream"),
-        steps=fields.optional(_steps, record, "steps"),
+        steps=fields.optional(_parse_steps, record, "steps"),
         call=fields.optional(call_from_record, record, "call"),
     )
 
 
-def _bytes(value: object, name: str) -> bytes:
+def _decode_bytes(value: object, name: str) -> bytes:
     try:
         return from_json(value, name)
     except ValueError as problem:
-        raise ValueError(f"{problem}: {fields.shown(value)}") from problem
+        raise ValueError(f"{problem}: {fields.format_value(value)}") from problem
 
 
-def _data(record: Record, name: str) -> bytes:
-    return _bytes(record[name], name)
+def _parse_bytes(record: JsonObject, name: str) -> bytes:
+    return _decode_bytes(record[name], name)
 
 
-def _list(record: Record, name: str) -> tuple[bytes, ...]:
+def _parse_list(record: JsonObject, name: str) -> tuple[bytes, ...]:
     value = record[name]
     if not isinstance(value, list):
-        raise fields.wrong(record, name, "a list")
-    return tuple([_bytes(each, name) for each in value])
+        raise fields.field_error(record, name, "a list")
+    return tuple([_decode_bytes(each, name) for each in value])
 
 
-def _receipt(record: Record, name: str) -> Receipt:
+def _parse_receipt(record: JsonObject, name: str) -> RecordedReceipt:
     value = record[name]
     if not isinstance(value, dict) or not {"revision"} <= value.keys() <= _RECEIPT_FIELDS:
-        raise fields.wrong(record, name, "an object with revision, and perhaps term and level")
-    return Receipt(
+        raise fields.field_error(
+            record, name, "an object with revision, and perhaps term and level"
+        )
+    return RecordedReceipt(
         fields.integer(value, "revision"),
         fields.optional(fields.integer, value, "term"),
         fields.optional(fields.text, value, "level"),
     )
 
 
-def _steps(record: Record, name: str) -> tuple[Step, ...]:
+def _parse_steps(record: JsonObject, name: str) -> tuple[TxnStep, ...]:
     steps = record[name]
     if not isinstance(steps, list):
-        raise fields.wrong(record, name, "a list")
-    return tuple([_step(each) for each in steps])
+        raise fields.field_error(record, name, "a list")
+    return tuple([_parse_step(each) for each in steps])
 
 
-def _step(value: object) -> Step:
+def _parse_step(value: object) -> TxnStep:
     if not isinstance(value, dict) or value.keys() != _STEP_FIELDS:
-        raise ValueError(f"{fields.shown(value)} is not a step; it needs op, key and value")
-    return Step(
-        fields.member(value, "op", Kind),
-        _bytes(value["key"], "key"),
-        fields.optional(_data, value, "value"),
+        raise ValueError(f"{fields.format_value(value)} is not a step; it needs op, key and value")
+    return TxnStep(
+        fields.enum_member(value, "op", OpKind),
+        _decode_bytes(value["key"], "key"),
+        fields.optional(_parse_bytes, value, "value"),
     )
 
 
@@ -249,29 +253,34 @@ def horizon_ns(operations: Iterable[Operation], clients: int) -> int:
     return min(ends.values(), default=0) if len(ends) >= clients else 0
 
 
-def before(horizon_ns: int, operations: Sequence[Operation]) -> list[Operation]:
+def as_of_horizon(horizon_ns: int, operations: Sequence[Operation]) -> list[Operation]:
     """Returns `operations` as they were known at `horizon_ns`, to check a truncated history.
 
     Operations that began later are dropped. Those still in flight then get an unknown outcome, or
     are dropped if they cannot have written anything.
     """
-    return [known for each in operations if (known := _before(horizon_ns, each)) is not None]
+    return [known for each in operations if (known := _as_of_horizon(horizon_ns, each)) is not None]
 
 
-def _before(horizon_ns: int, each: Operation) -> Operation | None:
+def _as_of_horizon(horizon_ns: int, operation: Operation) -> Operation | None:
     """Returns the operation as it was known at `horizon_ns`, or None if it is to be dropped."""
-    if each.invoked_ns >= horizon_ns:
+    if operation.invoked_ns >= horizon_ns:
         return None
-    if each.returned_ns is not None and each.returned_ns < horizon_ns:
-        return each
-    if each.op is Kind.TXN and each.outcome is not Ending.FAIL:
+    if operation.returned_ns is not None and operation.returned_ns < horizon_ns:
+        return operation
+    if operation.op is OpKind.TXN and operation.outcome is not OpOutcome.FAIL:
         # Its reads may have happened after the horizon.
-        writes = [step for step in each.steps or () if step.op is not Kind.GET]
-        return replace(each, outcome=Ending.UNKNOWN, returned_ns=None, steps=writes)
-    if each.returned_ns is None:
-        return each
-    if each.op in READS or each.outcome is Ending.FAIL:
+        writes = [step for step in operation.steps or () if step.op is not OpKind.GET]
+        return replace(operation, outcome=OpOutcome.UNKNOWN, returned_ns=None, steps=writes)
+    if operation.returned_ns is None:
+        return operation
+    if operation.op in READ_KINDS or operation.outcome is OpOutcome.FAIL:
         return None
     return replace(
-        each, outcome=Ending.UNKNOWN, returned_ns=None, output=None, outputs=None, applied=None
+        operation,
+        outcome=OpOutcome.UNKNOWN,
+        returned_ns=None,
+        output=None,
+        outputs=None,
+        applied=None,
     )

@@ -15,7 +15,7 @@ OPERATIONS_MAX: Final = 1000
 
 
 @unique
-class Ruling(Enum):
+class Verdict(Enum):
     """The result of checking a history, in one word. The values appear in JSON."""
 
     FINE = "fine"
@@ -26,7 +26,7 @@ class Ruling(Enum):
 
 
 @unique
-class Promise(Enum):
+class Guarantee(Enum):
     """The guarantees that a history is checked against. The values appear in JSON."""
 
     REGISTERS = "registers"
@@ -48,25 +48,29 @@ class Promise(Enum):
 
 
 _SENTENCES = {
-    Promise.REGISTERS: "gets, puts, deletes and cas of each key are linearizable",
-    Promise.COUNTERS: "every acknowledged increment counts, and counts once",
-    Promise.LISTS: "every acknowledged append is there once, in order",
-    Promise.SETS: "no element is lost, doubled, made up or back after its removal",
-    Promise.BANKS: "transfers neither make nor lose money",
-    Promise.SCANS: "a scan finds each key once; what it holds is judged with that key",
-    Promise.SESSIONS: "what one client sees never goes back, and fits the revision in its receipt",
-    Promise.STREAMS: "a stream gives each change of its keys once, in order, and misses none",
-    Promise.TRANSACTIONS: "transactions take effect one after another, in an order that fits time",
-    Promise.MIXED: "the change stream explains every result of all features on shared keys",
-    Promise.PROGRESS: "on a healthy cluster every caller gets a turn",
+    Guarantee.REGISTERS: "gets, puts, deletes and cas of each key are linearizable",
+    Guarantee.COUNTERS: "every acknowledged increment counts, and counts once",
+    Guarantee.LISTS: "every acknowledged append is there once, in order",
+    Guarantee.SETS: "no element is lost, doubled, made up or back after its removal",
+    Guarantee.BANKS: "transfers neither make nor lose money",
+    Guarantee.SCANS: "a scan finds each key once; what it holds is judged with that key",
+    Guarantee.SESSIONS: (
+        "what one client sees never goes back, and fits the revision in its receipt"
+    ),
+    Guarantee.STREAMS: "a stream gives each change of its keys once, in order, and misses none",
+    Guarantee.TRANSACTIONS: (
+        "transactions take effect one after another, in an order that fits time"
+    ),
+    Guarantee.MIXED: "the change stream explains every result of all features on shared keys",
+    Guarantee.PROGRESS: "on a healthy cluster every caller gets a turn",
 }
 
 
 @dataclass(slots=True)
-class PromiseJudgement:
+class GuaranteeResult:
     """How much of a history was checked against one guarantee, and how much of it failed."""
 
-    promise: Promise
+    guarantee: Guarantee
     objects: int = 0
     """The number of keys or, for sessions, of (client, partition) pairs."""
     operations: int = 0
@@ -75,9 +79,9 @@ class PromiseJudgement:
     """The number of objects that could not be decided."""
 
     @property
-    def ruling(self) -> Ruling:
+    def verdict(self) -> Verdict:
         """The verdict for this guarantee alone."""
-        return _worst(self.violations, self.undecided)
+        return _verdict_for(self.violations, self.undecided)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,11 +90,11 @@ class Undecided:
 
     key: bytes | None
     """None if the reason is not about a single key."""
-    why: str
+    reason: str
 
     def text(self) -> str:
         """Returns a readable description."""
-        return self.why if self.key is None else f'key "{to_cell(self.key)}": {self.why}'
+        return self.reason if self.key is None else f'key "{to_cell(self.key)}": {self.reason}'
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +102,7 @@ class Judgement:
     """The result of checking a whole history: the violations, and what was left undecided."""
 
     operations: int
-    promises: tuple[PromiseJudgement, ...]
+    guarantees: tuple[GuaranteeResult, ...]
     """The guarantees for which the history had operations to check."""
     findings: tuple[Finding, ...]
     """The violations, most informative first. Truncated if there are many."""
@@ -112,9 +116,9 @@ class Judgement:
     """The assumptions that the judge made."""
 
     @property
-    def verdict(self) -> Ruling:
+    def verdict(self) -> Verdict:
         """The overall verdict. An empty history counts as undecided, never as a pass."""
-        return _worst(self.violations, self.undecided_objects)
+        return _verdict_for(self.violations, self.undecided_objects)
 
     @property
     def counterexample(self) -> Finding | None:
@@ -122,10 +126,10 @@ class Judgement:
         return next((each for each in self.findings if each.operations), None)
 
 
-def _worst(violations: int, undecided: int) -> Ruling:
+def _verdict_for(violations: int, undecided: int) -> Verdict:
     if violations:
-        return Ruling.VIOLATION
-    return Ruling.UNDECIDED if undecided else Ruling.FINE
+        return Verdict.VIOLATION
+    return Verdict.UNDECIDED if undecided else Verdict.FINE
 
 
 def judgement_record(judgement: Judgement) -> dict[str, object]:
@@ -137,24 +141,24 @@ def judgement_record(judgement: Judgement) -> dict[str, object]:
         "undecided_objects": judgement.undecided_objects,
         "promises": [
             {
-                "promise": each.promise.value,
-                "verdict": each.ruling.value,
+                "promise": each.guarantee.value,
+                "verdict": each.verdict.value,
                 "objects": each.objects,
                 "operations": each.operations,
                 "violations": each.violations,
                 "undecided": each.undecided,
             }
-            for each in judgement.promises
+            for each in judgement.guarantees
         ],
-        "findings": [_finding(each) for each in judgement.findings],
-        "undecided": [{"key": _key(each.key), "why": each.why} for each in judgement.undecided],
+        "findings": [_finding_record(each) for each in judgement.findings],
+        "undecided": [{"key": _key(each.key), "why": each.reason} for each in judgement.undecided],
         "notes": list(judgement.notes),
     }
 
 
-def _finding(finding: Finding) -> dict[str, object]:
+def _finding_record(finding: Finding) -> dict[str, object]:
     return {
-        "promise": finding.promise,
+        "promise": finding.guarantee,
         "key": _key(finding.key),
         "detail": finding.detail,
         "until_ns": finding.until_ns,

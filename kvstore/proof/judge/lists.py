@@ -25,9 +25,9 @@ from collections.abc import Iterable, Sequence
 from kvstore.codec.text import to_cell
 from kvstore.errors import ConfigurationError
 from kvstore.proof.judge.finding import Finding
-from kvstore.proof.judge.operation import SEPARATOR, Ending, Kind, Operation
+from kvstore.proof.judge.operation import SEPARATOR, Operation, OpKind, OpOutcome
 
-Read = tuple[Operation, bytes]
+ListRead = tuple[Operation, bytes]
 """A read and the list that it returned, without a trailing separator."""
 
 
@@ -39,7 +39,7 @@ def judge_list(operations: Sequence[Operation]) -> list[Finding]:
     """
     appends: dict[bytes, Operation] = {}
     for each in operations:
-        if each.op is Kind.APPEND and each.input is not None:
+        if each.op is OpKind.APPEND and each.input is not None:
             if each.input in appends:
                 raise ConfigurationError(
                     f'"{to_cell(each.input)}" is appended to "{to_cell(each.key)}" twice; each'
@@ -49,16 +49,16 @@ def judge_list(operations: Sequence[Operation]) -> list[Finding]:
     reads = [
         (each, content_of(each.output))
         for each in operations
-        if each.op is Kind.GET and each.is_ok and each.is_linearizable
+        if each.op is OpKind.GET and each.is_ok and each.is_linearizable
     ]
     longest = max(reads, key=lambda read: len(read[1]), default=None)
     if longest is None:
         return []
     return (
-        _forks(reads, longest)
-        or _rejected(*longest, appends)
-        or _out_of_place(*longest, appends)
-        or _misplaced(reads, longest, appends)
+        _judge_forks(reads, longest)
+        or _judge_elements(*longest, appends)
+        or _judge_append_offsets(*longest, appends)
+        or _judge_real_time_order(reads, longest, appends)
     )
 
 
@@ -73,20 +73,22 @@ def elements_of(value: bytes | None) -> list[bytes]:
     return content.split(SEPARATOR) if content else []
 
 
-def _forks(reads: Iterable[Read], longest: Read) -> list[Finding]:
+def _judge_forks(reads: Iterable[ListRead], longest: ListRead) -> list[Finding]:
     """Returns a finding for each read that is not a prefix of the `longest` read."""
     findings = []
     whole = longest[1]
     for read, content in reads:
         end = len(content)
-        is_whole = end in (0, len(whole)) or whole[end : end + 1] == SEPARATOR
-        if not (is_whole and whole.startswith(content)):
+        ends_at_boundary = end in (0, len(whole)) or whole[end : end + 1] == SEPARATOR
+        if not (ends_at_boundary and whole.startswith(content)):
             detail = "the list is forked: neither of two reads is the beginning of the other"
             findings.append(Finding("list", detail, (read, longest[0])))
     return findings
 
 
-def _rejected(read: Operation, content: bytes, appends: dict[bytes, Operation]) -> list[Finding]:
+def _judge_elements(
+    read: Operation, content: bytes, appends: dict[bytes, Operation]
+) -> list[Finding]:
     """Returns findings for elements that are duplicated, never appended, or of a failed append."""
     findings = []
     seen = set()
@@ -99,14 +101,14 @@ def _rejected(read: Operation, content: bytes, appends: dict[bytes, Operation]) 
         elif append is None:
             detail = f'"{name}" is made up: nobody had appended it'
             findings.append(Finding("list", detail, (read,)))
-        elif append.outcome is Ending.FAIL:
+        elif append.outcome is OpOutcome.FAIL:
             detail = f'"{name}" is there, although its append was refused'
             findings.append(Finding("list", detail, (append, read)))
         seen.add(element)
     return findings
 
 
-def _out_of_place(
+def _judge_append_offsets(
     read: Operation, content: bytes, appends: dict[bytes, Operation]
 ) -> list[Finding]:
     """Returns findings for elements that do not end at the length that their append returned."""
@@ -116,24 +118,24 @@ def _out_of_place(
         append = appends[element]
         # A store may put the separator before the next element only.
         if append.output not in (None, b"%d" % end, b"%d" % (end - len(SEPARATOR))):
-            told = to_cell(append.output or b"")
-            detail = f'"{to_cell(element)}" ends at byte {end}; its append returned {told}'
+            reported = to_cell(append.output or b"")
+            detail = f'"{to_cell(element)}" ends at byte {end}; its append returned {reported}'
             findings.append(Finding("list", detail, (append, read)))
     return findings
 
 
-def _misplaced(
-    reads: Iterable[Read], longest: Read, appends: dict[bytes, Operation]
+def _judge_real_time_order(
+    reads: Iterable[ListRead], longest: ListRead, appends: dict[bytes, Operation]
 ) -> list[Finding]:
     """Returns findings where the order of the list contradicts real time."""
     ordered = elements_of(longest[1])
-    place = {element: 2 * number + 1 for number, element in enumerate(ordered)}
+    position = {element: 2 * number + 1 for number, element in enumerate(ordered)}
     placed = [
         (2 * (content.count(SEPARATOR) + 1) if content else 0, read) for read, content in reads
     ]
     for element, append in appends.items():
-        if element in place:
-            placed.append((place[element], append))
+        if element in position:
+            placed.append((position[element], append))
         elif append.is_ok:
             placed.append((2 * len(ordered) + 1, append))
     placed.sort(key=lambda each: each[0])
@@ -154,19 +156,19 @@ def _misplaced(
         waiting.append(operation)
         returned_ns = operation.returned_ns
         if last_begun and returned_ns is not None and returned_ns < last_begun.invoked_ns:
-            findings.append(_misfit(operation, last_begun, longest[0]))
+            findings.append(_order_finding(operation, last_begun, longest[0]))
     return findings
 
 
-def _misfit(ended: Operation, begun: Operation, longest: Operation) -> Finding:
+def _order_finding(ended: Operation, begun: Operation, longest: Operation) -> Finding:
     """Describes the error that `ended` finished before `begun` began, but is placed after it."""
-    if ended.op is Kind.APPEND and begun.op is Kind.APPEND:
+    if ended.op is OpKind.APPEND and begun.op is OpKind.APPEND:
         later, earlier = to_cell(ended.input or b""), to_cell(begun.input or b"")
         detail = f'"{later}" is out of order: it was appended before "{earlier}", but follows it'
         return Finding("list", detail, (ended, begun, longest))
-    if ended.op is Kind.APPEND:
+    if ended.op is OpKind.APPEND:
         detail = f'"{to_cell(ended.input or b"")}" is lost: it was appended, and is not read'
-    elif begun.op is Kind.APPEND:
+    elif begun.op is OpKind.APPEND:
         detail = f'"{to_cell(begun.input or b"")}" is read too early: it was appended only later'
     else:
         detail = "the list has gone back: a read has less than one that had ended before it began"

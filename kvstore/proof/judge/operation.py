@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, unique
 
-from kvstore.proof.judge.call import Action, Call, Feature
-from kvstore.proof.judge.stream import Stream
+from kvstore.proof.judge.call import Action, Feature, MixedCall
+from kvstore.proof.judge.stream import RecordedStream
 
 SEPARATOR = b";"
 """Separates the elements of a list. A trailing separator is ignored."""
@@ -15,7 +15,7 @@ LINEARIZABLE = "linearizable"
 
 
 @unique
-class Kind(Enum):
+class OpKind(Enum):
     """The kind of an operation. The values appear in history files."""
 
     GET = "get"
@@ -47,13 +47,13 @@ class Kind(Enum):
     """A `call` of the mixed workload, on keys with prefix `key`."""
 
 
-REGISTER_KINDS = frozenset({Kind.GET, Kind.PUT, Kind.DELETE, Kind.CAS})
-READS_OF_MANY = frozenset({Kind.MEMBERS, Kind.BALANCES, Kind.SCAN})
-READS = READS_OF_MANY | {Kind.GET}
+REGISTER_KINDS = frozenset({OpKind.GET, OpKind.PUT, OpKind.DELETE, OpKind.CAS})
+MULTI_READ_KINDS = frozenset({OpKind.MEMBERS, OpKind.BALANCES, OpKind.SCAN})
+READ_KINDS = MULTI_READ_KINDS | {OpKind.GET}
 
 
 @unique
-class Ending(Enum):
+class OpOutcome(Enum):
     """An operation's outcome as its client knows it. History files store it as `outcome`."""
 
     OK = "ok"
@@ -64,7 +64,7 @@ class Ending(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Receipt:
+class RecordedReceipt:
     """The revision at which an operation took effect in its partition, as its response reported."""
 
     revision: int
@@ -75,17 +75,17 @@ class Receipt:
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class TxnStep:
     """A get, put or append in a transaction. Raises ValueError if a write's value is invalid."""
 
-    op: Kind
+    op: OpKind
     key: bytes
     value: bytes | None = None
     """The value read (None if the key is absent), written or appended."""
 
     def __post_init__(self) -> None:
-        is_write = self.op in _WRITING_STEPS and _fits_input(self.op, self.value)
-        if self.op is not Kind.GET and not is_write:
+        is_write = self.op in _WRITING_STEPS and _is_valid_input(self.op, self.value)
+        if self.op is not OpKind.GET and not is_write:
             raise ValueError(f"value is {self.value!r}, which does not fit a step {self.op.value}")
 
 
@@ -99,10 +99,10 @@ class Operation:
 
     client: int
     """The client's number. A client with concurrent operations does not form a session."""
-    op: Kind
+    op: OpKind
     key: bytes
     invoked_ns: int
-    outcome: Ending
+    outcome: OpOutcome
     returned_ns: int | None = None
     """The time of the response.
 
@@ -124,12 +124,12 @@ class Operation:
     """For a `cas`, whether it wrote. For a `delete`, whether the key existed, if known."""
     node: str | None = None
     partition: int | None = None
-    receipt: Receipt | None = None
-    stream: Stream | None = None
+    receipt: RecordedReceipt | None = None
+    stream: RecordedStream | None = None
     """For a `watch`, the changes that it delivered."""
-    steps: Sequence[Step] | None = None
+    steps: Sequence[TxnStep] | None = None
     """For a `txn`, its steps in order; while it is in flight, the steps so far."""
-    call: Call | None = None
+    call: MixedCall | None = None
     """For a `mixed` operation, its call."""
 
     def __post_init__(self) -> None:
@@ -137,28 +137,28 @@ class Operation:
 
     def check(self) -> None:
         """Raises ValueError, naming the field, if the fields are inconsistent."""
-        problem = _misfit(self)
+        problem = _describe_invalid_field(self)
         if problem is not None:
             raise ValueError(problem)
 
     @property
     def is_ok(self) -> bool:
         """Whether the response says that the operation succeeded."""
-        return self.outcome is Ending.OK
+        return self.outcome is OpOutcome.OK
 
     @property
     def is_read(self) -> bool:
         """Whether the operation only reads keys. A watch does not count as a read."""
         if self.call is not None:
             return {each.action for each in self.call.accesses} == {Action.GET}
-        return self.op in READS
+        return self.op in READ_KINDS
 
     @property
     def is_watch(self) -> bool:
         """Whether the operation is a watch, whose duration is up to its reader."""
         if self.call is not None:
             return self.call.is_reference or Feature.WATCH in self.call.features
-        return self.op is Kind.WATCH
+        return self.op is OpKind.WATCH
 
     @property
     def level(self) -> str:
@@ -173,31 +173,31 @@ class Operation:
         return self.level == LINEARIZABLE
 
 
-_NEEDS_INPUT = frozenset({Kind.PUT, Kind.INCREMENT, Kind.ADD, Kind.REMOVE, Kind.APPEND})
-_MAY_HAVE_INPUT = _NEEDS_INPUT | {Kind.CAS, Kind.TRANSFER}
-_MAY_HAVE_OUTPUT = frozenset({Kind.GET, Kind.INCREMENT, Kind.APPEND})
-_MAY_BE_CONDITIONAL = frozenset({Kind.CAS, Kind.DELETE})
-_WRITING_STEPS = frozenset({Kind.PUT, Kind.APPEND})
+_NEEDS_INPUT = frozenset({OpKind.PUT, OpKind.INCREMENT, OpKind.ADD, OpKind.REMOVE, OpKind.APPEND})
+_MAY_HAVE_INPUT = _NEEDS_INPUT | {OpKind.CAS, OpKind.TRANSFER}
+_MAY_HAVE_OUTPUT = frozenset({OpKind.GET, OpKind.INCREMENT, OpKind.APPEND})
+_MAY_BE_CONDITIONAL = frozenset({OpKind.CAS, OpKind.DELETE})
+_WRITING_STEPS = frozenset({OpKind.PUT, OpKind.APPEND})
 
 
-def _misfit(operation: Operation) -> str | None:
+def _describe_invalid_field(operation: Operation) -> str | None:
     """Describes the first field that contradicts the others, or returns None."""
     op, returned_ns = operation.op, operation.returned_ns
-    ok = operation.outcome is Ending.OK
+    ok = operation.outcome is OpOutcome.OK
     allowed = {
         "invoked_ns": operation.invoked_ns >= 0,
-        "returned_ns": (returned_ns is None) == (operation.outcome is Ending.UNKNOWN)
+        "returned_ns": (returned_ns is None) == (operation.outcome is OpOutcome.UNKNOWN)
         and (returned_ns is None or returned_ns >= operation.invoked_ns),
-        "input": _fits_input(op, operation.input),
-        "expected": operation.expected is None or op is Kind.CAS,
+        "input": _is_valid_input(op, operation.input),
+        "expected": operation.expected is None or op is OpKind.CAS,
         "output": operation.output is None or (ok and op in _MAY_HAVE_OUTPUT),
-        "outputs": (operation.outputs is not None) == (ok and op in READS_OF_MANY),
-        "stream": (operation.stream is not None) == (ok and op is Kind.WATCH),
-        "steps": (operation.steps is not None) == (op is Kind.TXN),
-        "call": (operation.call is not None) == (op is Kind.MIXED),
+        "outputs": (operation.outputs is not None) == (ok and op in MULTI_READ_KINDS),
+        "stream": (operation.stream is not None) == (ok and op is OpKind.WATCH),
+        "steps": (operation.steps is not None) == (op is OpKind.TXN),
+        "call": (operation.call is not None) == (op is OpKind.MIXED),
         "applied": (ok and op in _MAY_BE_CONDITIONAL)
         if operation.applied is not None
-        else not (ok and op is Kind.CAS),
+        else not (ok and op is OpKind.CAS),
     }
     for name, fits in allowed.items():
         if not fits:
@@ -209,9 +209,9 @@ def _misfit(operation: Operation) -> str | None:
     return None
 
 
-def _fits_input(op: Kind, value: bytes | None) -> bool:
+def _is_valid_input(op: OpKind, value: bytes | None) -> bool:
     """Returns whether `value` is a valid input for an operation of kind `op`."""
     if value is None:
         return op not in _NEEDS_INPUT
     is_element = value != b"" and SEPARATOR not in value
-    return op in _MAY_HAVE_INPUT and (op is not Kind.APPEND or is_element)
+    return op in _MAY_HAVE_INPUT and (op is not OpKind.APPEND or is_element)

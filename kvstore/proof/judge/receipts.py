@@ -11,17 +11,17 @@ from typing import Final
 from kvstore.codec.text import to_cell
 from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.operation import READS, Ending, Kind, Operation, Receipt
+from kvstore.proof.judge.operation import READ_KINDS, Operation, OpKind, OpOutcome, RecordedReceipt
 
 _STALE: Final = "stale"
 
 
 _NEVER_NS: Final = 1 << 80
-_WRITES: Final = frozenset({Kind.PUT, Kind.CAS, Kind.DELETE})
+_WRITES: Final = frozenset({OpKind.PUT, OpKind.CAS, OpKind.DELETE})
 
 
 @dataclass(slots=True)
-class _Session:
+class _SessionProgress:
     """The write and the read with the highest revisions so far in one session."""
 
     write: Operation | None = None
@@ -42,7 +42,7 @@ def judge_sessions(history: History) -> list[Finding]:
     guarantee.
     """
     findings = []
-    sessions: dict[tuple[int, int], _Session] = {}
+    sessions: dict[tuple[int, int], _SessionProgress] = {}
     # Operations wait here until they have ended, and constrain only those that begin later.
     ended: dict[tuple[int, int], list[Operation]] = {}
     for operation in sorted(history.operations, key=lambda each: each.invoked_ns):
@@ -50,26 +50,28 @@ def judge_sessions(history: History) -> list[Finding]:
         if receipt is None or partition is None or receipt.level == _STALE or not operation.is_ok:
             continue
         key = (operation.client, partition)
-        session = sessions.setdefault(key, _Session())
+        session = sessions.setdefault(key, _SessionProgress())
         waiting = ended.setdefault(key, [])
-        _take_over(session, waiting, operation)
-        if operation.op in READS:
+        _absorb_completed(session, waiting, operation)
+        if operation.op in READ_KINDS:
             findings.extend(_judge_read(session, operation, receipt))
         waiting.append(operation)
     return findings
 
 
-def _take_over(session: _Session, waiting: list[Operation], now: Operation) -> None:
-    """Moves the operations that ended before `now` began from `waiting` into `session`."""
-    still = []
+def _absorb_completed(
+    session: _SessionProgress, waiting: list[Operation], current: Operation
+) -> None:
+    """Moves the operations that ended before `current` began from `waiting` into `session`."""
+    in_flight = []
     for operation in waiting:
-        if operation.returned_ns is None or operation.returned_ns >= now.invoked_ns:
-            still.append(operation)
-        elif operation.op in READS:
+        if operation.returned_ns is None or operation.returned_ns >= current.invoked_ns:
+            in_flight.append(operation)
+        elif operation.op in READ_KINDS:
             session.read = _higher(session.read, operation)
         else:
             session.write = _higher(session.write, operation)
-    waiting[:] = still
+    waiting[:] = in_flight
 
 
 def _higher(known: Operation | None, operation: Operation) -> Operation:
@@ -81,9 +83,11 @@ def _revision(operation: Operation) -> int:
     return -1 if operation.receipt is None else operation.receipt.revision
 
 
-def _judge_read(session: _Session, read: Operation, receipt: Receipt) -> list[Finding]:
+def _judge_read(
+    session: _SessionProgress, read: Operation, receipt: RecordedReceipt
+) -> list[Finding]:
     findings = []
-    for promise, earlier in (
+    for guarantee, earlier in (
         ("read your writes", session.write),
         ("monotonic reads", session.read),
     ):
@@ -92,7 +96,7 @@ def _judge_read(session: _Session, read: Operation, receipt: Receipt) -> list[Fi
                 f"client {read.client} had seen revision {_revision(earlier)} of partition"
                 f" {read.partition}, and was then served at {receipt.revision}"
             )
-            findings.append(Finding(promise, detail, (earlier, read)))
+            findings.append(Finding(guarantee, detail, (earlier, read)))
     return findings
 
 
@@ -108,30 +112,32 @@ def judge_revisions(operations: Sequence[Operation]) -> list[Finding]:
     overwritten at that revision, or written later.
     """
     writes = [each for each in operations if each.op in _WRITES and _may_have_written(each)]
-    dated = sorted([each for each in writes if each.receipt is not None], key=_revision)
-    if not dated:
+    with_revision = sorted([each for each in writes if each.receipt is not None], key=_revision)
+    if not with_revision:
         return []
-    revisions = [_revision(each) for each in dated]
+    revisions = [_revision(each) for each in with_revision]
     by_value: dict[bytes | None, list[Operation]] = {}
     for each in writes:
         if each.receipt is None:
             by_value.setdefault(each.input, []).append(each)
-    undated = {value: _Undated(of_value) for value, of_value in by_value.items()}
+    without_revision = {
+        value: _UnknownRevisionWrites(of_value) for value, of_value in by_value.items()
+    }
     findings = []
     for read in operations:
-        if read.op is not Kind.GET or not read.is_ok or read.receipt is None:
+        if read.op is not OpKind.GET or not read.is_ok or read.receipt is None:
             continue
-        place = bisect_right(revisions, read.receipt.revision)
-        last = dated[place - 1] if place else None
+        position = bisect_right(revisions, read.receipt.revision)
+        last = with_revision[position - 1] if position else None
         if read.output == (None if last is None else last.input):
             continue
-        others = undated.get(read.output)
+        others = without_revision.get(read.output)
         if others is None or not others.may_come_between(last, read):
-            findings.append(_finding(read, last, dated[place:]))
+            findings.append(_finding(read, last, with_revision[position:]))
     return findings
 
 
-class _Undated:
+class _UnknownRevisionWrites:
     """Writes of one value whose revisions are not known."""
 
     def __init__(self, writes: Sequence[Operation]) -> None:
@@ -148,7 +154,7 @@ class _Undated:
 
 
 def _may_have_written(operation: Operation) -> bool:
-    return operation.outcome is not Ending.FAIL and operation.applied is not False
+    return operation.outcome is not OpOutcome.FAIL and operation.applied is not False
 
 
 def _finding(read: Operation, last: Operation | None, later: Sequence[Operation]) -> Finding:

@@ -25,14 +25,14 @@ from typing import Final
 
 from kvstore.codec.text import to_cell
 from kvstore.proof.judge.finding import Finding
-from kvstore.proof.judge.operation import Ending, Kind, Operation
-from kvstore.proof.judge.registers.decide import in_time, never
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
+from kvstore.proof.judge.registers.decide import interruptible, never_stop
 
 _NEVER_NS: Final = 1 << 80
 
 
 def judge_set(
-    operations: Sequence[Operation], should_stop: Callable[[], bool] = never
+    operations: Sequence[Operation], should_stop: Callable[[], bool] = never_stop
 ) -> list[Finding]:
     """Checks the history of one set, and returns the violations in the order of its reads.
 
@@ -44,11 +44,11 @@ def judge_set(
         [interval for value, element in elements.items() for interval in element.intervals(value)],
         key=lambda interval: interval.since_ns,
     )
-    reads = [each for each in operations if each.op is Kind.MEMBERS and each.is_linearizable]
+    reads = [each for each in operations if each.op is OpKind.MEMBERS and each.is_linearizable]
     findings = []
     begun = 0
-    expected: dict[bytes, _Interval] = {}
-    for read in in_time(sorted(reads, key=lambda each: each.invoked_ns), should_stop):
+    expected: dict[bytes, _PresenceInterval] = {}
+    for read in interruptible(sorted(reads, key=lambda each: each.invoked_ns), should_stop):
         if read.outputs is None:
             continue
         while begun < len(intervals) and intervals[begun].since_ns < read.invoked_ns:
@@ -64,7 +64,7 @@ def judge_set(
 
 
 @dataclass(slots=True)
-class _Interval:
+class _PresenceInterval:
     """An interval during which an element is certainly in the set."""
 
     value: bytes
@@ -73,7 +73,7 @@ class _Interval:
     until_ns: int
 
 
-class _Ends:
+class _OperationsByEnd:
     """Operations sorted by end time. Those without a response never end."""
 
     def __init__(self, operations: Sequence[Operation]) -> None:
@@ -82,84 +82,84 @@ class _Ends:
         begun_ns = [each.invoked_ns for each in reversed(self.sorted)]
         self._first_begun_ns = [*accumulate(begun_ns, min, initial=_NEVER_NS)][::-1]
 
-    def before(self, moment_ns: int) -> int:
+    def count_ended_before(self, moment_ns: int) -> int:
         """Returns the number of operations that ended before `moment_ns`."""
         return bisect_left(self._ends_ns, moment_ns)
 
     def first_begun_ns(self, moment_ns: int) -> int:
         """Returns the earliest start among the operations that had not ended before `moment_ns`."""
-        return self._first_begun_ns[self.before(moment_ns)]
+        return self._first_begun_ns[self.count_ended_before(moment_ns)]
 
 
 @dataclass(slots=True)
-class _Element:
+class _ElementOperations:
     """The adds and removes of one element of a set, except those that certainly failed."""
 
     adds: list[Operation] = field(default_factory=list)
     removes: list[Operation] = field(default_factory=list)
     first_begun_ns: int = _NEVER_NS
     """When the element's first add was invoked."""
-    _removed: _Ends | None = None
+    _removed: _OperationsByEnd | None = None
     _gone_until_ns: list[int] = field(default_factory=list)
     """By the number of completed removes: the time until which the element must stay absent."""
 
-    def intervals(self, value: bytes) -> list[_Interval]:
+    def intervals(self, value: bytes) -> list[_PresenceInterval]:
         """Returns the intervals in which the element must be in the set.
 
         Each lasts from the end of an add to the start of the first remove that may follow it.
         """
-        removes = _Ends(self.removes)
+        removes = _OperationsByEnd(self.removes)
         intervals = []
         for add in self.adds:
             until_ns = removes.first_begun_ns(add.invoked_ns)
             if add.returned_ns is not None and add.returned_ns < until_ns:
-                intervals.append(_Interval(value, add, add.returned_ns, until_ns))
+                intervals.append(_PresenceInterval(value, add, add.returned_ns, until_ns))
         return intervals
 
-    def remove_without_return(self, read: Operation) -> Operation | None:
+    def definitive_remove(self, read: Operation) -> Operation | None:
         """Returns a remove that precedes `read` and that no add can have undone, or None."""
         if self._removed is None:
-            adds, self._removed = _Ends(self.adds), _Ends(self.removes)
+            adds, self._removed = _OperationsByEnd(self.adds), _OperationsByEnd(self.removes)
             until_ns = [adds.first_begun_ns(each.invoked_ns) for each in self._removed.sorted]
             self._gone_until_ns = [*accumulate(until_ns, max, initial=0)]
-        ended = self._removed.before(read.invoked_ns)
+        ended = self._removed.count_ended_before(read.invoked_ns)
         gone_until_ns = self._gone_until_ns[ended]
         if gone_until_ns <= _end_ns(read):
             return None
         return self._removed.sorted[bisect_left(self._gone_until_ns, gone_until_ns) - 1]
 
 
-def _elements(operations: Sequence[Operation]) -> dict[bytes, _Element]:
-    elements: dict[bytes, _Element] = {}
+def _elements(operations: Sequence[Operation]) -> dict[bytes, _ElementOperations]:
+    elements: dict[bytes, _ElementOperations] = {}
     for each in operations:
-        if each.input is None or each.outcome is Ending.FAIL:
+        if each.input is None or each.outcome is OpOutcome.FAIL:
             continue
-        element = elements.setdefault(each.input, _Element())
-        if each.op is Kind.ADD:
+        element = elements.setdefault(each.input, _ElementOperations())
+        if each.op is OpKind.ADD:
             element.adds.append(each)
             element.first_begun_ns = min(element.first_begun_ns, each.invoked_ns)
-        elif each.op is Kind.REMOVE:
+        elif each.op is OpKind.REMOVE:
             element.removes.append(each)
     return elements
 
 
-_NOTHING: Final = _Element()
+_NEVER_ADDED: Final = _ElementOperations()
 
 
 def _judge_present(
-    read: Operation, counts: Counter[bytes], elements: dict[bytes, _Element]
+    read: Operation, counts: Counter[bytes], elements: dict[bytes, _ElementOperations]
 ) -> list[Finding]:
     """Returns findings for elements of a read that are duplicated, never added, or resurrected."""
     findings = []
     end_ns = _end_ns(read)
     for value, count in counts.items():
-        element = elements.get(value, _NOTHING)
+        element = elements.get(value, _NEVER_ADDED)
         if count > 1:
             findings.append(Finding("set", f'"{to_cell(value)}" is duplicated', (read,)))
         elif element.first_begun_ns > end_ns:
             detail = f'"{to_cell(value)}" is made up: nobody had added it'
             findings.append(Finding("set", detail, (read,)))
-        elif element.removes and (remove := element.remove_without_return(read)):
+        elif element.removes and (remove := element.definitive_remove(read)):
             detail = f'"{to_cell(value)}" is resurrected: it was removed'
             adds = [add for add in element.adds if add.invoked_ns <= end_ns]
             findings.append(Finding("set", detail, (*adds, remove, read)))
@@ -167,7 +167,7 @@ def _judge_present(
 
 
 def _judge_absent(
-    read: Operation, counts: Counter[bytes], expected: dict[bytes, _Interval]
+    read: Operation, counts: Counter[bytes], expected: dict[bytes, _PresenceInterval]
 ) -> list[Finding]:
     """Returns findings for lost elements.
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from kvstore.codec.text import from_json, to_json
 from kvstore.proof.judge import fields
-from kvstore.proof.judge.fields import Record
+from kvstore.proof.judge.fields import JsonObject
 
 _FIELDS: Final = frozenset({"after", "through", "changes"})
 _CHANGE_FIELDS: Final = frozenset(
@@ -30,7 +30,7 @@ class ChangeKind(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class RecordedChange:
     """A put, delete or expiry of one key, as a watch delivered it."""
 
     partition: int
@@ -48,7 +48,7 @@ class Change:
 
 
 @dataclass(frozen=True, slots=True)
-class Stream:
+class RecordedStream:
     """A part of a change stream: everything that one watcher received between two positions.
 
     A position is a revision for each partition. Resuming from a cursor starts a new part, which
@@ -59,10 +59,10 @@ class Stream:
     """The start position; empty for a stream that began with a snapshot."""
     through: Mapping[int, int] = field(default_factory=dict)
     """The end position, up to which the watcher was told that it had every change."""
-    changes: tuple[Change, ...] = ()
+    changes: tuple[RecordedChange, ...] = ()
     """The changes in order of delivery."""
 
-    def near(self, partition: int, revision: int) -> Stream:
+    def excerpt_around(self, partition: int, revision: int) -> RecordedStream:
         """Returns the stream reduced to a few changes around `revision`, for display."""
         of_partition = [each for each in self.changes if each.partition == partition]
         before = [each for each in of_partition if each.revision < revision]
@@ -73,7 +73,7 @@ class Stream:
         return replace(self, after=after, through=through, changes=shown)
 
 
-def stream_to_record(stream: Stream) -> dict[str, object]:
+def stream_to_record(stream: RecordedStream) -> dict[str, object]:
     """Returns the JSON object for `stream`."""
     return {
         "after": {str(partition): at for partition, at in stream.after.items()},
@@ -82,7 +82,7 @@ def stream_to_record(stream: Stream) -> dict[str, object]:
     }
 
 
-def _change_to_record(change: Change) -> dict[str, object]:
+def _change_to_record(change: RecordedChange) -> dict[str, object]:
     record: dict[str, object] = {
         "partition": change.partition,
         "revision": change.revision,
@@ -101,50 +101,50 @@ def _change_to_record(change: Change) -> dict[str, object]:
     return record
 
 
-def stream_from_record(record: Record, name: str) -> Stream:
+def stream_from_record(record: JsonObject, name: str) -> RecordedStream:
     """Parses the stream in field `name`. Raises ValueError, naming the bad field and its value."""
     value = record[name]
     if not isinstance(value, dict) or value.keys() != _FIELDS:
-        raise fields.wrong(record, name, "an object with after, through and changes")
+        raise fields.field_error(record, name, "an object with after, through and changes")
     changes = value["changes"]
     if not isinstance(changes, list):
-        raise fields.wrong(value, "changes", "a list")
-    return Stream(
-        position_of(value, "after"),
-        position_of(value, "through"),
-        tuple([_change(each) for each in changes]),
+        raise fields.field_error(value, "changes", "a list")
+    return RecordedStream(
+        parse_position(value, "after"),
+        parse_position(value, "through"),
+        tuple([_parse_change(each) for each in changes]),
     )
 
 
-def position_of(record: Record, name: str) -> dict[int, int]:
+def parse_position(record: JsonObject, name: str) -> dict[int, int]:
     """Parses the stream position in field `name`: a revision for each partition."""
     try:
         return {int(partition): at for partition, at in fields.counts(record, name).items()}
     except ValueError:
-        raise fields.wrong(record, name, "an object of revisions by partition") from None
+        raise fields.field_error(record, name, "an object of revisions by partition") from None
 
 
-def _change(value: object) -> Change:
+def _parse_change(value: object) -> RecordedChange:
     if not isinstance(value, dict) or not value.keys() <= _CHANGE_FIELDS:
-        raise ValueError(f"{fields.shown(value)} is not a valid change")
-    return Change(
+        raise ValueError(f"{fields.format_value(value)} is not a valid change")
+    return RecordedChange(
         partition=fields.integer(value, "partition"),
         revision=fields.integer(value, "revision"),
-        kind=fields.member(value, "kind", ChangeKind),
-        key=_data(value, "key"),
-        value=fields.optional(_data, value, "value"),
-        previous=fields.optional(_previous, value, "previous"),
+        kind=fields.enum_member(value, "kind", ChangeKind),
+        key=_parse_bytes(value, "key"),
+        value=fields.optional(_parse_bytes, value, "value"),
+        previous=fields.optional(_parse_previous, value, "previous"),
         is_snapshot="snapshot" in value and fields.boolean(value, "snapshot"),
         transaction=fields.optional(fields.text, value, "transaction"),
     )
 
 
-def _previous(record: Record, name: str) -> tuple[int, bytes]:
+def _parse_previous(record: JsonObject, name: str) -> tuple[int, bytes]:
     value = record[name]
     if not isinstance(value, dict) or value.keys() != {"revision", "value"}:
-        raise fields.wrong(record, name, "an object with revision and value")
-    return fields.integer(value, "revision"), _data(value, "value")
+        raise fields.field_error(record, name, "an object with revision and value")
+    return fields.integer(value, "revision"), _parse_bytes(value, "value")
 
 
-def _data(record: Record, name: str) -> bytes:
+def _parse_bytes(record: JsonObject, name: str) -> bytes:
     return from_json(record.get(name), name)

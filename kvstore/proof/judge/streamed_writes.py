@@ -17,20 +17,20 @@ from typing import Final
 
 from kvstore.codec.text import to_cell
 from kvstore.proof.judge.finding import Finding
-from kvstore.proof.judge.operation import Ending, Kind, Operation
-from kvstore.proof.judge.registers.decide import in_time, never
-from kvstore.proof.judge.revisions import Revisions
-from kvstore.proof.judge.stream import Change, ChangeKind
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
+from kvstore.proof.judge.registers.decide import interruptible, never_stop
+from kvstore.proof.judge.revisions import RevisionBounds
+from kvstore.proof.judge.stream import ChangeKind, RecordedChange
 
-_PROMISE: Final = "stream"
+_GUARANTEE: Final = "stream"
 IsCovered = Callable[[int, bytes, int, float], bool]
 """Returns whether some stream delivered every change of a key between two revisions."""
-Effect = tuple[ChangeKind, bytes | None]
+WriteEffect = tuple[ChangeKind, bytes | None]
 """The kind of change that a write makes, and the new value. For a put, None means unknown."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Write:
+class _CandidateWrite:
     """A write that may have changed its key at a revision with `after` < revision ≤ `through`."""
 
     operation: Operation
@@ -40,76 +40,76 @@ class _Write:
     """Whether the write is known to have changed its key."""
 
 
-def change_of(write: Operation) -> Change | None:
+def change_of(write: Operation) -> RecordedChange | None:
     """Returns the change that `write` made, if its client learned the revision."""
     effect = _effect_of(write)
     if not (write.is_ok and write.receipt and write.partition is not None and effect):
         return None
-    return Change(write.partition, write.receipt.revision, effect[0], write.key, effect[1])
+    return RecordedChange(write.partition, write.receipt.revision, effect[0], write.key, effect[1])
 
 
-def _effect_of(write: Operation) -> Effect | None:
+def _effect_of(write: Operation) -> WriteEffect | None:
     """Returns the kind of change and the new value of `write`, or None if it changed nothing."""
-    if write.outcome is Ending.FAIL or write.applied is False:
+    if write.outcome is OpOutcome.FAIL or write.applied is False:
         return None
-    effect: Effect | None = None
+    effect: WriteEffect | None = None
     match write.op:
-        case Kind.PUT:
+        case OpKind.PUT:
             effect = (ChangeKind.PUT, write.input)
-        case Kind.CAS if write.input is not None:
+        case OpKind.CAS if write.input is not None:
             effect = (ChangeKind.PUT, write.input)
-        case Kind.DELETE | Kind.CAS:
+        case OpKind.DELETE | OpKind.CAS:
             effect = (ChangeKind.DELETE, None)
-        case Kind.INCREMENT:
+        case OpKind.INCREMENT:
             effect = (ChangeKind.PUT, write.output)
-        case Kind.APPEND:
+        case OpKind.APPEND:
             effect = (ChangeKind.PUT, None)
     return effect
 
 
 def judge_writes(
     operations: Iterable[Operation],
-    given: Iterable[Change],
-    revisions: Revisions,
+    delivered: Iterable[RecordedChange],
+    revisions: RevisionBounds,
     is_covered: IsCovered,
-    should_stop: Callable[[], bool] = never,
+    should_stop: Callable[[], bool] = never_stop,
 ) -> tuple[list[Finding], list[Finding]]:
     """Matches the changes that watches delivered with the writes that clients made.
 
     Returns the findings for acknowledged writes without a change, and those for changes without a
-    write. `operations` are all operations on the watched keys. `given` holds all delivered changes,
-    without duplicates. Raises OutOfTime once `should_stop` returns True.
+    write. `operations` are all operations on the watched keys. `delivered` holds all delivered
+    changes, without duplicates. Raises OutOfTime once `should_stop` returns True.
     """
-    changes_of: dict[bytes, list[Change]] = {}
-    for change in sorted(given, key=lambda each: each.revision):
+    changes_of: dict[bytes, list[RecordedChange]] = {}
+    for change in sorted(delivered, key=lambda each: each.revision):
         changes_of.setdefault(change.key, []).append(change)
     operations_of: dict[bytes, list[Operation]] = {}
     for each in operations:
         operations_of.setdefault(each.key, []).append(each)
     lost: list[Finding] = []
-    made_up: list[Finding] = []
-    for key in in_time(dict.fromkeys((*changes_of, *operations_of)), should_stop):
+    unexplained_findings: list[Finding] = []
+    for key in interruptible(dict.fromkeys((*changes_of, *operations_of)), should_stop):
         changes, of_key = changes_of.get(key, []), operations_of.get(key, [])
         partition = _partition_of(changes, of_key)
         if partition is not None:
-            by_effect = _by_effect(of_key, partition, revisions)
-            made_up.extend(_made_up(changes, by_effect))
-            lost.extend(_lost(changes, by_effect, partition, is_covered))
-    return lost, made_up
+            by_effect = _writes_by_effect(of_key, partition, revisions)
+            unexplained_findings.extend(_judge_unexplained_changes(changes, by_effect))
+            lost.extend(_judge_lost_writes(changes, by_effect, partition, is_covered))
+    return lost, unexplained_findings
 
 
-def _partition_of(changes: Sequence[Change], operations: Sequence[Operation]) -> int | None:
+def _partition_of(changes: Sequence[RecordedChange], operations: Sequence[Operation]) -> int | None:
     """Returns the partition of the key, if any response named it."""
     if changes:
         return changes[0].partition
     return next((each.partition for each in operations if each.partition is not None), None)
 
 
-def _by_effect(
-    operations: Iterable[Operation], partition: int, revisions: Revisions
-) -> dict[Effect, list[_Write]]:
+def _writes_by_effect(
+    operations: Iterable[Operation], partition: int, revisions: RevisionBounds
+) -> dict[WriteEffect, list[_CandidateWrite]]:
     """Groups the writes to one key by kind of change and value, with their possible revisions."""
-    writes: dict[Effect, list[_Write]] = {}
+    writes: dict[WriteEffect, list[_CandidateWrite]] = {}
     for each in operations:
         effect = _effect_of(each)
         if effect is None:
@@ -119,37 +119,39 @@ def _by_effect(
             through = revisions.at_most(partition, each.returned_ns)
         if each.is_ok and each.receipt is not None:
             after, through = each.receipt.revision - 1, each.receipt.revision
-        is_certain = each.is_ok and (each.op is not Kind.DELETE or each.applied is True)
-        writes.setdefault(effect, []).append(_Write(each, after, through, is_certain))
+        is_certain = each.is_ok and (each.op is not OpKind.DELETE or each.applied is True)
+        writes.setdefault(effect, []).append(_CandidateWrite(each, after, through, is_certain))
     return writes
 
 
-def _made_up(changes: Sequence[Change], by_effect: dict[Effect, list[_Write]]) -> list[Finding]:
+def _judge_unexplained_changes(
+    changes: Sequence[RecordedChange], by_effect: dict[WriteEffect, list[_CandidateWrite]]
+) -> list[Finding]:
     """Returns findings for changes that no write explains.
 
     The history represents an expiry as a delete of unknown outcome.
     """
-    left: list[Change] = []
-    for effect, of_it in _grouped(changes).items():
+    left: list[RecordedChange] = []
+    for effect, of_effect in _changes_by_effect(changes).items():
         if effect == (ChangeKind.PUT, None):
             continue  # the watcher did not ask for values
         kind, value = effect
         if kind is ChangeKind.EXPIRY:
             deletes = by_effect.get((ChangeKind.DELETE, None), [])
-            able = [each for each in deletes if each.operation.outcome is Ending.UNKNOWN]
+            candidates = [each for each in deletes if each.operation.outcome is OpOutcome.UNKNOWN]
         else:
-            able = by_effect.get((kind, value), [])
-        left.extend(_assign(of_it, able)[0])
+            candidates = by_effect.get((kind, value), [])
+        left.extend(_match_changes(of_effect, candidates)[0])
     puts = [each for each in left if each.kind is ChangeKind.PUT]
     others = [each for each in left if each.kind is not ChangeKind.PUT]
     puts.sort(key=lambda each: each.revision)
-    unexplained = [*others, *_assign(puts, by_effect.get((ChangeKind.PUT, None), []))[0]]
-    return [_finding_of_change(each, by_effect) for each in unexplained]
+    unexplained = [*others, *_match_changes(puts, by_effect.get((ChangeKind.PUT, None), []))[0]]
+    return [_unexplained_change_finding(each, by_effect) for each in unexplained]
 
 
-def _lost(
-    changes: Sequence[Change],
-    by_effect: dict[Effect, list[_Write]],
+def _judge_lost_writes(
+    changes: Sequence[RecordedChange],
+    by_effect: dict[WriteEffect, list[_CandidateWrite]],
     partition: int,
     is_covered: IsCovered,
 ) -> list[Finding]:
@@ -159,13 +161,15 @@ def _lost(
     """
     if any(each.kind is ChangeKind.PUT and each.value is None for each in changes):
         return []
-    grouped = _grouped(changes)
+    grouped = _changes_by_effect(changes)
     findings = []
     for (kind, value), writes in by_effect.items():
         if kind is ChangeKind.PUT and value is None:
             continue
-        told = {each.through for each in writes if each.operation.receipt is not None}
-        left = [each for each in grouped.get((kind, value), ()) if each.revision not in told]
+        known_revisions = {each.through for each in writes if each.operation.receipt is not None}
+        left = [
+            each for each in grouped.get((kind, value), ()) if each.revision not in known_revisions
+        ]
         certain = [
             each
             for each in writes
@@ -173,32 +177,34 @@ def _lost(
             and each.operation.receipt is None
             and is_covered(partition, each.operation.key, each.after, each.through)
         ]
-        for write in _assign(left, certain)[1]:
+        for write in _match_changes(left, certain)[1]:
             detail = (
                 f"streams gave all changes of partition {partition} from revision {write.after} to"
                 f" {write.through:g}, and not this one"
             )
-            findings.append(Finding(_PROMISE, detail, (write.operation,)))
+            findings.append(Finding(_GUARANTEE, detail, (write.operation,)))
     return findings
 
 
-def _grouped(changes: Iterable[Change]) -> dict[Effect, list[Change]]:
-    grouped: dict[Effect, list[Change]] = {}
+def _changes_by_effect(
+    changes: Iterable[RecordedChange],
+) -> dict[WriteEffect, list[RecordedChange]]:
+    grouped: dict[WriteEffect, list[RecordedChange]] = {}
     for each in changes:
         grouped.setdefault((each.kind, each.value), []).append(each)
     return grouped
 
 
-def _assign(
-    changes: Iterable[Change], writes: Iterable[_Write]
-) -> tuple[list[Change], list[_Write]]:
+def _match_changes(
+    changes: Iterable[RecordedChange], writes: Iterable[_CandidateWrite]
+) -> tuple[list[RecordedChange], list[_CandidateWrite]]:
     """Matches changes with writes, and returns the unmatched changes and the unmatched writes.
 
     `changes` must be sorted by revision. Each change takes the matching write whose interval ends
     first, which maximizes the matching.
     """
     waiting = sorted(writes, key=lambda each: each.after, reverse=True)
-    open_: list[tuple[float, int, _Write]] = []
+    open_: list[tuple[float, int, _CandidateWrite]] = []
     changes_left, writes_left = [], []
     for change in changes:
         while waiting and waiting[-1].after < change.revision:
@@ -213,16 +219,18 @@ def _assign(
     return changes_left, [*writes_left, *[write for _, _, write in open_], *waiting]
 
 
-def _finding_of_change(change: Change, by_effect: dict[Effect, list[_Write]]) -> Finding:
+def _unexplained_change_finding(
+    change: RecordedChange, by_effect: dict[WriteEffect, list[_CandidateWrite]]
+) -> Finding:
     """Returns the finding for a delivered change that no write explains.
 
     It shows the writes that would match, but already explain other changes.
     """
     kind = ChangeKind.DELETE if change.kind is ChangeKind.EXPIRY else change.kind
-    able = [each.operation for each in by_effect.get((kind, change.value), ())]
+    candidates = [each.operation for each in by_effect.get((kind, change.value), ())]
     value = "" if change.value is None else f' "{to_cell(change.value)}"'
     detail = (
         f"a stream gave {change.kind.value}{value} at revision {change.revision} of partition"
         f" {change.partition}, and no unmatched write explains it"
     )
-    return Finding(_PROMISE, detail, tuple(able[:3]), change.key)
+    return Finding(_GUARANTEE, detail, tuple(candidates[:3]), change.key)

@@ -21,15 +21,15 @@ from typing import Final
 
 from kvstore.codec.text import to_cell
 from kvstore.proof.judge.finding import Finding
-from kvstore.proof.judge.operation import Ending, Kind, Operation
-from kvstore.proof.judge.registers.decide import in_time, never
-from kvstore.proof.judge.revisions import Revisions
-from kvstore.proof.judge.stream import Change, ChangeKind, Stream
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
+from kvstore.proof.judge.registers.decide import interruptible, never_stop
+from kvstore.proof.judge.revisions import RevisionBounds
+from kvstore.proof.judge.stream import ChangeKind, RecordedChange, RecordedStream
 from kvstore.proof.judge.streamed_writes import change_of, judge_writes
 
-Part = tuple[Operation, Stream]
+StreamPart = tuple[Operation, RecordedStream]
 """A watch operation, and the changes that it delivered."""
-_PROMISE: Final = "stream"
+_GUARANTEE: Final = "stream"
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,12 +38,12 @@ class StreamFindings:
 
     certain: list[Finding]
     """Violations that hold even if the end of the history is missing."""
-    made_up: list[Finding]
+    unexplained: list[Finding]
     """Changes that no known write explains, though a write missing from the history might."""
 
 
 def judge_streams(
-    operations: Sequence[Operation], should_stop: Callable[[], bool] = never
+    operations: Sequence[Operation], should_stop: Callable[[], bool] = never_stop
 ) -> StreamFindings:
     """Checks all streams against each other and against the writes under their prefixes.
 
@@ -52,30 +52,30 @@ def judge_streams(
     parts = [(each, each.stream) for each in operations if each.stream is not None]
     prefixes = tuple({operation.key for operation, _stream in parts})
     others = [each for each in operations if each.stream is None and each.key.startswith(prefixes)]
-    revisions, known, covered = Revisions(operations), _Known(), Covered(parts)
-    mortal = {each.key for each in others if _may_come_later(each)}
+    revisions, known, coverage = RevisionBounds(operations), _KnownChanges(), StreamCoverage(parts)
+    expiring = {each.key for each in others if _may_be_expiry(each)}
     findings: list[Finding] = []
-    for part in in_time(parts, should_stop):
+    for part in interruptible(parts, should_stop):
         findings.extend(_judge_order(part))
         findings.extend(_judge_positions(part, revisions))
-        findings.extend(known.learn(part[0], _telling(part[1])))
-    given = known.changes()
-    for each in in_time(others, should_stop):
+        findings.extend(known.record(part[0], _changes_with_revisions(part[1])))
+    delivered = known.changes()
+    for each in interruptible(others, should_stop):
         change = change_of(each)
         if change is not None:
-            findings.extend(known.learn(each, (change,)))
-    for part in in_time(parts, should_stop):
+            findings.extend(known.record(each, (change,)))
+    for part in interruptible(parts, should_stop):
         findings.extend(_judge_previous(part, known))
         for partition in part[1].through:
             if partition in part[1].after:
                 findings.extend(_judge_gaps(part, partition, known))
             else:
-                findings.extend(_judge_snapshot(part, partition, known, covered, mortal))
-    lost, made_up = judge_writes(others, given, revisions, covered.has, should_stop)
-    return StreamFindings([*findings, *lost], made_up)
+                findings.extend(_judge_snapshot(part, partition, known, coverage, expiring))
+    lost, unexplained = judge_writes(others, delivered, revisions, coverage.covers, should_stop)
+    return StreamFindings([*findings, *lost], unexplained)
 
 
-def _telling(stream: Stream) -> list[Change]:
+def _changes_with_revisions(stream: RecordedStream) -> list[RecordedChange]:
     """Returns the changes of `stream` that carry the true revision of their write.
 
     That excludes the entries of a keys-only snapshot, which carry the snapshot's revision.
@@ -84,53 +84,58 @@ def _telling(stream: Stream) -> list[Change]:
 
 
 @dataclass(slots=True)
-class _Told:
+class _ReportedChange:
     """A change, and the operation that reported it."""
 
-    change: Change
-    by: Operation
+    change: RecordedChange
+    reporter: Operation
 
 
-class _Known:
+class _KnownChanges:
     """All changes that were reported to any client, by partition and revision."""
 
     def __init__(self) -> None:
-        self._told: dict[int, dict[int, _Told]] = {}
+        self._reported: dict[int, dict[int, _ReportedChange]] = {}
         self._revisions: dict[int, list[int]] = {}
         """The known revisions of each partition, sorted."""
 
-    def learn(self, by: Operation, changes: Sequence[Change]) -> Iterator[Finding]:
-        """Records the changes that `by` reported, and yields a finding for each conflict."""
+    def record(self, reporter: Operation, changes: Sequence[RecordedChange]) -> Iterator[Finding]:
+        """Records the changes that `reporter` reported, and yields a finding for each conflict."""
         for change in changes:
             partition, revision = change.partition, change.revision
-            told = self._told.setdefault(partition, {})
-            known = told.get(revision)
+            reported = self._reported.setdefault(partition, {})
+            known = reported.get(revision)
             if known is None:
-                told[revision] = _Told(change, by)
+                reported[revision] = _ReportedChange(change, reporter)
                 insort(self._revisions.setdefault(partition, []), revision)
             elif not _agree(known.change, change):
-                detail = f"it is {_shown(known.change)} for one, and {_shown(change)} for another"
-                yield _finding(change, detail, known.by, by)
+                detail = (
+                    f"it is {_format_change(known.change)} for one, and"
+                    f" {_format_change(change)} for another"
+                )
+                yield _finding(change, detail, known.reporter, reporter)
             elif known.change.value is None:
                 known.change = change
 
-    def changes(self) -> list[Change]:
+    def changes(self) -> list[RecordedChange]:
         """Returns all known changes."""
-        return [told.change for of in self._told.values() for told in of.values()]
+        return [reported.change for of in self._reported.values() for reported in of.values()]
 
-    def between(self, partition: int, after: int, through: int, prefix: bytes) -> Iterator[_Told]:
+    def between(
+        self, partition: int, after: int, through: int, prefix: bytes
+    ) -> Iterator[_ReportedChange]:
         """Yields the changes of keys with `prefix` that have after < revision ≤ through."""
         revisions = self._revisions.get(partition, [])
-        for place in range(bisect_right(revisions, after), bisect_right(revisions, through)):
-            told = self._told[partition][revisions[place]]
-            if told.change.key.startswith(prefix):
-                yield told
+        for position in range(bisect_right(revisions, after), bisect_right(revisions, through)):
+            reported = self._reported[partition][revisions[position]]
+            if reported.change.key.startswith(prefix):
+                yield reported
 
 
-class Covered:
+class StreamCoverage:
     """The revision ranges for which some stream delivered all changes."""
 
-    def __init__(self, parts: Sequence[Part]) -> None:
+    def __init__(self, parts: Sequence[StreamPart]) -> None:
         self._spans: dict[tuple[int, bytes], list[tuple[int, int]]] = {}
         """By partition and prefix: disjoint (after, through) ranges."""
         for operation, stream in parts:
@@ -138,9 +143,9 @@ class Covered:
                 spans = self._spans.setdefault((partition, operation.key), [])
                 spans.append((after, stream.through.get(partition, after)))
         for spans in self._spans.values():
-            spans[:] = _joined(spans)
+            spans[:] = _merge_ranges(spans)
 
-    def has(self, partition: int, key: bytes, after: int, through: float) -> bool:
+    def covers(self, partition: int, key: bytes, after: int, through: float) -> bool:
         """Returns whether streams cover every change of `key` between `after` and `through`."""
         return any(
             start <= after and through <= end
@@ -149,7 +154,7 @@ class Covered:
         )
 
 
-def _joined(spans: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
+def _merge_ranges(spans: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
     joined: list[tuple[int, int]] = []
     for after, through in sorted(spans):
         if joined and after <= joined[-1][1]:
@@ -159,26 +164,26 @@ def _joined(spans: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
     return joined
 
 
-def _judge_order(part: Part) -> Iterator[Finding]:
+def _judge_order(part: StreamPart) -> Iterator[Finding]:
     """Checks that a stream delivers changes in order, once, and within its revision range."""
     operation, stream = part
     position = dict(stream.after)
-    shown: dict[bytes, int] = {}
+    in_snapshot: dict[bytes, int] = {}
     """The revisions of the keys in the snapshot."""
     for change in stream.changes:
         partition, revision, key = change.partition, change.revision, change.key
         if not key.startswith(operation.key):
             yield _finding(change, f'it does not begin with "{to_cell(operation.key)}"', operation)
         if change.is_snapshot:
-            if key in shown:
+            if key in in_snapshot:
                 yield _finding(change, "the snapshot has the key twice", operation)
-            shown[key] = revision
+            in_snapshot[key] = revision
             continue
         if revision <= position.get(partition, 0):
             last = position[partition]
             yield _finding(change, f"the stream was at {last} already", operation)
-        elif revision <= shown.get(key, 0):
-            detail = f"the snapshot had the key at {shown[key]} already"
+        elif revision <= in_snapshot.get(key, 0):
+            detail = f"the snapshot had the key at {in_snapshot[key]} already"
             yield _finding(change, detail, operation)
         position[partition] = max(revision, position.get(partition, 0))
         if revision > stream.through.get(partition, 0):
@@ -186,7 +191,7 @@ def _judge_order(part: Part) -> Iterator[Finding]:
             yield _finding(change, detail, operation)
 
 
-def _judge_positions(part: Part, revisions: Revisions) -> Iterator[Finding]:
+def _judge_positions(part: StreamPart, revisions: RevisionBounds) -> Iterator[Finding]:
     """Checks that a stream never reports a revision that its partition had not yet reached.
 
     A stream that is ahead of its partition would miss later writes.
@@ -203,65 +208,71 @@ def _judge_positions(part: Part, revisions: Revisions) -> Iterator[Finding]:
                     f"it was at revision {revision} of partition {partition}, which had only"
                     f" reached {most}"
                 )
-                shown = replace(operation, stream=stream.near(partition, revision))
-                yield Finding(_PROMISE, detail, (shown,))
+                shown = replace(operation, stream=stream.excerpt_around(partition, revision))
+                yield Finding(_GUARANTEE, detail, (shown,))
                 return
 
 
-def _judge_gaps(part: Part, partition: int, known: _Known) -> Iterator[Finding]:
+def _judge_gaps(part: StreamPart, partition: int, known: _KnownChanges) -> Iterator[Finding]:
     """Checks that a stream delivered every known change of `partition` in its revision range."""
     operation, stream = part
     after, through = stream.after[partition], stream.through[partition]
-    given = _given(stream, partition)
-    for told in known.between(partition, after, through, operation.key):
-        if told.change.revision not in given:
+    delivered = _delivered_revisions(stream, partition)
+    for reported in known.between(partition, after, through, operation.key):
+        if reported.change.revision not in delivered:
             detail = f"a stream from {after} to {through} did not give it"
-            yield _finding(told.change, detail, told.by, operation)
+            yield _finding(reported.change, detail, reported.reporter, operation)
 
 
 def _judge_snapshot(
-    part: Part, partition: int, known: _Known, covered: Covered, mortal: Container[bytes]
+    part: StreamPart,
+    partition: int,
+    known: _KnownChanges,
+    coverage: StreamCoverage,
+    expiring: Container[bytes],
 ) -> Iterator[Finding]:
     """Checks that a stream that began with a snapshot missed no known change of `partition`.
 
     A key missing from the snapshot did not exist then, so its last undelivered change must have
     removed it. If that change is a put, either the snapshot lacks the key or the stream lacks its
-    removal. Keys in `mortal`, which may expire, are exempt: a store may hide an expired key before
-    removing it.
+    removal. Keys in `expiring`, which may expire, are exempt: a store may hide an expired key
+    before removing it.
     """
     operation, stream = part
-    given, through = _given(stream, partition), stream.through[partition]
-    shown = {each.key: each.revision for each in stream.changes if each.is_snapshot}
-    last_before: dict[bytes, _Told] = {}
-    first_given: dict[bytes, int] = {}
-    for told in known.between(partition, 0, through, operation.key):
-        key, revision = told.change.key, told.change.revision
-        if revision in given:
-            first_given.setdefault(key, revision)
-        elif revision > shown.get(key, revision) or key in first_given:
+    delivered, through = _delivered_revisions(stream, partition), stream.through[partition]
+    in_snapshot = {each.key: each.revision for each in stream.changes if each.is_snapshot}
+    last_before: dict[bytes, _ReportedChange] = {}
+    first_delivered: dict[bytes, int] = {}
+    for reported in known.between(partition, 0, through, operation.key):
+        key, revision = reported.change.key, reported.change.revision
+        if revision in delivered:
+            first_delivered.setdefault(key, revision)
+        elif revision > in_snapshot.get(key, revision) or key in first_delivered:
             detail = f"a stream from a snapshot to {through} did not give it"
-            yield _finding(told.change, detail, told.by, operation)
-        elif key not in shown and key not in mortal:
-            last_before[key] = told
-    for key, told in last_before.items():
-        until = first_given.get(key, through + 1) - 1
-        if told.change.kind is ChangeKind.PUT and covered.has(
-            partition, key, told.change.revision, until
+            yield _finding(reported.change, detail, reported.reporter, operation)
+        elif key not in in_snapshot and key not in expiring:
+            last_before[key] = reported
+    for key, reported in last_before.items():
+        until = first_delivered.get(key, through + 1) - 1
+        if reported.change.kind is ChangeKind.PUT and coverage.covers(
+            partition, key, reported.change.revision, until
         ):
             detail = f"the key is missing from a snapshot, and was not removed up to {until}"
-            yield _finding(told.change, detail, told.by, operation)
+            yield _finding(reported.change, detail, reported.reporter, operation)
 
 
-def _given(stream: Stream, partition: int) -> set[int]:
-    return {each.revision for each in _telling(stream) if each.partition == partition}
+def _delivered_revisions(stream: RecordedStream, partition: int) -> set[int]:
+    return {
+        each.revision for each in _changes_with_revisions(stream) if each.partition == partition
+    }
 
 
-def _may_come_later(operation: Operation) -> bool:
+def _may_be_expiry(operation: Operation) -> bool:
     """Returns whether this is a delete of unknown outcome, which may stand for an expiry."""
-    return operation.op is Kind.DELETE and operation.outcome is Ending.UNKNOWN
+    return operation.op is OpKind.DELETE and operation.outcome is OpOutcome.UNKNOWN
 
 
-def _judge_previous(part: Part, known: _Known) -> Iterator[Finding]:
+def _judge_previous(part: StreamPart, known: _KnownChanges) -> Iterator[Finding]:
     """Checks that the previous record delivered with each change was the key's latest version."""
     operation, stream = part
     for change in stream.changes:
@@ -270,31 +281,31 @@ def _judge_previous(part: Part, known: _Known) -> Iterator[Finding]:
         revision, value = change.previous
         put = replace(change, revision=revision, kind=ChangeKind.PUT, value=value, previous=None)
         since = known.between(change.partition, revision - 1, change.revision - 1, change.key)
-        for told in since:
-            if told.change.key == change.key and not _agree(told.change, put):
-                detail = f"it replaced {_shown(told.change)}, not {_shown(put)}"
-                yield _finding(change, detail, told.by, operation)
+        for reported in since:
+            if reported.change.key == change.key and not _agree(reported.change, put):
+                detail = f"it replaced {_format_change(reported.change)}, not {_format_change(put)}"
+                yield _finding(change, detail, reported.reporter, operation)
 
 
-def _agree(one: Change, other: Change) -> bool:
+def _agree(one: RecordedChange, other: RecordedChange) -> bool:
     """Returns whether two changes are the same, treating a missing value as a match."""
     return (one.revision, one.key, one.kind) == (other.revision, other.key, other.kind) and (
         one.value == other.value or None in (one.value, other.value)
     )
 
 
-def _shown(change: Change) -> str:
+def _format_change(change: RecordedChange) -> str:
     value = "" if change.value is None else f' "{to_cell(change.value)}"'
     return f'{change.kind.value} "{to_cell(change.key)}"{value} at {change.revision}'
 
 
-def _finding(change: Change, detail: str, *operations: Operation) -> Finding:
+def _finding(change: RecordedChange, detail: str, *operations: Operation) -> Finding:
     """Returns a finding about `change` that shows only the nearby changes of each stream."""
     shown = [
-        replace(each, stream=each.stream.near(change.partition, change.revision))
+        replace(each, stream=each.stream.excerpt_around(change.partition, change.revision))
         if each.stream is not None
         else each
         for each in operations
     ]
-    headline = f"{_shown(change)} of partition {change.partition}: {detail}"
-    return Finding(_PROMISE, headline, tuple(shown))
+    headline = f"{_format_change(change)} of partition {change.partition}: {detail}"
+    return Finding(_GUARANTEE, headline, tuple(shown))

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kvstore.proof.report.markup import escaped, tag, titled
+from kvstore.proof.report.markup import escaped, tag, tag_with_tooltip
 
 WIDTH: Final = 1080.0
 LEFT: Final = 116.0
@@ -18,7 +18,7 @@ Point = tuple[float, float]
 
 
 @dataclass(frozen=True, slots=True)
-class Axis:
+class TimeAxis:
     """Maps the time of the run, from 0 to `length_s`, to x coordinates."""
 
     length_s: float
@@ -42,23 +42,25 @@ class Panel:
     y: float
     height: float
     top: float
-    low: int | None = None
+    exponent_min: int | None = None
     """The lowest exponent of a log scale, or None for a linear scale from 0."""
 
     def y_of(self, value: float) -> float:
         """Returns the y coordinate of `value`."""
-        if self.low is None:
+        if self.exponent_min is None:
             share = value / self.top if self.top else 0.0
         else:
-            low, high = self.low, math.log10(self.top)
+            low, high = self.exponent_min, math.log10(self.top)
             share = (math.log10(max(value, 10.0**low)) - low) / max(high - low, 1e-9)
         return self.y + self.height * (1 - min(1.0, max(0.0, share)))
 
     def grid(self) -> list[float]:
         """Returns the values that get a grid line."""
-        if self.low is None:
+        if self.exponent_min is None:
             return [self.top * share for share in (0.5, 1.0)] if self.top else []
-        return [10.0**power for power in range(self.low, math.floor(math.log10(self.top)) + 1)]
+        return [
+            10.0**power for power in range(self.exponent_min, math.floor(math.log10(self.top)) + 1)
+        ]
 
 
 def round_up(value: float) -> float:
@@ -69,7 +71,7 @@ def round_up(value: float) -> float:
     return next(step * power for step in (1, 2, 2.5, 5, 10) if value <= step * power * (1 + 1e-9))
 
 
-def short(value: float) -> str:
+def format_compact(value: float) -> str:
     """Formats `value` compactly, such as 1.5k."""
     for size, unit in ((1e9, "G"), (1e6, "M"), (1e3, "k")):
         if value >= size:
@@ -77,7 +79,7 @@ def short(value: float) -> str:
     return f"{value:.3g}"
 
 
-def clock(second: float) -> str:
+def format_run_time(second: float) -> str:
     """Formats a time in the run, such as 45 s or 12:30."""
     whole = round(second)
     if whole < 120:
@@ -88,7 +90,7 @@ def clock(second: float) -> str:
     return f"{rest // 60}:{rest % 60:02}"
 
 
-def frame(axis: Axis, panel: Panel, name: str, unit: str) -> str:
+def draw_frame(axis: TimeAxis, panel: Panel, name: str, unit: str) -> str:
     """Draws a panel's name, grid and scale."""
     parts = [tag("text", escaped(name), class_="name", x=0, y=panel.y + 11)]
     if unit:
@@ -97,7 +99,12 @@ def frame(axis: Axis, panel: Panel, name: str, unit: str) -> str:
         y = panel.y_of(value)
         parts.append(tag("line", class_="rule", x1=LEFT, x2=WIDTH - RIGHT, y1=y, y2=y))
         label = tag(
-            "text", escaped(short(value)), class_="quiet", x=LEFT - 6, y=y + 4, text_anchor="end"
+            "text",
+            escaped(format_compact(value)),
+            class_="quiet",
+            x=LEFT - 6,
+            y=y + 4,
+            text_anchor="end",
         )
         parts.append(label)
     base = panel.y + panel.height
@@ -105,7 +112,7 @@ def frame(axis: Axis, panel: Panel, name: str, unit: str) -> str:
     return tag("g", *parts)
 
 
-def area(axis: Axis, panel: Panel, points: Sequence[Point], class_: str) -> str:
+def draw_area(axis: TimeAxis, panel: Panel, points: Sequence[Point], class_: str) -> str:
     """Draws the area under a line. Returns "" if there are no points."""
     if not points:
         return ""
@@ -115,8 +122,8 @@ def area(axis: Axis, panel: Panel, points: Sequence[Point], class_: str) -> str:
     return tag("path", class_=class_, d=f"M{first:.1f},{base:.1f}L{line}L{last:.1f},{base:.1f}Z")
 
 
-def line(
-    axis: Axis, panel: Panel, points: Sequence[tuple[float, float | None]], class_: str
+def draw_line(
+    axis: TimeAxis, panel: Panel, points: Sequence[tuple[float, float | None]], class_: str
 ) -> str:
     """Draws a line with gaps where values are None. An isolated value becomes a dot."""
     parts = []
@@ -134,14 +141,16 @@ def line(
     return tag("path", class_=class_, d="".join(parts)) if parts else ""
 
 
-def _path(axis: Axis, panel: Panel, points: Iterable[Point]) -> str:
+def _path(axis: TimeAxis, panel: Panel, points: Iterable[Point]) -> str:
     return "L".join(f"{axis.x(second):.1f},{panel.y_of(value):.1f}" for second, value in points)
 
 
-def bar(axis: Axis, begin_s: float, end_s: float, y: float, height: float, **told: str) -> str:
+def draw_bar(
+    axis: TimeAxis, begin_s: float, end_s: float, y: float, height: float, **attributes: str
+) -> str:
     """Draws a rectangle between two times. Keywords are SVG attributes, or a tooltip `title`."""
     x = axis.x(begin_s)
     width = max(1.5, axis.x(end_s) - x)
-    title = told.pop("title", "")
-    shape = {"x": x, "y": y, "width": width, "height": height, **told}
-    return titled("rect", title, **shape) if title else tag("rect", **shape)
+    title = attributes.pop("title", "")
+    shape = {"x": x, "y": y, "width": width, "height": height, **attributes}
+    return tag_with_tooltip("rect", title, **shape) if title else tag("rect", **shape)

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kvstore.proof.judge.judgement import Judgement
-from kvstore.proof.judge.operation import Ending, Operation
-from kvstore.proof.report.run import NS_PER_S, Events, Fault, RunInfo
+from kvstore.proof.judge.operation import Operation, OpOutcome
+from kvstore.proof.report.run import NS_PER_S, RecordedFault, RunEvents, RunInfo
 
 BUCKETS_MAX: Final = 900
 """The most points in a chart. Longer runs get wider buckets, of whole seconds."""
@@ -58,7 +58,7 @@ class Series:
 
 
 @dataclass(frozen=True, slots=True)
-class Latency:
+class LatencySummary:
     """The latency of all successful operations, in milliseconds."""
 
     p50_ms: float | None
@@ -67,8 +67,8 @@ class Latency:
 
 
 def series_of(
-    run: RunInfo, operations: Iterable[Operation], events: Events
-) -> tuple[Series, Latency]:
+    run: RunInfo, operations: Iterable[Operation], events: RunEvents
+) -> tuple[Series, LatencySummary]:
     """Returns the time series and the overall latency of a run.
 
     Anything outside the run counts in the first or last bucket.
@@ -81,18 +81,18 @@ def series_of(
     series.buckets[-1].seconds = min(float(width_s), max(rest_s, _SECONDS_MIN))
     latencies_ms: list[list[float]] = [[] for _ in range(count)]
 
-    def place(at_ns: int) -> int:
+    def bucket_index(at_ns: int) -> int:
         return min(count - 1, max(0, (at_ns - run.started_ns) // (NS_PER_S * width_s)))
 
     for each in operations:
         if each.is_watch:
             continue
         if each.returned_ns is None:
-            series.buckets[place(each.invoked_ns)].unknown += 1
+            series.buckets[bucket_index(each.invoked_ns)].unknown += 1
             continue
-        at = place(each.returned_ns)
+        at = bucket_index(each.returned_ns)
         bucket = series.buckets[at]
-        if each.outcome is Ending.FAIL:
+        if each.outcome is OpOutcome.FAIL:
             bucket.failed += 1
             continue
         if each.is_read:
@@ -105,16 +105,16 @@ def series_of(
         bucket.p50_ms = percentile(of_bucket, 0.50)
         bucket.p99_ms = percentile(of_bucket, 0.99)
     for error in events.errors:
-        series.buckets[place(error.at_ns)].errors += error.count
+        series.buckets[bucket_index(error.at_ns)].errors += error.count
     everything = sorted([ms for of_bucket in latencies_ms for ms in of_bucket])
-    latency = Latency(
+    latency = LatencySummary(
         percentile(everything, 0.50), percentile(everything, 0.99), percentile(everything, 1.0)
     )
     return series, latency
 
 
 @dataclass(frozen=True, slots=True)
-class Recovery:
+class RecoveryStats:
     """How soon all partitions accepted writes again after one kind of fault, in milliseconds.
 
     The `begin_` percentiles count from a fault's start, the `end_` percentiles from its end.
@@ -131,21 +131,21 @@ class Recovery:
     worst_ms: float | None
 
 
-def recoveries_of(faults: Sequence[Fault]) -> list[Recovery]:
+def recoveries_of(faults: Sequence[RecordedFault]) -> list[RecoveryStats]:
     """Returns the recovery times per kind of fault, sorted by name.
 
     If there are several kinds, a last entry named "all" covers all faults.
     """
     kinds = sorted({fault.kind for fault in faults})
-    found = [_recovery(kind, [each for each in faults if each.kind == kind]) for kind in kinds]
-    return [*found, _recovery("all", faults)] if len(kinds) > 1 else found
+    stats = [_recovery(kind, [each for each in faults if each.kind == kind]) for kind in kinds]
+    return [*stats, _recovery("all", faults)] if len(kinds) > 1 else stats
 
 
-def _recovery(kind: str, faults: Sequence[Fault]) -> Recovery:
+def _recovery(kind: str, faults: Sequence[RecordedFault]) -> RecoveryStats:
     begin = sorted([f.after_begin_ms for f in faults if f.after_begin_ms is not None])
     end = sorted([f.after_end_ms for f in faults if f.after_end_ms is not None])
     recovered = [f for f in faults if f.after_begin_ms is not None or f.after_end_ms is not None]
-    return Recovery(
+    return RecoveryStats(
         kind=kind,
         faults=len(faults),
         recovered=len(recovered),
@@ -157,7 +157,7 @@ def _recovery(kind: str, faults: Sequence[Fault]) -> Recovery:
     )
 
 
-def errors_by_kind(events: Events) -> dict[str, int]:
+def errors_by_kind(events: RunEvents) -> dict[str, int]:
     """Returns how often clients got each error, most frequent first."""
     totals: dict[str, int] = {}
     for error in events.errors:
@@ -171,19 +171,19 @@ def reads_by_level(operations: Iterable[Operation]) -> dict[str, int]:
     return dict(sorted(levels.items(), key=lambda item: (-item[1], item[0])))
 
 
-def leader_changes(events: Events) -> int:
+def leader_changes(events: RunEvents) -> int:
     """Returns the total number of leader changes in the run."""
     return sum([each.changes for each in events.leaders])
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class ReportData:
     """Everything that the HTML report and verdict.json show about a chaos run."""
 
     run: RunInfo
-    events: Events
+    events: RunEvents
     series: Series
-    latency: Latency
+    latency: LatencySummary
     reads: dict[str, int]
     """Successful reads, by consistency level."""
     judgement: Judgement

@@ -7,14 +7,14 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from kvstore.proof.judge.judgement import Ruling
+from kvstore.proof.judge.judgement import Verdict
 from kvstore.proof.report.run import RunInfo
 
 _NOT_IN_XML: Final = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
 
 _TEXT_MAX: Final = 300
-_VERDICTS: Final = frozenset(ruling.value for ruling in Ruling)
+_VERDICTS: Final = frozenset(verdict.value for verdict in Verdict)
 
 
 def escaped(text: object) -> str:
@@ -37,7 +37,7 @@ def tag(name: str, *content: str, **attributes: object) -> str:
     return f"<{opened}>{''.join(content)}</{name}>" if content else f"<{opened}/>"
 
 
-def titled(name: str, title: str, *content: str, **attributes: object) -> str:
+def tag_with_tooltip(name: str, title: str, *content: str, **attributes: object) -> str:
     """Returns an element with `title` as its tooltip."""
     return tag(name, tag("title", escaped(title)), *content, **attributes)
 
@@ -47,25 +47,27 @@ def table(
     rows: Iterable[Sequence[str]],
     *,
     class_: str | None = None,
-    last: str | None = None,
+    last_row_class: str | None = None,
 ) -> str:
     """Returns an HTML table. Columns whose names begin with # hold numbers.
 
-    Cells that hold a verdict are coloured. `last` is the CSS class of the last row.
+    Cells that hold a verdict are coloured. `last_row_class` is the CSS class of the last row.
     """
     numbers = [name.startswith("#") for name in columns]
     head = [
         tag("th", escaped(name.lstrip("#")), class_="number" if is_number else None, scope="col")
         for name, is_number in zip(columns, numbers, strict=True)
     ]
-    every = list(rows)
+    all_rows = list(rows)
     body = []
-    for place, row in enumerate(every):
+    for index, row in enumerate(all_rows):
         cells = [
             tag("td", escaped(cell), class_="number" if is_number else _cell_class(cell, class_))
             for cell, is_number in zip(row, numbers, strict=True)
         ]
-        body.append(tag("tr", *cells, class_=last if place == len(every) - 1 else None))
+        body.append(
+            tag("tr", *cells, class_=last_row_class if index == len(all_rows) - 1 else None)
+        )
     return tag(
         "div",
         tag("table", tag("thead", tag("tr", *head)), tag("tbody", *body)),
@@ -77,17 +79,17 @@ def _cell_class(cell: str, class_: str | None) -> str | None:
     return cell if class_ is None and cell in _VERDICTS else class_
 
 
-def clipped(text: str, most: int = _TEXT_MAX) -> str:
-    """Truncates `text` to at most `most` characters."""
-    return text if len(text) <= most else text[: most - 1] + "…"
+def truncate(text: str, length_max: int = _TEXT_MAX) -> str:
+    """Truncates `text` to at most `length_max` characters."""
+    return text if len(text) <= length_max else text[: length_max - 1] + "…"
 
 
-def count(number: int, noun: str) -> str:
+def format_count(number: int, noun: str) -> str:
     """Formats a count with its noun, such as "1 fault" or "2,000 faults"."""
     return f"{number:,} {noun}" if number == 1 else f"{number:,} {noun}s"
 
 
-def duration(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """Formats a duration, such as "45 s" or "3 min 20 s"."""
     if seconds < 120:
         return f"{seconds:.0f} s"
@@ -97,18 +99,18 @@ def duration(seconds: float) -> str:
     return f"{minutes // 60} h {minutes % 60} min"
 
 
-def milliseconds(value: float | None) -> str:
+def format_ms(value: float | None) -> str:
     """Formats milliseconds, switching to seconds from 1,000 on."""
     if value is None:
         return "–"
     return f"{value / 1000:.2f} s" if value >= 1000 else f"{value:.3g} ms"
 
 
-def timeouts(run: RunInfo, value_ms: float | None) -> str:
+def format_timeouts(run: RunInfo, value_ms: float | None) -> str:
     """Formats a time as a multiple of the run's election timeout."""
     return "–" if value_ms is None else f"{value_ms / run.election_timeout_ms:.1f}×"
 
 
-def both(run: RunInfo, value_ms: float | None) -> str:
+def format_ms_and_timeouts(run: RunInfo, value_ms: float | None) -> str:
     """Formats a time in both milliseconds and election timeouts."""
-    return "–" if value_ms is None else f"{milliseconds(value_ms)} ({timeouts(run, value_ms)})"
+    return "–" if value_ms is None else f"{format_ms(value_ms)} ({format_timeouts(run, value_ms)})"

@@ -5,18 +5,18 @@ from __future__ import annotations
 from typing import Final
 
 from kvstore.codec.text import to_cell
-from kvstore.proof.judge.finding import HEADER, Finding, operation_rows
-from kvstore.proof.judge.judgement import Judgement, Ruling
-from kvstore.proof.report.figures import Found, leader_changes, recoveries_of
+from kvstore.proof.judge.finding import TABLE_HEADER, Finding, operation_rows
+from kvstore.proof.judge.judgement import Judgement, Verdict
+from kvstore.proof.report.figures import ReportData, leader_changes, recoveries_of
 from kvstore.proof.report.markup import (
-    clipped,
-    count,
-    duration,
     escaped,
-    milliseconds,
+    format_count,
+    format_duration,
+    format_ms,
+    format_timeouts,
     table,
     tag,
-    timeouts,
+    truncate,
 )
 from kvstore.proof.report.timeline import timeline_svg
 
@@ -25,73 +25,78 @@ _OPERATIONS_MAX: Final = 40
 _LISTED_MAX: Final = 20
 
 _HEADLINES: Final = {
-    Ruling.FINE: "Every promise was kept",
-    Ruling.VIOLATION: "A promise was broken",
-    Ruling.UNDECIDED: "Undecided",
+    Verdict.FINE: "Every promise was kept",
+    Verdict.VIOLATION: "A promise was broken",
+    Verdict.UNDECIDED: "Undecided",
 }
 
 
-def header(found: Found) -> str:
+def render_header(data: ReportData) -> str:
     """Renders the verdict as the headline, with the key figures."""
-    run, judgement = found.run, found.judgement
+    run, judgement = data.run, data.judgement
     verdict = judgement.verdict
-    kinds = sorted({fault.kind for fault in found.events.faults})
-    through = f"{count(len(found.events.faults), 'fault')}"
+    kinds = sorted({fault.kind for fault in data.events.faults})
+    through = f"{format_count(len(data.events.faults), 'fault')}"
     if kinds:
-        through += f" ({clipped(', '.join(kinds))})"
+        through += f" ({truncate(', '.join(kinds))})"
     done = (
-        f"{count(judgement.operations, 'operation')} of {count(run.clients, 'client')} on"
-        f" {count(len(run.nodes), 'node')} in {duration(run.length_s)}, through {through}."
+        f"{format_count(judgement.operations, 'operation')} of"
+        f" {format_count(run.clients, 'client')} on {format_count(len(run.nodes), 'node')} in"
+        f" {format_duration(run.length_s)}, through {through}."
     )
     parts = [
         tag("p", escaped(f"chaos run, seed {run.seed}"), class_="eyebrow"),
         tag("h1", escaped(_HEADLINES[verdict]), id="verdict", data_verdict=verdict.value),
         tag("p", escaped(done)),
-        tag("p", escaped(_meaning(judgement)), class_="soft"),
+        tag("p", escaped(_explain_verdict(judgement)), class_="soft"),
     ]
     if run.interrupted:
-        told = f"The run was interrupted; {duration(run.duration_s)} were asked for."
-        parts.append(tag("p", escaped(told), class_="notice"))
-    return tag("header", *parts, _figures(found), class_=verdict.value)
+        text = f"The run was interrupted; {format_duration(run.duration_s)} were asked for."
+        parts.append(tag("p", escaped(text), class_="notice"))
+    return tag("header", *parts, _render_key_figures(data), class_=verdict.value)
 
 
-def _meaning(judgement: Judgement) -> str:
+def _explain_verdict(judgement: Judgement) -> str:
     match judgement.verdict:
-        case Ruling.FINE:
+        case Verdict.FINE:
             return "A valid order explains every response that the clients got."
-        case Ruling.VIOLATION:
-            shown = count(judgement.violations, "violation")
+        case Verdict.VIOLATION:
+            shown = format_count(judgement.violations, "violation")
             return f"{shown} found; the evidence is below."
         case _:
-            left = count(judgement.undecided_objects, "object")
+            left = format_count(judgement.undecided_objects, "object")
             return f"Nothing wrong was found, but {left} could not be decided."
 
 
-def _figures(found: Found) -> str:
-    run, latency = found.run, found.latency
-    buckets = found.series.buckets
+def _render_key_figures(data: ReportData) -> str:
+    run, latency = data.run, data.latency
+    buckets = data.series.buckets
     ok = sum([bucket.reads + bucket.writes for bucket in buckets])
     unknown = sum([bucket.unknown for bucket in buckets])
     failed = sum([bucket.failed for bucket in buckets])
     served = sum([1 for bucket in buckets if bucket.writes])
-    recoveries = recoveries_of(found.events.faults)
+    recoveries = recoveries_of(data.events.faults)
     figures = [
         ("succeeded", f"{ok:,}", f"{ok / max(run.length_s, 1e-9):,.0f} a second"),
         (
             "reads answered",
-            f"{sum(found.reads.values()):,}",
-            clipped(", ".join(f"{number:,} {level}" for level, number in found.reads.items()), 100),
+            f"{sum(data.reads.values()):,}",
+            truncate(", ".join(f"{number:,} {level}" for level, number in data.reads.items()), 100),
         ),
         ("no answer", f"{unknown:,}", f"{failed:,} refused"),
-        ("latency p99", milliseconds(latency.p99_ms), f"p50 {milliseconds(latency.p50_ms)}"),
-        ("leader changes", f"{leader_changes(found.events):,}", "partitions, added up"),
-        ("seconds with writes", f"{served / len(buckets):.1%}", f"of {duration(run.length_s)}"),
+        ("latency p99", format_ms(latency.p99_ms), f"p50 {format_ms(latency.p50_ms)}"),
+        ("leader changes", f"{leader_changes(data.events):,}", "partitions, added up"),
+        (
+            "seconds with writes",
+            f"{served / len(buckets):.1%}",
+            f"of {format_duration(run.length_s)}",
+        ),
     ]
     if recoveries:
         overall = recoveries[-1]
-        after_end = timeouts(run, overall.end_p99_ms)
-        told = f"after a fault begins; {after_end} after it ends; p99, in election timeouts"
-        figures.append(("writes resume", timeouts(run, overall.begin_p99_ms), told))
+        after_end = format_timeouts(run, overall.end_p99_ms)
+        text = f"after a fault begins; {after_end} after it ends; p99, in election timeouts"
+        figures.append(("writes resume", format_timeouts(run, overall.begin_p99_ms), text))
     return tag(
         "dl",
         *(
@@ -106,7 +111,7 @@ def _figures(found: Found) -> str:
     )
 
 
-def counterexamples(judgement: Judgement) -> str:
+def render_counterexamples(judgement: Judgement) -> str:
     """Renders the operations that prove violations, or "" if there are none."""
     if not judgement.findings:
         return ""
@@ -121,36 +126,38 @@ def counterexamples(judgement: Judgement) -> str:
         ),
     ]
     for number, finding in enumerate(shown):
-        parts.append(_counterexample(number, finding))
+        parts.append(_render_counterexample(number, finding))
     if judgement.violations > len(shown):
         more = judgement.violations - len(shown)
-        parts.append(tag("p", escaped(f"{count(more, 'violation')} more."), class_="soft"))
+        parts.append(tag("p", escaped(f"{format_count(more, 'violation')} more."), class_="soft"))
     return tag("section", *parts, id="counterexample")
 
 
-def _counterexample(number: int, finding: Finding) -> str:
+def _render_counterexample(number: int, finding: Finding) -> str:
     headline = finding.headline()
-    parts = [tag("p", tag("strong", escaped(clipped(headline))))]
+    parts = [tag("p", tag("strong", escaped(truncate(headline))))]
     if len(finding.operations) > 1:
         of_key = "" if finding.key is None else f" {to_cell(finding.key)}"
         drawing = timeline_svg(
             finding.operations,
-            clipped(f"{finding.promise}{of_key}", 100),
+            truncate(f"{finding.guarantee}{of_key}", 100),
             until_ns=finding.until_ns,
             name=f"counterexample-{number}",
         )
         parts.append(tag("figure", drawing, class_="wide"))
     if finding.operations:
         rows = operation_rows(finding.operations[:_OPERATIONS_MAX])
-        parts.append(table(HEADER, rows, class_="mono"))
+        parts.append(table(TABLE_HEADER, rows, class_="mono"))
         more = len(finding.operations) - len(rows)
         if more > 0:
-            parts.append(tag("p", escaped(f"{count(more, 'operation')} more."), class_="soft"))
-    parts.extend([tag("p", escaped(clipped(reason))) for reason in finding.reasons])
+            parts.append(
+                tag("p", escaped(f"{format_count(more, 'operation')} more."), class_="soft")
+            )
+    parts.extend([tag("p", escaped(truncate(reason))) for reason in finding.reasons])
     return tag("div", *parts, class_="finding")
 
 
-def open_questions(judgement: Judgement) -> str:
+def render_undecided(judgement: Judgement) -> str:
     """Renders what the history checker could not decide, and what it had to assume."""
     if not judgement.undecided and not judgement.notes:
         return ""
@@ -159,5 +166,5 @@ def open_questions(judgement: Judgement) -> str:
     if more > 0:
         lines.append(f"undecided: {more} more")
     lines += judgement.notes[:_LISTED_MAX]
-    items = [tag("li", escaped(clipped(text))) for text in lines]
+    items = [tag("li", escaped(truncate(text))) for text in lines]
     return tag("section", tag("h2", "What remains open"), tag("ul", *items), id="open")

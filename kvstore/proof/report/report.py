@@ -9,24 +9,30 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.judge import Limits, Progress, judge
+from kvstore.proof.judge.judge import JudgeProgress, SearchLimits, judge
 from kvstore.proof.judge.judgement import Judgement, judgement_record
 from kvstore.proof.report.figures import (
-    Found,
+    ReportData,
     errors_by_kind,
     leader_changes,
     reads_by_level,
     recoveries_of,
     series_of,
 )
-from kvstore.proof.report.markup import clipped, escaped, tag
-from kvstore.proof.report.opening import counterexamples, header, open_questions
+from kvstore.proof.report.markup import escaped, tag, truncate
+from kvstore.proof.report.opening import render_counterexamples, render_header, render_undecided
 from kvstore.proof.report.run import HISTORY_NAME, RunInfo, read_events, read_run
-from kvstore.proof.report.sections import errors, promises, recovery, repeat, timeline
+from kvstore.proof.report.sections import (
+    render_chart_section,
+    render_errors,
+    render_guarantees,
+    render_recovery,
+    render_repeat_command,
+)
 
 REPORT_NAME: Final = "report.html"
 VERDICT_NAME: Final = "verdict.json"
-_NO_LIMITS: Final = Limits()
+_NO_LIMITS: Final = SearchLimits()
 _STYLE_FILE: Final = Path(__file__).with_name("style.css")
 
 _FORMAT: Final = 1
@@ -35,10 +41,10 @@ _FORMAT: Final = 1
 
 def write_report(
     directory: Path,
-    limits: Limits = _NO_LIMITS,
+    limits: SearchLimits = _NO_LIMITS,
     *,
     bank_total: int | None = None,
-    progress: Progress | None = None,
+    progress: JudgeProgress | None = None,
 ) -> Judgement:
     """Checks the run in `directory`, and atomically replaces its report.html and verdict.json.
 
@@ -48,7 +54,7 @@ def write_report(
     run, events = read_run(directory), read_events(directory)
     history = History.read(directory / HISTORY_NAME)
     total = run.bank_total if bank_total is None else bank_total
-    run = _without_end(run, history)
+    run = _adjust_for_killed_run(run, history)
     judgement = judge(history, limits, bank_total=total, clients=run.clients, progress=progress)
     if events.violations:
         judgement = replace(
@@ -57,14 +63,16 @@ def write_report(
             violations=len(events.violations) + judgement.violations,
         )
     series, latency = series_of(run, history.operations, events)
-    found = Found(run, events, series, latency, reads_by_level(history.operations), judgement)
-    page, record = report_page(found), verdict_record(found)
-    _replace(directory / REPORT_NAME, page)
-    _replace(directory / VERDICT_NAME, json.dumps(record, ensure_ascii=False, indent=2) + "\n")
+    data = ReportData(run, events, series, latency, reads_by_level(history.operations), judgement)
+    page, record = report_page(data), verdict_record(data)
+    _write_atomically(directory / REPORT_NAME, page)
+    _write_atomically(
+        directory / VERDICT_NAME, json.dumps(record, ensure_ascii=False, indent=2) + "\n"
+    )
     return judgement
 
 
-def _without_end(run: RunInfo, history: History) -> RunInfo:
+def _adjust_for_killed_run(run: RunInfo, history: History) -> RunInfo:
     """Corrects the end time of a killed run to that of its last recorded operation.
 
     The run.json of such a run was written at its start. Also marks `history` as incomplete, because
@@ -73,24 +81,24 @@ def _without_end(run: RunInfo, history: History) -> RunInfo:
     last_ns = max([each.returned_ns or each.invoked_ns for each in history.operations], default=0)
     if not run.interrupted or last_ns <= run.ended_ns:
         return run
-    history.missing_end = history.missing_end or "the run was killed before it finished"
+    history.truncation_reason = history.truncation_reason or "the run was killed before it finished"
     return replace(run, ended_ns=last_ns)
 
 
-def _replace(path: Path, content: str) -> None:
+def _write_atomically(path: Path, content: str) -> None:
     """Replaces the file atomically, so that readers never see partial content."""
     unfinished = path.with_name(path.name + ".new")
     unfinished.write_text(content, encoding="utf-8", errors="replace", newline="\n")
     os.replace(unfinished, path)
 
 
-def verdict_record(found: Found) -> dict[str, object]:
+def verdict_record(data: ReportData) -> dict[str, object]:
     """Returns the contents of verdict.json: the judgement and the statistics of the run."""
-    run, events, latency, buckets = found.run, found.events, found.latency, found.series.buckets
+    run, events, latency, buckets = data.run, data.events, data.latency, data.series.buckets
     ok = sum([bucket.reads + bucket.writes for bucket in buckets])
     return {
         "format": _FORMAT,
-        **judgement_record(found.judgement),
+        **judgement_record(data.judgement),
         "run": {
             "command": list(run.command),
             "version": run.version,
@@ -104,7 +112,7 @@ def verdict_record(found: Found) -> dict[str, object]:
             "fail": sum([bucket.failed for bucket in buckets]),
             "unknown": sum([bucket.unknown for bucket in buckets]),
         },
-        "reads": found.reads,
+        "reads": data.reads,
         "latency_ms": {"p50": latency.p50_ms, "p99": latency.p99_ms, "max": latency.max_ms},
         "leader_changes": leader_changes(events),
         "election_timeout_ms": run.election_timeout_ms,
@@ -123,18 +131,18 @@ def verdict_record(found: Found) -> dict[str, object]:
     }
 
 
-def report_page(found: Found) -> str:
+def report_page(data: ReportData) -> str:
     """Renders the whole HTML page."""
-    title = f"kvstore chaos: {found.judgement.verdict.value}, seed {found.run.seed}"
+    title = f"kvstore chaos: {data.judgement.verdict.value}, seed {data.run.seed}"
     sections = [
-        header(found),
-        counterexamples(found.judgement),
-        open_questions(found.judgement),
-        timeline(found),
-        recovery(found),
-        promises(found.judgement),
-        errors(found),
-        repeat(found.run),
+        render_header(data),
+        render_counterexamples(data.judgement),
+        render_undecided(data.judgement),
+        render_chart_section(data),
+        render_recovery(data),
+        render_guarantees(data.judgement),
+        render_errors(data),
+        render_repeat_command(data.run),
     ]
     head = tag(
         "head",
@@ -143,13 +151,13 @@ def report_page(found: Found) -> str:
         tag("title", escaped(title)),
         f"<style>{_STYLE_FILE.read_text(encoding='utf-8')}</style>",
     )
-    body = tag("body", tag("main", *sections, _footer(found.run)))
+    body = tag("body", tag("main", *sections, _footer(data.run)))
     return f"<!DOCTYPE html>\n{tag('html', head, body, lang='en')}\n"
 
 
 def _footer(run: RunInfo) -> str:
-    told = (
+    text = (
         f"Written by kvstore {run.version} from history.jsonl, events.jsonl and run.json beside"
         " this page; run kvstore verify on their directory to check them again."
     )
-    return tag("footer", escaped(clipped(told)))
+    return tag("footer", escaped(truncate(text)))

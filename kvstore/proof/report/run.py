@@ -12,7 +12,7 @@ from typing import Final
 
 from kvstore.errors import ConfigurationError
 from kvstore.proof.judge import fields
-from kvstore.proof.judge.fields import Record
+from kvstore.proof.judge.fields import JsonObject
 from kvstore.proof.judge.finding import Finding
 
 RUN_NAME: Final = "run.json"
@@ -59,7 +59,7 @@ class RunInfo:
 
 
 @dataclass(slots=True)
-class Fault:
+class RecordedFault:
     """A fault of a chaos run, as events.jsonl records it, with its recovery times."""
 
     id: int
@@ -76,7 +76,7 @@ class Fault:
 
 
 @dataclass(frozen=True, slots=True)
-class Leaders:
+class LeadersEvent:
     """How many partitions each node led from `at_ns` on."""
 
     at_ns: int
@@ -86,7 +86,7 @@ class Leaders:
 
 
 @dataclass(frozen=True, slots=True)
-class NodeState:
+class NodeStateEvent:
     """The state of a node's process from `at_ns` on."""
 
     at_ns: int
@@ -96,7 +96,7 @@ class NodeState:
 
 
 @dataclass(frozen=True, slots=True)
-class Errors:
+class ErrorsEvent:
     """How often clients got one kind of error in the second from `at_ns` on."""
 
     at_ns: int
@@ -105,13 +105,13 @@ class Errors:
 
 
 @dataclass(slots=True)
-class Events:
+class RunEvents:
     """The content of events.jsonl, with each kind of event sorted by time."""
 
-    faults: list[Fault] = field(default_factory=list)
-    leaders: list[Leaders] = field(default_factory=list)
-    states: list[NodeState] = field(default_factory=list)
-    errors: list[Errors] = field(default_factory=list)
+    faults: list[RecordedFault] = field(default_factory=list)
+    leaders: list[LeadersEvent] = field(default_factory=list)
+    states: list[NodeStateEvent] = field(default_factory=list)
+    errors: list[ErrorsEvent] = field(default_factory=list)
     violations: list[Finding] = field(default_factory=list)
     """Responses that violate a guarantee on their own, regardless of the rest of the history."""
 
@@ -128,12 +128,12 @@ def read_run(directory: Path) -> RunInfo:
     try:
         if len(content) > _BYTES_MAX:
             raise ValueError(f"larger than {_BYTES_MAX} bytes")
-        return _run_info(fields.parsed(content))
+        return _run_info(fields.parse_object(content))
     except ValueError as problem:
         raise ConfigurationError(f"{path}: {problem}") from problem
 
 
-def _run_info(record: Record) -> RunInfo:
+def _run_info(record: JsonObject) -> RunInfo:
     version = fields.integer(record, "format")
     if version != _FORMAT:
         raise ValueError(f"format is {version}; this version of kvstore reads {_FORMAT}")
@@ -160,26 +160,28 @@ def _run_info(record: Record) -> RunInfo:
     return info
 
 
-def read_events(directory: Path) -> Events:
+def read_events(directory: Path) -> RunEvents:
     """Reads events.jsonl, if it exists. Raises OSError or ConfigurationError."""
     path = directory / EVENTS_NAME
     if not path.exists():
-        return Events()
+        return RunEvents()
     with path.open("rb") as file:
         return parse_events(file, str(path), may_be_torn=True)
 
 
-def parse_events(lines: Iterable[str | bytes], name: str, *, may_be_torn: bool = False) -> Events:
+def parse_events(
+    lines: Iterable[str | bytes], name: str, *, may_be_torn: bool = False
+) -> RunEvents:
     """Parses JSON lines, ignoring blank lines and unknown kinds of event.
 
     With `may_be_torn`, an invalid last line without a line ending is ignored too.
     """
-    reader = _Reader()
+    reader = _EventCollector()
     for number, line in enumerate(lines, 1):
         if line.isspace():
             continue
         try:
-            reader.take(fields.parsed(line))
+            reader.add(fields.parse_object(line))
         except ValueError as problem:
             if may_be_torn and line[-1:] not in ("\n", b"\n"):
                 continue
@@ -187,37 +189,37 @@ def parse_events(lines: Iterable[str | bytes], name: str, *, may_be_torn: bool =
     return reader.finish()
 
 
-class _Reader:
+class _EventCollector:
     """Collects events, and joins those that belong to the same fault."""
 
     def __init__(self) -> None:
-        self._events = Events()
-        self._by_id: dict[int, Fault] = {}
+        self._events = RunEvents()
+        self._by_id: dict[int, RecordedFault] = {}
 
-    def take(self, record: Record) -> None:
+    def add(self, record: JsonObject) -> None:
         """Adds one parsed line of events.jsonl. Raises ValueError for an invalid field."""
         at_ns, events = fields.integer(record, "at_ns"), self._events
         match fields.text(record, "event"):
             case "fault-begins":
-                self._begin(record, at_ns)
+                self._add_fault(record, at_ns)
             case "fault-ends":
-                self._fault(record).end_ns = at_ns
+                self._find_fault(record).end_ns = at_ns
             case "recovered":
-                self._recover(record)
+                self._add_recovery(record)
             case "leaders":
-                self._lead(record, at_ns)
+                self._add_leaders(record, at_ns)
             case "node":
                 state = fields.one_of(record, "state", _STATES)
-                events.states.append(NodeState(at_ns, fields.text(record, "node"), state))
+                events.states.append(NodeStateEvent(at_ns, fields.text(record, "node"), state))
             case "violation":
                 promise, detail = fields.text(record, "promise"), fields.text(record, "detail")
                 events.violations.append(Finding(promise, detail, ()))
             case "error":
                 kind, count = fields.text(record, "kind"), fields.integer(record, "count")
-                events.errors.append(Errors(at_ns, kind, count))
+                events.errors.append(ErrorsEvent(at_ns, kind, count))
 
-    def _begin(self, record: Record, at_ns: int) -> None:
-        fault = Fault(
+    def _add_fault(self, record: JsonObject, at_ns: int) -> None:
+        fault = RecordedFault(
             id=fields.integer(record, "id"),
             kind=fields.text(record, "fault"),
             targets=fields.texts(record, "targets"),
@@ -229,30 +231,30 @@ class _Reader:
         self._by_id[fault.id] = fault
         self._events.faults.append(fault)
 
-    def _fault(self, record: Record) -> Fault:
+    def _find_fault(self, record: JsonObject) -> RecordedFault:
         number = fields.integer(record, "id")
         fault = self._by_id.get(number)
         if fault is None:
             raise ValueError(f"id is {number}, and no fault with it has begun")
         return fault
 
-    def _lead(self, record: Record, at_ns: int) -> None:
+    def _add_leaders(self, record: JsonObject, at_ns: int) -> None:
         counts = fields.counts(record, "leaders")
         changes = fields.optional(fields.integer, record, "changes")
         if changes is None:
             before = self._events.leaders[-1].counts if self._events.leaders else counts
             gains = [count - before.get(node, 0) for node, count in counts.items()]
             changes = sum([gain for gain in gains if gain > 0])
-        self._events.leaders.append(Leaders(at_ns, counts, changes))
+        self._events.leaders.append(LeadersEvent(at_ns, counts, changes))
 
-    def _recover(self, record: Record) -> None:
-        fault, after_ms = self._fault(record), fields.number(record, "after_ms")
+    def _add_recovery(self, record: JsonObject) -> None:
+        fault, after_ms = self._find_fault(record), fields.number(record, "after_ms")
         if fields.one_of(record, "since", ("begin", "end")) == "begin":
             fault.after_begin_ms = after_ms
         else:
             fault.after_end_ms = after_ms
 
-    def finish(self) -> Events:
+    def finish(self) -> RunEvents:
         """Returns all events, sorted by time."""
         events = self._events
         events.faults.sort(key=lambda each: each.begin_ns)

@@ -7,15 +7,22 @@ from typing import Final
 
 from kvstore.proof.judge.judgement import Judgement
 from kvstore.proof.report.charts import run_chart
-from kvstore.proof.report.figures import Found, Recovery, errors_by_kind, recoveries_of
-from kvstore.proof.report.markup import both, clipped, escaped, table, tag, timeouts
-from kvstore.proof.report.run import Fault, RunInfo
+from kvstore.proof.report.figures import RecoveryStats, ReportData, errors_by_kind, recoveries_of
+from kvstore.proof.report.markup import (
+    escaped,
+    format_ms_and_timeouts,
+    format_timeouts,
+    table,
+    tag,
+    truncate,
+)
+from kvstore.proof.report.run import RecordedFault, RunInfo
 
 _FAULTS_MAX: Final = 400
 _ERRORS_MAX: Final = 40
 _COMMAND_MAX: Final = 4000
 
-_KEYS: Final = (
+_LEGEND: Final = (
     ("reads", "reads"),
     ("writes", "writes"),
     ("p50", "latency p50"),
@@ -26,13 +33,13 @@ _KEYS: Final = (
 )
 
 
-def timeline(found: Found) -> str:
+def render_chart_section(data: ReportData) -> str:
     """Renders the chart of the run over time."""
     keys = [
         tag("span", f'<i style="background:var(--{colour})"></i>', escaped(name))
-        for colour, name in _KEYS
+        for colour, name in _LEGEND
     ]
-    width_s = found.series.width_s
+    width_s = data.series.width_s
     each = "second" if width_s == 1 else f"{width_s} seconds"
     about = f"Figures for every {each}, by the time operations returned. Hover to see the numbers."
     return tag(
@@ -40,14 +47,14 @@ def timeline(found: Found) -> str:
         tag("h2", "The run"),
         tag("p", escaped(about), class_="about"),
         tag("div", *keys, class_="keys"),
-        run_chart(found.run, found.series, found.events),
+        run_chart(data.run, data.series, data.events),
         id="timeline",
     )
 
 
-def recovery(found: Found) -> str:
+def render_recovery(data: ReportData) -> str:
     """Renders the recovery times, by kind of fault and for each fault."""
-    run, faults = found.run, found.events.faults
+    run, faults = data.run, data.events.faults
     if not faults:
         return ""
     about = (
@@ -69,19 +76,19 @@ def recovery(found: Found) -> str:
         "section",
         tag("h2", "Recovery"),
         tag("p", escaped(about), class_="about"),
-        table(columns, rows, last="all" if len(recoveries) > 1 else None),
+        table(columns, rows, last_row_class="all" if len(recoveries) > 1 else None),
         tag("details", tag("summary", escaped(label)), table(of_each, listed)),
         id="recovery",
     )
 
 
-def _recovery_row(run: RunInfo, each: Recovery) -> tuple[str, ...]:
+def _recovery_row(run: RunInfo, each: RecoveryStats) -> tuple[str, ...]:
     return (
-        clipped(each.kind),
+        truncate(each.kind),
         f"{each.faults:,}",
         f"{each.recovered:,}",
         *(
-            timeouts(run, value)
+            format_timeouts(run, value)
             for value in (
                 *(each.begin_p50_ms, each.begin_p99_ms),
                 *(each.end_p50_ms, each.end_p99_ms, each.worst_ms),
@@ -90,34 +97,34 @@ def _recovery_row(run: RunInfo, each: Recovery) -> tuple[str, ...]:
     )
 
 
-def _fault_row(run: RunInfo, fault: Fault) -> tuple[str, ...]:
+def _fault_row(run: RunInfo, fault: RecordedFault) -> tuple[str, ...]:
     lasted = "to the end"
     if fault.end_ns is not None:
         lasted = f"{(fault.end_ns - fault.begin_ns) / 1e9:.1f} s"
     return (
         f"{run.second_of(fault.begin_ns):.1f} s",
-        clipped(fault.kind),
-        clipped(", ".join(fault.targets) or "–"),
+        truncate(fault.kind),
+        truncate(", ".join(fault.targets) or "–"),
         lasted,
-        both(run, fault.after_begin_ms),
-        both(run, fault.after_end_ms),
-        clipped(fault.detail),
+        format_ms_and_timeouts(run, fault.after_begin_ms),
+        format_ms_and_timeouts(run, fault.after_end_ms),
+        truncate(fault.detail),
     )
 
 
-def promises(judgement: Judgement) -> str:
+def render_guarantees(judgement: Judgement) -> str:
     """Renders the guarantees that were checked, with their figures."""
     columns = ("promise", "verdict", "#objects", "#operations", "#violations", "#undecided")
     rows = [
         (
-            f"{each.promise.value}: {each.promise.sentence}",
-            each.ruling.value,
+            f"{each.guarantee.value}: {each.guarantee.sentence}",
+            each.verdict.value,
             f"{each.objects:,}",
             f"{each.operations:,}",
             f"{each.violations:,}",
             f"{each.undecided:,}",
         )
-        for each in judgement.promises
+        for each in judgement.guarantees
     ]
     about = "Keys are checked by their data type. An operation may count for several promises."
     return tag(
@@ -129,9 +136,9 @@ def promises(judgement: Judgement) -> str:
     )
 
 
-def errors(found: Found) -> str:
+def render_errors(data: ReportData) -> str:
     """Renders the errors that clients got, by kind."""
-    counts = errors_by_kind(found.events)
+    counts = errors_by_kind(data.events)
     parts = [tag("h2", "Client errors")]
     if not counts:
         return tag("section", *parts, tag("p", "None.", class_="soft"), id="errors")
@@ -139,7 +146,7 @@ def errors(found: Found) -> str:
     rows = [
         tag(
             "tr",
-            tag("td", escaped(clipped(kind)), class_="mono"),
+            tag("td", escaped(truncate(kind)), class_="mono"),
             tag("td", f"{count:,}", class_="number"),
             tag("td", f'<span class="share" style="width:{count / most * 260:.0f}px"></span>'),
         )
@@ -155,7 +162,7 @@ def errors(found: Found) -> str:
     )
 
 
-def repeat(run: RunInfo) -> str:
+def render_repeat_command(run: RunInfo) -> str:
     """Renders the command that repeats the run, and its settings."""
     rows = [
         ("seed", str(run.seed)),
@@ -170,13 +177,13 @@ def repeat(run: RunInfo) -> str:
         " so a bug that depends on it may take several runs to reproduce."
     )
     body = [
-        tag("tr", tag("th", escaped(name), scope="row"), tag("td", escaped(clipped(value))))
+        tag("tr", tag("th", escaped(name), scope="row"), tag("td", escaped(truncate(value))))
         for name, value in rows
     ]
     return tag(
         "section",
         tag("h2", "Run it again"),
-        tag("pre", escaped(clipped(shlex.join(run.command), _COMMAND_MAX)), id="command"),
+        tag("pre", escaped(truncate(shlex.join(run.command), _COMMAND_MAX)), id="command"),
         tag("p", escaped(about), class_="soft"),
         tag("table", tag("tbody", *body)),
         id="repeat",

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final
 
-from kvstore.proof.judge.finding import answer, question, short_question
-from kvstore.proof.judge.operation import Ending, Operation
-from kvstore.proof.report.markup import escaped, tag, titled
+from kvstore.proof.judge.finding import format_request, format_response, format_short_request
+from kvstore.proof.judge.operation import Operation, OpOutcome
+from kvstore.proof.report.markup import escaped, tag, tag_with_tooltip
 
 OPERATIONS_MAX: Final = 60
 """Only this many operations are drawn, because more would be unreadable."""
@@ -23,12 +23,12 @@ _LEFT: Final = 84.0
 _TOP: Final = 58.0
 _ROW: Final = 46.0
 _BAR: Final = 14.0
-_CHARACTER: Final = 6.7
+_CHARACTER_WIDTH: Final = 6.7
 """The width of one character in the labels' font."""
 _LABEL_CHARACTERS_MAX: Final = 44
 _GAP_MIN: Final = 24.0
 _GAP_MAX: Final = 110.0
-_TIME_ROOM: Final = 90.0
+_TIME_LABEL_WIDTH: Final = 90.0
 """The space for the last time label."""
 
 _STYLE: Final = """
@@ -65,7 +65,7 @@ def timeline_svg(
     """
     by_time = sorted(operations, key=lambda each: each.invoked_ns)
     left_out = len(by_time) - OPERATIONS_MAX
-    return _Timeline(by_time[:OPERATIONS_MAX], until_ns, name).draw(title, max(0, left_out))
+    return _TimelineDrawing(by_time[:OPERATIONS_MAX], until_ns, name).draw(title, max(0, left_out))
 
 
 @dataclass(slots=True)
@@ -74,7 +74,7 @@ class _Row:
     operations: list[Operation]
 
 
-class _Timeline:
+class _TimelineDrawing:
     """Lays out and draws one SVG of operations, with a row per client and a bar per operation."""
 
     def __init__(self, operations: list[Operation], until_ns: int | None, name: str) -> None:
@@ -84,11 +84,11 @@ class _Timeline:
         self._rows = self._make_rows(operations)
         ends = [end for each in operations if (end := self._end_ns(each)) is not None]
         self._moments = sorted({*(each.invoked_ns for each in operations), *ends})
-        self._place = {moment: place for place, moment in enumerate(self._moments)}
-        self._x = self._make_room()
+        self._moment_index = {moment: index for index, moment in enumerate(self._moments)}
+        self._x = self._lay_out_moments()
         lasts = [row.operations[-1] for row in self._rows]
-        room = [self._x_of(each.invoked_ns) + self._label_width(each) for each in lasts]
-        self._right = max([*room, (self._x[-1] if self._x else _LEFT) + _TIME_ROOM])
+        label_ends = [self._x_of(each.invoked_ns) + self._label_width(each) for each in lasts]
+        self._right = max([*label_ends, (self._x[-1] if self._x else _LEFT) + _TIME_LABEL_WIDTH])
 
     def _end_ns(self, operation: Operation) -> int | None:
         """Returns the end time, or None if the operation is drawn as pending."""
@@ -117,36 +117,38 @@ class _Timeline:
         end_ns = self._end_ns(row.operations[-1])
         return end_ns is not None and end_ns <= operation.invoked_ns
 
-    def _make_room(self) -> list[float]:
+    def _lay_out_moments(self) -> list[float]:
         """Returns the x coordinate of each start and end time, with space for the labels."""
         steps = [max(1, later - earlier) for earlier, later in pairwise(self._moments)]
         shortest = min(steps, default=1)
         gaps = [min(_GAP_MAX, _GAP_MIN + 16 * math.log10(step / shortest)) for step in steps]
         for row in self._rows:
             for operation, following in pairwise(row.operations):
-                first, last = (self._place[each.invoked_ns] for each in (operation, following))
+                first, last = (
+                    self._moment_index[each.invoked_ns] for each in (operation, following)
+                )
                 lacking = self._label_width(operation) - sum(gaps[first:last])
-                for place in range(first, last):
-                    gaps[place] += max(0.0, lacking) / (last - first)
+                for index in range(first, last):
+                    gaps[index] += max(0.0, lacking) / (last - first)
         x = [_LEFT]
         for gap in gaps:
             x.append(x[-1] + gap)
         return x[: len(self._moments)]
 
     def _x_of(self, moment_ns: int) -> float:
-        return self._x[self._place[moment_ns]]
+        return self._x[self._moment_index[moment_ns]]
 
     def _label(self, operation: Operation) -> str:
-        asked = short_question(operation) if self._shares_key else question(operation)
+        request = format_short_request(operation) if self._shares_key else format_request(operation)
         is_open = self._end_ns(operation) is None
-        told = "?" if is_open else answer(operation)
-        label = f"{asked} → {told}"
+        response = "?" if is_open else format_response(operation)
+        label = f"{request} → {response}"
         if len(label) > _LABEL_CHARACTERS_MAX:
             return label[: _LABEL_CHARACTERS_MAX - 1] + "…"
         return label
 
     def _label_width(self, operation: Operation) -> float:
-        return len(self._label(operation)) * _CHARACTER + 12
+        return len(self._label(operation)) * _CHARACTER_WIDTH + 12
 
     # Drawing
 
@@ -156,7 +158,9 @@ class _Timeline:
         legend = "from invocation to return, in order but not to scale; faded bars got no response"
         if left_out:
             legend += f"; {left_out} more are not drawn"
-        width = max(self._right + 14, *(24 + _CHARACTER * len(text) for text in (legend, title)))
+        width = max(
+            self._right + 14, *(24 + _CHARACTER_WIDTH * len(text) for text in (legend, title))
+        )
         return tag(
             "svg",
             tag("style", escaped(_STYLE).replace("&quot;", '"')),
@@ -164,7 +168,7 @@ class _Timeline:
             tag("rect", class_="kv-paper", width=width, height=height, rx=8),
             tag("text", escaped(title), class_="kv-head", x=12, y=22),
             *self._axis(height - 24),
-            *(self._row(place, row) for place, row in enumerate(self._rows)),
+            *(self._row(index, row) for index, row in enumerate(self._rows)),
             tag("text", escaped(legend), class_="kv-quiet", x=12, y=height - 9),
             xmlns="http://www.w3.org/2000/svg",
             class_="kv-timeline",
@@ -195,13 +199,13 @@ class _Timeline:
         for moment, x in zip(self._moments, self._x, strict=True):
             parts.append(tag("line", class_="kv-rule", x1=x, x2=x, y1=_TOP - 12, y2=bottom))
             if x >= free_from:
-                told = f"{(moment - self._moments[0]) / 1e6:.3f} ms"
-                parts.append(tag("text", escaped(told), class_="kv-quiet", x=x, y=_TOP - 17))
-                free_from = x + len(told) * _CHARACTER + 8
+                text = f"{(moment - self._moments[0]) / 1e6:.3f} ms"
+                parts.append(tag("text", escaped(text), class_="kv-quiet", x=x, y=_TOP - 17))
+                free_from = x + len(text) * _CHARACTER_WIDTH + 8
         return parts
 
-    def _row(self, place: int, row: _Row) -> str:
-        y = _TOP + _ROW * place
+    def _row(self, index: int, row: _Row) -> str:
+        y = _TOP + _ROW * index
         parts = [tag("text", escaped(row.label), class_="kv-quiet", x=12, y=y + 30)]
         parts.extend(self._bar(operation, y + 19) for operation in row.operations)
         return tag("g", *parts)
@@ -216,9 +220,9 @@ class _Timeline:
         if end_ns is None:
             fill = f"fill:url(#{self._name}-{'read' if kind == 'read' else 'write'})"
         label_class = "kv-wrong-text" if is_wrong else None
-        return titled(
+        return tag_with_tooltip(
             "g",
-            _in_full(operation),
+            _tooltip(operation),
             tag("text", escaped(self._label(operation)), class_=label_class, x=begin + 1, y=y - 5),
             tag(
                 "rect",
@@ -235,18 +239,18 @@ class _Timeline:
 
 
 def _class_of(operation: Operation) -> str:
-    if operation.outcome is Ending.FAIL:
+    if operation.outcome is OpOutcome.FAIL:
         return "fail"
     return "read" if operation.is_read or operation.is_watch else "write"
 
 
-def _in_full(operation: Operation) -> str:
+def _tooltip(operation: Operation) -> str:
     """Returns the tooltip of an operation, with all of its details."""
     returned_ns = operation.returned_ns
-    told = "never answered" if returned_ns is None else f"returned at {returned_ns} ns"
+    text = "never answered" if returned_ns is None else f"returned at {returned_ns} ns"
     parts = [
-        f"client {operation.client}: {question(operation)} → {answer(operation)}",
-        f"invoked at {operation.invoked_ns} ns, {told}",
+        f"client {operation.client}: {format_request(operation)} → {format_response(operation)}",
+        f"invoked at {operation.invoked_ns} ns, {text}",
     ]
     if operation.node is not None:
         parts.append(f"node {operation.node}")

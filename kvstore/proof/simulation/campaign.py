@@ -15,11 +15,11 @@ from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.proof.simulation.faults import profile_named
 from kvstore.proof.simulation.recovery.run import run_recovery
 from kvstore.proof.simulation.run import run_seed
-from kvstore.proof.simulation.runtime.trace import Report
+from kvstore.proof.simulation.runtime.trace import SeedReport
 
 
 @dataclass(slots=True)
-class Totals:
+class CampaignTotals:
     """The running totals of a campaign, which is a run of many seeds. Times are in seconds."""
 
     seeds: int = 0
@@ -33,10 +33,10 @@ class Totals:
     """Keys whose histories the judge could not decide within its bounds."""
     hashes: list[str] = field(default_factory=list)
     """The trace hashes, in the order in which the reports arrived."""
-    failures: list[Report] = field(default_factory=list)
+    failures: list[SeedReport] = field(default_factory=list)
     started_s: float = field(default_factory=time.monotonic)
 
-    def add(self, report: Report) -> None:
+    def add(self, report: SeedReport) -> None:
         """Adds the report of one seed."""
         self.seeds += 1
         self.virtual_s += report.virtual_s
@@ -64,7 +64,7 @@ class Totals:
         return self.seeds * 3600 / self.elapsed_s
 
     @property
-    def times_real(self) -> float:
+    def speedup(self) -> float:
         """Virtual seconds per real second, for all processes together."""
         return self.virtual_s / self.elapsed_s
 
@@ -77,7 +77,7 @@ class Task:
     profile: str
 
 
-def run_task(task: Task, trace_file: TextIO | None = None) -> Report:
+def run_task(task: Task, trace_file: TextIO | None = None) -> SeedReport:
     """Simulates one seed with all invariant checkers, and returns its report."""
     profile = profile_named(task.profile)
     if profile.is_disaster:
@@ -85,13 +85,13 @@ def run_task(task: Task, trace_file: TextIO | None = None) -> Report:
     return run_seed(task.seed, profile, all_checkers, trace_file)
 
 
-def run_traced(task: Task, path: Path) -> Report:
+def run_traced(task: Task, path: Path) -> SeedReport:
     """Runs one seed under all checkers, and writes its events to `path` as JSON lines."""
     with path.open("w", encoding="utf-8") as file:
         return run_task(task, file)
 
 
-def run_all(tasks: Sequence[Task], jobs: int) -> Iterator[Report]:
+def run_all(tasks: Sequence[Task], jobs: int) -> Iterator[SeedReport]:
     """Runs `tasks` in `jobs` processes, and yields their reports as they finish.
 
     A single job runs in this process, in order.
@@ -111,15 +111,15 @@ def _start_processes(jobs: int) -> Pool:
     """
     # Start multiprocessing's resource tracker first: starting it would unblock Ctrl-C again.
     resource_tracker.ensure_running()
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
         return get_context("spawn").Pool(jobs)
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
 
 
 def run_campaign(
-    tasks: Sequence[Task], jobs: int, totals: Totals, progress: Callable[[], None]
+    tasks: Sequence[Task], jobs: int, totals: CampaignTotals, progress: Callable[[], None]
 ) -> None:
     """Runs `tasks` until the first failure, and calls `progress` after each.
 

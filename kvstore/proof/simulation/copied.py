@@ -10,9 +10,9 @@ from typing import Final
 from kvstore.errors import KVStoreError
 from kvstore.node.node import Node
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.node_world import World
-from kvstore.proof.simulation.roster import Roster
-from kvstore.proof.simulation.runtime.machine import State
+from kvstore.proof.simulation.node_world import NodeEnvironment
+from kvstore.proof.simulation.roster import ClusterMachines
+from kvstore.proof.simulation.runtime.machine import MachineState
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 
 _PORT: Final = 7001
@@ -21,7 +21,9 @@ _PORT: Final = 7001
 class CopiedNode(SimulatedNode):
     """A machine that runs on a copy of another node's data."""
 
-    def __init__(self, cluster: Roster, original: SimulatedNode, *, is_clone: bool) -> None:
+    def __init__(
+        self, cluster: ClusterMachines, original: SimulatedNode, *, is_clone: bool
+    ) -> None:
         """With `is_clone`, the copy advertises the original's address; otherwise, its own."""
         name = f"{original.name}-copy-{len(cluster.copies) + 1}"
         changes: dict[str, object] = {"listen": f"{name}:{_PORT}"}
@@ -44,9 +46,9 @@ class CopiedNode(SimulatedNode):
 class CopiedProcess:
     """Runs a node on a copy of its data, until the node notices and exits."""
 
-    def __init__(self, machine: CopiedNode, world: World) -> None:
+    def __init__(self, machine: CopiedNode, environment: NodeEnvironment) -> None:
         self._machine = machine
-        self._world = world
+        self._environment = environment
 
     async def stop(self, node: Node, loop: ProcessLoop) -> None:
         """Stops `node` gracefully, and exits."""
@@ -57,12 +59,14 @@ class CopiedProcess:
         """Runs the real node until the cluster refuses it."""
         machine = self._machine
         try:
-            machine.running = node = await Node.start(machine.settings, self._world.seams(loop))
-            await node.find_address()
+            machine.running = node = await Node.start(
+                machine.settings, self._environment.dependencies(loop)
+            )
+            await node.confirm_address()
             problem = await node.failed
         except (KVStoreError, OSError) as refusal:
             problem = refusal
-        machine.note("refuse", type(problem).__name__)
-        machine.say("refuse", str(problem))
-        if machine.state is State.RUNNING:
+        machine.record("refuse", type(problem).__name__)
+        machine.log("refuse", str(problem))
+        if machine.state is MachineState.RUNNING:
             machine.kill()

@@ -21,47 +21,51 @@ from kvstore.replica.watch import feeds, recent_changes
 from kvstore.storage.apply import two_phase as steps
 from kvstore.storage.state import history
 
-_SMALLER: Final[tuple[tuple[ModuleType, str, tuple[Any, ...]], ...]] = (
+_LOWERED_LIMITS: Final[tuple[tuple[ModuleType, str, tuple[Any, ...]], ...]] = (
     (inbox, "BYTES_MAX", (600, 2000)),
     (snapshot, "SMALL_BYTES", (1, 1000)),
-    (snapshot, "STINT_S", (0.05, 0.5)),
+    (snapshot, "LEG_S", (0.05, 0.5)),
     (feeds, "READ_BYTES", (1, 400)),
-    (feeds, "SIFTED_BYTES", (1, 400)),
+    (feeds, "FILTERED_READ_BYTES", (1, 400)),
     (history, "RECORDS_MAX", (1, 3)),
     (two_phase, "TIMEOUT_MS_MAX", (1, 100)),
-    (open_transactions, "SOON_MS", (1, 100)),
+    (open_transactions, "ABANDONED_AFTER_MS", (1, 100)),
     (open_transactions, "ABORTS_KEPT_MS", (100, 1000)),
     (steps, "INTENTS_MAX", (1, 4)),
     (steps, "TXN_STATUSES_MAX", (2, 8)),
     (recent_changes, "REVISIONS", (16, 256)),
     (feeds, "REDIRECTS_PER_TICK", (1,)),
-    (feeds, "CROWD_MIN", (1,)),
+    (feeds, "MANY_CALLS_MIN", (1,)),
     (feeds, "WAIT_MS_PER_CALL", (500, 1000)),
 )
 """The limits that a run may lower: module, name of the constant, and values to draw from."""
-_LATE_RESOLVES: Final = {"_MANY": 0, "_PARTS_EVERY_S": 0.2}
+_DELAYED_RESOLUTION_LIMITS: Final = {"_BATCH_RESOLVES_ABOVE": 0, "_RESOLVE_EVERY_S": 0.2}
 """The limits that make clients with many open transactions resolve intents later, in batches."""
-_BUSY_MIN: Final = {"READ_BYTES": 4000, "SIFTED_BYTES": 4000, "RECORDS_MAX": 40}
+_BUSY_LIMITS_MIN: Final = {"READ_BYTES": 4000, "FILTERED_READ_BYTES": 4000, "RECORDS_MAX": 40}
 """The lowest limits for busy runs.
 
 Busy clients write thousands of times, so a reader of one change at a time would never catch up.
 """
-_SHARE: Final = 0.3
+_LOWERED_SHARE: Final = 0.3
 """For each limit, the share of seeds that lower it."""
 
 
 @contextmanager
-def smaller_limits(random: Random, *, is_busy: bool) -> Iterator[None]:
+def lowered_limits(random: Random, *, is_busy: bool) -> Iterator[None]:
     """Lowers a random subset of the store's size and time limits within the `with` block.
 
     `is_busy` says that clients send a realistic load, for which some limits must stay higher.
     """
-    before = [(module, name, getattr(module, name)) for module, name, _ in _SMALLER]
+    before = [(module, name, getattr(module, name)) for module, name, _ in _LOWERED_LIMITS]
     try:
-        for module, name, choices in _SMALLER:
-            if random.random() < _SHARE:
+        for module, name, choices in _LOWERED_LIMITS:
+            if random.random() < _LOWERED_SHARE:
                 smaller = random.choice(choices)
-                setattr(module, name, max(smaller, _BUSY_MIN.get(name, 0)) if is_busy else smaller)
+                setattr(
+                    module,
+                    name,
+                    max(smaller, _BUSY_LIMITS_MIN.get(name, 0)) if is_busy else smaller,
+                )
         yield
     finally:
         for module, name, value in before:
@@ -69,11 +73,11 @@ def smaller_limits(random: Random, *, is_busy: bool) -> Iterator[None]:
 
 
 @contextmanager
-def late_resolves(random: Random) -> Iterator[None]:
+def delayed_intent_resolution(random: Random) -> Iterator[None]:
     """In half of all runs, delays applying the prepared writes of committed transactions."""
-    before = {name: getattr(two_phase, name) for name in _LATE_RESOLVES}
+    before = {name: getattr(two_phase, name) for name in _DELAYED_RESOLUTION_LIMITS}
     if random.random() < 0.5:
-        vars(two_phase).update(_LATE_RESOLVES)
+        vars(two_phase).update(_DELAYED_RESOLUTION_LIMITS)
     try:
         yield
     finally:

@@ -15,21 +15,21 @@ from kvstore.cluster.levels import LEVEL
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.node.node import Node
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.proof.simulation.checkers.checker import Observers
+from kvstore.proof.simulation.checkers.checker import CheckerHooks
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.proof.simulation.runtime.engine import SilentDamage, SimulatedEngine
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.runtime.machine import Machine, State
+from kvstore.proof.simulation.runtime.machine import MachineState, SimulatedMachine
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import SimulatedServer
-from kvstore.proof.simulation.runtime.trace import Field
+from kvstore.proof.simulation.runtime.trace import TraceField
 from kvstore.proof.simulation.runtime.workers import DiskSpeed, LogWorker
 from kvstore.replica.admission import Admission
 from kvstore.replica.host import Host
 from kvstore.security.caller import Caller
 
 
-class Process(Protocol):
+class NodeProgram(Protocol):
     """The program that a simulated node runs."""
 
     async def run(self, loop: ProcessLoop) -> None:
@@ -41,7 +41,7 @@ class Process(Protocol):
         ...
 
 
-class Supervisor(Protocol):
+class NodeSupervisor(Protocol):
     """The interface that a simulated node needs from its cluster."""
 
     @property
@@ -50,12 +50,12 @@ class Supervisor(Protocol):
         ...
 
     @property
-    def observers(self) -> Observers:
+    def observers(self) -> CheckerHooks:
         """The dispatcher that calls the hooks of the invariant checkers."""
         ...
 
     @property
-    def owners(self) -> dict[str, str]:
+    def machine_by_address(self) -> dict[str, str]:
         """The name of the machine at each address."""
         ...
 
@@ -68,17 +68,17 @@ class Supervisor(Protocol):
         ...
 
 
-class SimulatedNode(Machine):
+class SimulatedNode(SimulatedMachine):
     """A machine that runs a real node, and that faults can crash, pause or damage.
 
     Implements `ObservedNode` for the invariant checkers.
     """
 
-    held_ns = 0
+    time_skipped_ns = 0
     """When the process last resumed, or its clock last jumped."""
 
     def __init__(
-        self, cluster: Supervisor, name: str, me: ReplicaId, settings: NodeSettings
+        self, cluster: NodeSupervisor, name: str, me: ReplicaId, settings: NodeSettings
     ) -> None:
         super().__init__(cluster.kernel, name)
         self.replica_id = me
@@ -88,17 +88,17 @@ class SimulatedNode(Machine):
         """The node's original address, which faults change only temporarily."""
         self.files = MemoryFileSystem()
         self.engine = SimulatedEngine()
-        self.speed: Final = DiskSpeed()
-        self.state = State.DOWN
-        self.is_on = True
+        self.disk_speed: Final = DiskSpeed()
+        self.state = MachineState.DOWN
+        self.has_power = True
         """Whether the machine has power."""
         self.may_fail = False
         """A disk failure was injected, so the node is allowed to exit."""
-        self.is_rotten = False
+        self.has_bit_rot = False
         """Bit rot was injected, so the node is allowed to report corruption."""
-        self.has_failed_to_begin = False
+        self.has_failed_to_start = False
         """The last start failed because the disk was full or failing."""
-        self.is_stranger = False
+        self.is_wiped_impostor = False
         """The node was wiped and runs as if it were new, so its peers must refuse it.
 
         It is hidden from checkers, which would mistake it for its previous incarnation.
@@ -113,7 +113,7 @@ class SimulatedNode(Machine):
         """The damage injected into this incarnation, for which a scrub may stop the node."""
         self.level = LEVEL
         """The highest feature level of the node's release. A change takes effect on restart."""
-        self.is_to_go = False
+        self.is_removal_requested = False
         """The operator has requested the node's removal."""
         self.refusals = 0
         """How often the node was refused as removed. Its service manager keeps restarting it."""
@@ -121,7 +121,7 @@ class SimulatedNode(Machine):
         self._cluster = cluster
         self.running: Node | None = None
         """The real node, once its process has started."""
-        self.process: Process
+        self.process: NodeProgram
         """The program that `start` runs. The cluster sets it."""
         now_s = cluster.kernel.now_ns / NS_PER_S
         self.unique_name: Final = name if me else f"{name} from {now_s}"
@@ -140,21 +140,21 @@ class SimulatedNode(Machine):
     def host(self) -> Host:
         """The host of the running node, which runs all of its replicas."""
         node = self.running  # hot path
-        return self._started.host if node is None else node.host
+        return self._running_node.host if node is None else node.host
 
     @property
     def admission(self) -> Admission:
         """The admission control of the running node."""
-        return self._started.host.admission
+        return self._running_node.host.admission
 
     @property
     def commit_log(self) -> CommitLog:
         """The commit log of the running node."""
         node = self.running
-        return self._started.commit_log if node is None else node.commit_log
+        return self._running_node.commit_log if node is None else node.commit_log
 
     @property
-    def _started(self) -> Node:
+    def _running_node(self) -> Node:
         if self.running is None:
             raise ValueError(f"{self.name} does not run")
         return self.running
@@ -162,7 +162,7 @@ class SimulatedNode(Machine):
     @property
     def is_up(self) -> bool:
         """Whether the node on this machine has finished starting. A paused node counts as up."""
-        return self.running is not None and not self.is_stranger
+        return self.running is not None and not self.is_wiped_impostor
 
     @property
     def is_member(self) -> bool:
@@ -170,7 +170,7 @@ class SimulatedNode(Machine):
         return self.replica_id != 0 and not self._cluster.is_removed(self)
 
     @property
-    def is_damaged_in_silence(self) -> bool:
+    def has_undetected_damage(self) -> bool:
         """Whether the node is still serving with a silently damaged state."""
         return (
             self.damage is not None
@@ -187,17 +187,17 @@ class SimulatedNode(Machine):
             and self.damage.is_in(self.engine)
         )
 
-    def has_waited_for_disk(self, since_ns: int) -> bool:
+    def has_disk_stalled_since(self, since_ns: int) -> bool:
         """Returns whether the disk has been unresponsive at any time since `since_ns`."""
         worker, loop = self.log_worker, self.loop
         if worker is None or loop is None:
             return False
-        ago_s = (self.kernel.now_ns - since_ns) / NS_PER_S * self.rate
-        return worker.has_kept_waiting(loop.time() - ago_s)
+        ago_s = (self.kernel.now_ns - since_ns) / NS_PER_S * self.clock_rate
+        return worker.has_stalled_since(loop.time() - ago_s)
 
-    def observe(self, hook: str, *arguments: object) -> None:
+    def notify_checkers(self, hook: str, *arguments: object) -> None:
         """Calls the method `hook` of all invariant checkers, with this node and `arguments`."""
-        self._cluster.observers.tell_of(self, hook, *arguments)
+        self._cluster.observers.notify_for_node(self, hook, *arguments)
 
     def caller(self) -> Caller:
         """Returns the identity in the node's certificate."""
@@ -207,124 +207,124 @@ class SimulatedNode(Machine):
 
     def start(self) -> None:
         """Starts the process. The node may still fail to come up."""
-        if self.state is not State.DOWN:
+        if self.state is not MachineState.DOWN:
             return
-        self.note_change("start")
-        self.state = State.RUNNING
+        self.record_state_change("start")
+        self.state = MachineState.RUNNING
         self.may_fail = False
-        self.is_on = True
+        self.has_power = True
         loop = self.new_process()
         loop.spawn(self.process.run(loop))
 
     def crash(self) -> None:
         """Cuts the power. A random part of the unsynced writes is lost."""
-        if self._end("crash", power_is_on=False):
-            self.is_on = False
+        if self._terminate("crash", power_is_on=False):
+            self.has_power = False
             self.server = None
             self.files.crash(self.disk_random)
 
     def kill(self) -> None:
         """Kills only the process: writes survive, and the OS closes the connections."""
-        if self._end("kill", power_is_on=True):
-            self._leave_to_system()
+        if self._terminate("kill", power_is_on=True):
+            self._release_os_resources()
 
     def stop(self) -> None:
         """Asks the process to stop, like SIGTERM. Stopping may take a while."""
         node, loop = self.running, self.loop
-        if node is not None and loop is not None and self.state is State.RUNNING:
-            self.note_change("stop")
+        if node is not None and loop is not None and self.state is MachineState.RUNNING:
+            self.record_state_change("stop")
             loop.spawn(self.process.stop(node, loop))
 
-    def lose(self, reason: str) -> None:
+    def destroy(self, reason: str) -> None:
         """Destroys the machine permanently."""
         self.wipe(reason)
-        self.state = State.LOST
-        self.is_on = False
+        self.state = MachineState.LOST
+        self.has_power = False
 
     def wipe(self, reason: str) -> None:
         """Crashes the node and erases all of its data."""
-        self.note("lose", reason)
+        self.record("lose", reason)
         self.crash()
-        self.is_rotten = False
+        self.has_bit_rot = False
         self.files = MemoryFileSystem()
         self.engine = SimulatedEngine()
 
     def pause(self) -> None:
         """Pauses the process, like SIGSTOP."""
-        if self.state is State.RUNNING and self.loop is not None:
-            self.note_change("pause")
-            self.state = State.PAUSED
+        if self.state is MachineState.RUNNING and self.loop is not None:
+            self.record_state_change("pause")
+            self.state = MachineState.PAUSED
             self.loop.pause()
 
     def resume(self) -> None:
         """Resumes the process, like SIGCONT."""
-        if self.state is State.PAUSED and self.loop is not None:
-            self.note_change("resume")
-            self.held_ns = self.kernel.now_ns
-            self.state = State.RUNNING
+        if self.state is MachineState.PAUSED and self.loop is not None:
+            self.record_state_change("resume")
+            self.time_skipped_ns = self.kernel.now_ns
+            self.state = MachineState.RUNNING
             self.loop.resume()
 
-    def move(self, address: str) -> None:
+    def change_address(self, address: str) -> None:
         """Gives the machine a new address. The node learns of it only when it next starts."""
-        self.note("move", address)
+        self.record("move", address)
         nodes = self.settings.initial_nodes
         if not self.settings.join:
             nodes = {**nodes, self.name: address}
-        owners, before = self._cluster.owners, self.settings.advertised_address
+        owners, before = self._cluster.machine_by_address, self.settings.advertised_address
         if owners.get(before) == self.name:
             del owners[before]
         owners[address] = self.name
         self.settings = self.settings.model_copy(update={"initial_nodes": nodes, "listen": address})
 
-    def learn_of(self, other: SimulatedNode) -> None:
+    def add_peer_address(self, other: SimulatedNode) -> None:
         """Adds the address of `other` to the settings of the next process."""
         address = other.settings.advertised_address
-        self.note("learn", other.name, address)
+        self.record("learn", other.name, address)
         if self.settings.join:
             changes: dict[str, object] = {"join": (*self.settings.join, address)}
         else:
             changes = {"initial_nodes": {**self.settings.initial_nodes, other.name: address}}
         self.settings = self.settings.model_copy(update=changes)
 
-    def jump(self, ahead_s: float) -> None:
+    def jump_clock(self, ahead_s: float) -> None:
         """Makes the process's clock jump ahead."""
         if self.loop is not None:
-            self.changed_ns = self.held_ns = self.kernel.now_ns
-            self.loop.jump(ahead_s)
+            self.changed_ns = self.time_skipped_ns = self.kernel.now_ns
+            self.loop.jump_clock(ahead_s)
 
-    def note_change(self, how: str, *fields: Field) -> None:
+    def record_state_change(self, event: str, *fields: TraceField) -> None:
         """Records in the trace and in `changed_ns` that the process has changed state."""
         self.changed_ns = self.kernel.now_ns
-        self.note(how, *fields)
+        self.record(event, *fields)
 
-    def _end(self, how: str, *, power_is_on: bool) -> bool:
+    def _terminate(self, event: str, *, power_is_on: bool) -> bool:
         """Ends the process without warning, and returns whether there was one.
 
         `event` names the cause in the trace.
         """
-        if self.state not in (State.RUNNING, State.PAUSED):
+        if self.state not in (MachineState.RUNNING, MachineState.PAUSED):
             return False
-        self.note_change(how)
+        self.record_state_change(event)
         if self.is_up:
-            self.observe("on_crash")
+            self.notify_checkers("on_crash")
         if self.log_worker is not None:
-            self.log_worker.break_off()
+            self.log_worker.interrupt()
         self.end_process(power_is_on=power_is_on)
         self.running = None
-        self.state = State.DOWN
+        self.state = MachineState.DOWN
         return True
 
     def exit(self, loop: ProcessLoop) -> None:
         """Cleans up after the process on `loop` has exited by itself, and schedules a restart."""
-        if self.loop is loop and self.state is State.RUNNING:
-            self.note_change("exit")
+        if self.loop is loop and self.state is MachineState.RUNNING:
+            self.record_state_change("exit")
             self.end_process()
             self.running = None
-            self.state = State.DOWN
-            self._leave_to_system()
+            self.state = MachineState.DOWN
+            self._release_os_resources()
             self._cluster.on_exit(self)
 
-    def _leave_to_system(self) -> None:
+    def _release_os_resources(self) -> None:
         """Does what the OS does when a process ends: releases files and closes connections."""
         self.files.restart()
         server, self.server = self.server, None

@@ -11,16 +11,16 @@ from kvstore.errors import (
     KVStoreError,
 )
 from kvstore.node.node import Node
-from kvstore.node.recovery.service import Frozen
+from kvstore.node.recovery.service import NodeFrozen
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.node_world import World
-from kvstore.proof.simulation.reasons import is_out_of_space, may_stop, was_named
-from kvstore.proof.simulation.roster import Roster
+from kvstore.proof.simulation.node_world import NodeEnvironment
+from kvstore.proof.simulation.reasons import is_out_of_space, is_scrub_report_of, may_stop
+from kvstore.proof.simulation.roster import ClusterMachines
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
-from kvstore.proof.simulation.soundness import Soundness
+from kvstore.proof.simulation.soundness import QuorumTracker
 
-_REFUSALS: Final = 2
+_REFUSALS_MAX: Final = 2
 """How often a removed node is restarted and refused before its machine is destroyed."""
 
 
@@ -28,10 +28,14 @@ class NodeProcess:
     """Runs the real node, and checks that it refuses to start, or exits, only for good reason."""
 
     def __init__(
-        self, machine: SimulatedNode, world: World, cluster: Roster, soundness: Soundness
+        self,
+        machine: SimulatedNode,
+        environment: NodeEnvironment,
+        cluster: ClusterMachines,
+        quorums: QuorumTracker,
     ) -> None:
-        self._world = world
-        self._soundness = soundness
+        self._environment = environment
+        self._quorums = quorums
         self._machine = machine
         self._cluster = cluster
 
@@ -48,29 +52,29 @@ class NodeProcess:
         machine = self._machine
         settings = machine.settings.model_copy(update={"rejoin": machine.rejoins})
         try:
-            node = await Node.start(settings, self._world.seams(loop))
+            node = await Node.start(settings, self._environment.dependencies(loop))
         except (KVStoreError, OSError) as problem:
-            return self._on_refused(problem)
+            return self._on_start_failed(problem)
         machine.running = node
-        machine.has_failed_to_begin = False
-        self._world.forget_roles()
-        machine.note_change("up", node.me)
-        if not machine.is_stranger:
+        machine.has_failed_to_start = False
+        self._environment.forget_roles()
+        machine.record_state_change("up", node.me)
+        if not machine.is_wiped_impostor:
             # Every start detects damage in the log, and this start found none.
-            machine.is_rotten = (
-                machine.is_rotten and node.me == machine.replica_id and machine.engine.is_rotten
+            machine.has_bit_rot = (
+                machine.has_bit_rot and node.me == machine.replica_id and machine.engine.has_bit_rot
             )
             if node.me != machine.replica_id:
                 machine.replica_id, machine.damage = node.me, None
             machine.rejoins = False
-            machine.observe("on_start")
+            machine.notify_checkers("on_start")
             loop.spawn(self._find_address(node))
-        self._world.flush_later(node)
+        self._environment.schedule_flush(node)
         failure = await node.failed
-        if not isinstance(failure, Frozen):
-            self._on_stopped_itself(failure)
+        if not isinstance(failure, NodeFrozen):
+            self._on_node_failed(failure)
         await node.abandon()
-        if isinstance(failure, CorruptionError | Frozen):
+        if isinstance(failure, CorruptionError | NodeFrozen):
             machine.running = None
             return True
         machine.exit(loop)
@@ -80,7 +84,7 @@ class NodeProcess:
         """Runs the node's check of its own address, and fails the run if that is refused."""
         machine = self._machine
         try:
-            await node.find_address()
+            await node.confirm_address()
         except ConfigurationError as problem:
             machine.kernel.fail(Violation("nodes start again", f"{machine.name}: {problem}"))
 
@@ -89,28 +93,30 @@ class NodeProcess:
         await node.stop()
         self._machine.exit(loop)
 
-    def _on_refused(self, problem: Exception) -> bool:
+    def _on_start_failed(self, problem: Exception) -> bool:
         """Checks why the node refused to start, and returns whether to start it again at once.
 
         A refusal is legitimate if the data is corrupt or may be the last copy, if the disk fails,
         or if the node was removed. Any other refusal raises Violation.
         """
         machine = self._machine
-        machine.note("refuse", type(problem).__name__)
-        machine.say("refuse", str(problem))
+        machine.record("refuse", type(problem).__name__)
+        machine.log("refuse", str(problem))
         is_last_copy = isinstance(problem, ConfigurationError) and "last copy" in str(problem)
         if isinstance(problem, CorruptionError) and (
-            machine.is_rotten or was_named(machine.damage, problem) or self._has_no_log_yet()
+            machine.has_bit_rot
+            or is_scrub_report_of(machine.damage, problem)
+            or self._has_no_log_yet()
         ):
             return True
-        machine.has_failed_to_begin = machine.may_fail or is_out_of_space(problem)
-        gives_up = machine.is_rotten or machine.rejoins or machine.damage is not None
+        machine.has_failed_to_start = machine.may_fail or is_out_of_space(problem)
+        discards_data = machine.has_bit_rot or machine.rejoins or machine.damage is not None
         # A partition may have lost replicas since the node was marked expendable.
-        is_expendable = machine.is_expendable and self._soundness.can_do_without(machine.name)
+        is_expendable = machine.is_expendable and self._quorums.has_quorums_without(machine.name)
         if isinstance(problem, ConfigurationError) and self._cluster.is_removed(machine):
-            machine.lose("removed")
-        elif gives_up and is_last_copy and not is_expendable:
-            machine.lose("last copy")
+            machine.destroy("removed")
+        elif discards_data and is_last_copy and not is_expendable:
+            machine.destroy("last copy")
         elif (machine.may_fail or is_out_of_space(problem)) and not isinstance(
             problem, CorruptionError
         ):
@@ -120,26 +126,26 @@ class NodeProcess:
             raise Violation("nodes start again", f"{machine.name}: {problem!r}") from problem
         return False
 
-    def _on_stopped_itself(self, problem: BaseException) -> None:
+    def _on_node_failed(self, problem: BaseException) -> None:
         """Records why the node stopped itself. Raises Violation if it had no good reason."""
         machine = self._machine
-        machine.note("stop itself", type(problem).__name__)
-        machine.say("stop itself", str(problem))
-        if isinstance(problem, IncarnationEnded) and machine.is_stranger:
-            machine.is_stranger, machine.rejoins = False, True
+        machine.record("stop itself", type(problem).__name__)
+        machine.log("stop itself", str(problem))
+        if isinstance(problem, IncarnationEnded) and machine.is_wiped_impostor:
+            machine.is_wiped_impostor, machine.rejoins = False, True
             return
         if isinstance(problem, IncarnationEnded) and self._cluster.is_removed(machine):
             machine.refusals += 1
-            if machine.refusals > _REFUSALS:
-                machine.lose("removed")
+            if machine.refusals > _REFUSALS_MAX:
+                machine.destroy("removed")
             return
         if not may_stop(machine, problem):
             raise Violation("nodes go on", f"{machine.name}: {problem!r}") from problem
-        soundness = self._soundness
-        if isinstance(problem, CorruptionError) and machine.name not in soundness.rebuilding:
+        quorums = self._quorums
+        if isinstance(problem, CorruptionError) and machine.name not in quorums.rebuilding:
             # A scrub blamed the node for damage that has since been overwritten. The node has given
             # up its incarnation anyway.
-            soundness.expect_rebuilding(machine.name)
+            quorums.expect_rebuilding(machine.name)
 
     def _has_no_log_yet(self) -> bool:
         """Returns whether the node's last start on fresh data failed before it created its log.
@@ -147,5 +153,5 @@ class NodeProcess:
         The next start then finds the log missing, and rightly treats the data as lost.
         """
         machine = self._machine
-        is_new = not machine.replica_id or machine.name in self._soundness.rebuilding
-        return machine.has_failed_to_begin and is_new
+        is_new = not machine.replica_id or machine.name in self._quorums.rebuilding
+        return machine.has_failed_to_start and is_new

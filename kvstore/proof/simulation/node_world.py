@@ -15,23 +15,23 @@ from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.raft.ready import Role
-from kvstore.net.wire.peer import Introduction
+from kvstore.net.wire.peer import PeerHandshake
 from kvstore.node.node import Node
-from kvstore.node.seams import Seams
+from kvstore.node.seams import NodeDependencies
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.older import OlderServer
-from kvstore.proof.simulation.reasons import Leadership, watch_reads
-from kvstore.proof.simulation.roster import Roster
+from kvstore.proof.simulation.older import OldReleaseServer
+from kvstore.proof.simulation.reasons import StepDownChecker, schedule_read_check
+from kvstore.proof.simulation.roster import ClusterMachines
 from kvstore.proof.simulation.runtime.engine import SimulatedEngine
-from kvstore.proof.simulation.runtime.machine import State
+from kvstore.proof.simulation.runtime.machine import MachineState
 from kvstore.proof.simulation.runtime.peers import SimulatedLinks
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import SimulatedServer
 from kvstore.proof.simulation.runtime.workers import FlushWorker, LogWorker
-from kvstore.proof.simulation.soundness import Soundness
+from kvstore.proof.simulation.soundness import QuorumTracker
 from kvstore.replica.host import Host
-from kvstore.security.login import passed_on_for
+from kvstore.security.login import forwarding_login
 from kvstore.system.environment import GroupMessage
 
 _PROCESS_ID: Final = 1
@@ -39,19 +39,19 @@ _FLUSH_S_MEAN: Final = 2.0
 """The mean time between automatic flushes, which RocksDB does when its memtables are full."""
 
 
-class World:
+class NodeEnvironment:
     """Provides a node with a simulated port, engine, threads and peer links, across restarts."""
 
     def __init__(
         self,
         machine: SimulatedNode,
-        cluster: Roster,
-        soundness: Soundness,
-        leadership: Leadership,
+        cluster: ClusterMachines,
+        quorums: QuorumTracker,
+        step_downs: StepDownChecker,
         sessions_max: int,
     ) -> None:
-        self._soundness = soundness
-        self._leadership = leadership
+        self._quorums = quorums
+        self._step_downs = step_downs
         self._sessions_max = sessions_max
         self._machine = machine
         self._cluster = cluster
@@ -59,18 +59,18 @@ class World:
         self._map: ClusterMap | None = None
         """The node's cluster map after its last round."""
         self._roles: dict[GroupId, Role] = {}
-        self._done = (0, 0, 0)
+        self._last_counts = (0, 0, 0)
         """The counts of sent messages, log syncs and replicas when roles were last checked."""
-        self._streams = cluster.kernel.now_ns
+        self._last_stream = cluster.kernel.now_ns
         """The last stream number.
 
         Starts at the current time, as a joining node may reuse a name.
         """
 
-    def seams(self, loop: ProcessLoop) -> Seams:
+    def dependencies(self, loop: ProcessLoop) -> NodeDependencies:
         """Returns the simulated dependencies for a node that starts on `loop`."""
         machine, cluster = self._machine, self._cluster
-        return Seams(
+        return NodeDependencies(
             clock=machine,
             files=machine.files,
             random=self._random,
@@ -81,20 +81,20 @@ class World:
             start_flush_worker=lambda: FlushWorker(loop, machine.disk_random, self._on_flushed),
             open_peer_links=partial(self._open_links, loop),
             open_channel=partial(machine.open_channel, cluster),
-            open_channel_for=self._open_for if cluster.shape.is_guarded else None,
+            open_channel_for=self._channel_opener_for if cluster.config.has_auth else None,
             call_soon=partial(self._run_soon, loop),
             sessions_max=self._sessions_max,
             level=machine.level,
         )
 
-    def _open_for(self, user: str) -> OpenChannel:
+    def _channel_opener_for(self, user: str) -> OpenChannel:
         """Returns a function that opens channels for calls forwarded on behalf of `user`."""
-        return partial(self._machine.open_channel, self._cluster, login=passed_on_for(user))
+        return partial(self._machine.open_channel, self._cluster, login=forwarding_login(user))
 
     def _bind(self, loop: ProcessLoop, _listen: str) -> SimulatedServer:
         machine = self._machine
         if machine.level < LEVEL:
-            machine.server = OlderServer(loop, machine.name, machine.level)
+            machine.server = OldReleaseServer(loop, machine.name, machine.level)
         else:
             machine.server = SimulatedServer(loop, machine.name)
         return machine.server
@@ -119,13 +119,13 @@ class World:
         """
         machine = self._machine
         if machine.is_up:
-            machine.observe("on_round")
-            watch_reads(machine, machine.engine)
+            machine.notify_checkers("on_round")
+            schedule_read_check(machine, machine.engine)
 
     def _start_log_worker(self, loop: ProcessLoop) -> LogWorker:
         machine = self._machine
         machine.log_worker = LogWorker(
-            loop, machine.files, machine.speed, machine.disk_random, self._on_persisted
+            loop, machine.files, machine.disk_speed, machine.disk_random, self._on_persisted
         )
         return machine.log_worker
 
@@ -133,7 +133,7 @@ class World:
         self,
         loop: ProcessLoop,
         me: ReplicaId,
-        introduce: Callable[[ReplicaId], Introduction],
+        introduce: Callable[[ReplicaId], PeerHandshake],
         on_refused: Callable[[str], None],
         random: Random,
     ) -> SimulatedLinks:
@@ -151,8 +151,8 @@ class World:
         )
 
     def _new_stream(self) -> int:
-        self._streams += 1
-        return self._streams
+        self._last_stream += 1
+        return self._last_stream
 
     def _run_soon(self, loop: ProcessLoop, round_: Callable[[], None]) -> None:
         """Schedules a round of the node's work, followed by the invariant checks."""
@@ -161,7 +161,7 @@ class World:
         def run() -> None:
             round_()
             if (
-                machine.is_stranger
+                machine.is_wiped_impostor
                 and machine.running is not None
                 and machine.running.host.meta.map is not None
             ):
@@ -176,33 +176,33 @@ class World:
     def _on_round(self, host: Host) -> None:
         """Records a finished round of the node's work in the trace, and runs the checkers."""
         machine = self._machine
-        machine.note("round", host.rounds, host.messages_sent, host.pipeline.syncs)
-        if isinstance(machine.server, OlderServer):
-            machine.server.look_at(host.meta.map)
+        machine.record("round", host.rounds, host.messages_sent, host.pipeline.syncs)
+        if isinstance(machine.server, OldReleaseServer):
+            machine.server.check_map_level(host.meta.map)
         if host.meta.map is not self._map:
             self._map = host.meta.map
-            self._follow(self._map)
-        if len(self._soundness.electorates) > 1:
-            self._soundness.see_voters(host.replicas[META_GROUP])
+            self._record_map(self._map)
+        if len(self._quorums.meta_voter_sets) > 1:
+            self._quorums.prune_voter_sets(host.replicas[META_GROUP])
         # A replica that changes its role sends or persists something, sooner or later.
-        done = (host.messages_sent, host.pipeline.syncs, len(host.replicas))
-        if done != self._done:
-            self._done = done
-            self._note_roles(host)
-        machine.observe("on_round")
+        counts = (host.messages_sent, host.pipeline.syncs, len(host.replicas))
+        if counts != self._last_counts:
+            self._last_counts = counts
+            self._record_roles(host)
+        machine.notify_checkers("on_round")
 
-    def _follow(self, cluster_map: ClusterMap | None) -> None:
+    def _record_map(self, cluster_map: ClusterMap | None) -> None:
         """Records a cluster map that the node has applied, if it is the newest so far."""
         newest = self._cluster.map
         if cluster_map is not None and (newest is None or cluster_map.epoch > newest.epoch):
             self._cluster.map = cluster_map
-            self._soundness.follow(cluster_map)
+            self._quorums.record_map(cluster_map)
 
     def forget_roles(self) -> None:
         """Resets the known roles after a restart, as replicas begin as followers."""
-        self._roles, self._done = {}, (0, 0, 0)
+        self._roles, self._last_counts = {}, (0, 0, 0)
 
-    def _note_roles(self, host: Host) -> None:
+    def _record_roles(self, host: Host) -> None:
         """Traces each change of a replica's Raft role, and checks leaders that step down."""
         machine = self._machine
         for group, replica in host.replicas.items():
@@ -210,13 +210,13 @@ class World:
             was = self._roles.get(group)
             if was is not role:
                 self._roles[group] = role
-                machine.note("role", group, role.name, replica.core.term)
+                machine.record("role", group, role.name, replica.core.term)
                 if was is Role.LEADER:
-                    self._leadership.on_fall(machine, group)
+                    self._step_downs.on_step_down(machine, group)
                 if role is Role.LEADER and machine.is_damaged(group):
-                    self._mend()
+                    self._repair_damage()
 
-    def _mend(self) -> None:
+    def _repair_damage(self) -> None:
         """Repairs a damaged replica that became leader.
 
         Otherwise the replica could spread the damage in a snapshot, and a scrub could then blame no
@@ -224,38 +224,38 @@ class World:
         """
         machine = self._machine
         if machine.damage is not None:
-            machine.note("mended")
-            machine.damage.mend(machine.engine)
+            machine.record("mended")
+            machine.damage.repair(machine.engine)
 
     def _on_send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
         machine = self._machine
-        self._leadership.on_send(messages)
+        self._step_downs.on_send(messages)
         if machine.is_up:
-            machine.observe("on_send", to, messages)
+            machine.notify_checkers("on_send", to, messages)
 
     def _on_persisted(self) -> None:
         machine = self._machine
         if machine.is_up:
-            machine.note("persisted", machine.commit_log.syncs, machine.commit_log.bytes_on_disk)
-            machine.observe("on_persisted")
+            machine.record("persisted", machine.commit_log.syncs, machine.commit_log.bytes_on_disk)
+            machine.notify_checkers("on_persisted")
 
     def _on_flushed(self) -> None:
         """Cuts the power, if requested, between an engine flush and the node learning of it."""
         machine = self._machine
         if machine.crashes_after_flush:
             machine.crashes_after_flush = False
-            machine.kernel.after(0.0, machine.crash)
+            machine.kernel.schedule_after(0.0, machine.crash)
             self._cluster.on_exit(machine)
 
-    def flush_later(self, node: Node) -> None:
+    def schedule_flush(self, node: Node) -> None:
         """Schedules automatic engine flushes for as long as `node` runs."""
         delay_s = self._random.expovariate(1 / _FLUSH_S_MEAN)
-        self._cluster.kernel.after(delay_s, partial(self._flush, node))
+        self._cluster.kernel.schedule_after(delay_s, partial(self._flush, node))
 
     def _flush(self, node: Node) -> None:
         machine = self._machine
         if machine.running is node and not node.failed.done():
-            if machine.state is State.RUNNING:
-                machine.note("flush")
+            if machine.state is MachineState.RUNNING:
+                machine.record("flush")
                 machine.engine.flush()
-            self.flush_later(node)
+            self.schedule_flush(node)

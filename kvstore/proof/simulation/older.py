@@ -24,42 +24,45 @@ from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import SimulatedServer, StreamKey
 
-_KINDS: Final = frozenset({*range(1, 13), *range(15, 20)})
+_KNOWN_MESSAGE_KINDS: Final = frozenset({*range(1, 13), *range(15, 20)})
 """The kinds of peer message that release 0.1.0 knows."""
-_COMMANDS: Final = frozenset(
+_KNOWN_META_COMMANDS: Final = frozenset(
     {"BootstrapCluster", "SetPreferredLeaders", "RecordIncarnations", "ReplaceReplica"}
 )
 """The commands of the meta group that release 0.1.0 knows."""
-_FIELDS: Final = {pb.Round: 6, pb.CommonMessages: 4, pb.Message: 19}
+_FIELD_NUMBERS_MAX: Final = {pb.Round: 6, pb.CommonMessages: 4, pb.Message: 19}
 """The highest known field of each message. An introduction may have more, which are ignored."""
 
 
-class OlderServer(SimulatedServer):
+class OldReleaseServer(SimulatedServer):
     """The server of a node of an older release, which fails the run on input it could not read."""
 
     def __init__(self, loop: ProcessLoop, machine: str, level: int) -> None:
         super().__init__(loop, machine)
         self._level = level
-        self._understood: set[bytes] = set()
+        self._checked_batches: set[bytes] = set()
 
     def receive_round(self, key: StreamKey, method: str, data: bytes) -> CallFailed | None:
         """Checks that the older release could read a peer's message batch, then delivers it."""
-        if data not in self._understood:
-            self._understood.add(data)
+        if data not in self._checked_batches:
+            self._checked_batches.add(data)
             message = pb.Round.FromString(data)
-            for news in [*_news_of_rules(message), *(() if self._level else _news(message))]:
+            for unknown in [
+                *_unknown_before_level_2(message),
+                *(() if self._level else _unknown_at_level_0(message)),
+            ]:
                 self.loop.kernel.fail(
-                    Violation("old nodes understand", f"{self.machine} is sent {news}")
+                    Violation("old nodes understand", f"{self.machine} is sent {unknown}")
                 )
         return super().receive_round(key, method, data)
 
-    def look_at(self, cluster_map: ClusterMap | None) -> None:
+    def check_map_level(self, cluster_map: ClusterMap | None) -> None:
         """Checks that this node supports the feature level of its applied cluster map."""
         if cluster_map is not None and cluster_map.level > self._level:
             raise Violation("old nodes understand", f"{self.machine} has a map of a later level")
 
 
-def _news_of_rules(message: pb.Round) -> Iterator[str]:
+def _unknown_before_level_2(message: pb.Round) -> Iterator[str]:
     """Yields the parts of a peer's batch that releases before feature level 2 cannot read."""
     for group, decoded in decode_round(message):
         if isinstance(decoded, KeepAliveReply):
@@ -71,38 +74,40 @@ def _news_of_rules(message: pb.Round) -> Iterator[str]:
                     yield "a command with versioned rules"
 
 
-def _news(message: pb.Round) -> Iterator[str]:
+def _unknown_at_level_0(message: pb.Round) -> Iterator[str]:
     """Yields the parts of a peer's message batch that release 0.1.0 does not know."""
     # The types of protobuf messages are unknown when the package is compiled.
     parts: tuple[Any, ...] = (message, message.common, *message.messages)
     for part in parts:
         for field, _ in part.ListFields():
-            if field.number > _FIELDS[type(part)]:
+            if field.number > _FIELD_NUMBERS_MAX[type(part)]:
                 yield f"field {field.name}"
     for each in message.messages:
-        if each.kind not in _KINDS:
+        if each.kind not in _KNOWN_MESSAGE_KINDS:
             yield f"message kind {each.kind}"
         elif each.configuration:
-            yield from _news_of_members(each.configuration)
+            yield from _unknown_in_members(each.configuration)
     for group, decoded in decode_round(message):
         if isinstance(decoded, AppendRequest):
             for entry in decoded.entries:
-                yield from _news_of_entry(entry, is_meta=group == META_GROUP)
+                yield from _unknown_in_entry(entry, is_meta=group == META_GROUP)
 
 
-def _news_of_entry(entry: Entry, *, is_meta: bool) -> Iterator[str]:
+def _unknown_in_entry(entry: Entry, *, is_meta: bool) -> Iterator[str]:
     """Yields the parts of a log entry that release 0.1.0 does not know."""
     if entry.kind > EntryKind.MEMBERSHIP:
         yield f"an entry of kind {entry.kind}"
     elif entry.kind is EntryKind.MEMBERSHIP:
-        yield from _news_of_members(entry.data)
+        yield from _unknown_in_members(entry.data)
     elif is_meta and entry.data and not is_mark(entry):
         command = decode_meta_command(entry.data)
-        if type(command).__name__ not in _COMMANDS or b'"format":3' in encode_meta_command(command):
+        if type(
+            command
+        ).__name__ not in _KNOWN_META_COMMANDS or b'"format":3' in encode_meta_command(command):
             yield f"the command {command}"
 
 
-def _news_of_members(configuration: bytes) -> Iterator[str]:
+def _unknown_in_members(configuration: bytes) -> Iterator[str]:
     """Yields a description of an encoded Raft configuration if 0.1.0 could not read its ids."""
     members = decode_configuration(configuration).members
     if any(member > REPLICA_MAX for member in members):

@@ -14,32 +14,32 @@ from kvstore.commitlog.commit_log import CommitLogFailed
 from kvstore.errors import CorruptionError, KVStoreError, ResourceExhausted
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.roster import Roster
+from kvstore.proof.simulation.roster import ClusterMachines
 from kvstore.proof.simulation.runtime.engine import SilentDamage, SimulatedEngine
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S
-from kvstore.proof.simulation.runtime.machine import State
+from kvstore.proof.simulation.runtime.machine import MachineState
 from kvstore.proof.simulation.runtime.network import DELAY_S_MAX
 from kvstore.system.environment import GroupMessage
 
-_AFTERMATH_TIMEOUTS: Final = 2.0
+_FAULT_GRACE_TIMEOUTS: Final = 2.0
 """How long a fault may still cause a leader to step down, in maximum election timeouts."""
-_TICKS: Final = 3
+_READ_TICKS_MAX: Final = 3
 """How many ticks waiting reads may take to notice that the engine has caught up."""
 
 
-class Leadership:
+class StepDownChecker:
     """Checks that leaders do not step down needlessly, which costs the group an election timeout.
 
     A running leader may step down if it transferred leadership, if a fault recently hit a voter or
     a link to a voter, or if it cannot reach a majority whose disks respond.
     """
 
-    def __init__(self, cluster: Roster) -> None:
+    def __init__(self, cluster: ClusterMachines) -> None:
         self._cluster = cluster
-        self._handed_over_ns: dict[GroupId, int] = {}
+        self._transferred_ns: dict[GroupId, int] = {}
         """When a voter was last told to campaign."""
-        echo_s = DELAY_S_MAX if cluster.shape.has_noisy_network else 0.0
-        self._echo_ns = int(echo_s * NS_PER_S)
+        late_message_s = DELAY_S_MAX if cluster.config.has_noisy_network else 0.0
+        self._late_message_ns = int(late_message_s * NS_PER_S)
         """How late the messages of a dead process may arrive.
 
         Until then, peers may believe that it is still running, and refuse its successor.
@@ -49,54 +49,56 @@ class Leadership:
         """Records leadership transfers among the messages that a node sends."""
         for group, message in messages:
             if type(message) is TimeoutNow:
-                self._handed_over_ns[group] = self._cluster.kernel.now_ns
+                self._transferred_ns[group] = self._cluster.kernel.now_ns
 
-    def on_fall(self, node: SimulatedNode, group: GroupId) -> None:
+    def on_step_down(self, node: SimulatedNode, group: GroupId) -> None:
         """Raises Violation if `node` had no reason to step down as the leader of `group`."""
-        if not self._may_be_chance(group) and self._is_needless(node, group):
+        if not self._may_be_network_noise(group) and self._is_needless(node, group):
             raise Violation(
                 "leaders stay",
                 f"{node.name} stepped down as leader of group {group}, although it is connected to"
                 " a majority with responsive disks",
             )
 
-    def _may_be_chance(self, group: GroupId) -> bool:
+    def _may_be_network_noise(self, group: GroupId) -> bool:
         """Returns whether network noise alone could explain an election in `group`.
 
         Idle groups stop their heartbeats. If a late or duplicate message wakes a follower of such a
         group, that follower hears from no leader.
         """
-        shape = self._cluster.shape
-        is_busy = shape.load.is_open and self._cluster.now_s < shape.safety_s
+        shape = self._cluster.config
+        is_busy = shape.load.is_open_loop and self._cluster.now_s < shape.fault_phase_s
         return shape.has_noisy_network and (group == META_GROUP or not is_busy)
 
     def _is_needless(self, leader: SimulatedNode, group: GroupId) -> bool:
         """Returns whether `leader` had a healthy majority, and no recent fault or transfer."""
         cluster = self._cluster
-        aftermath_s = _AFTERMATH_TIMEOUTS * cluster.shape.election_timeout_s
-        since_ns = cluster.kernel.now_ns - int(aftermath_s * NS_PER_S)
+        grace_s = _FAULT_GRACE_TIMEOUTS * cluster.config.election_timeout_s
+        since_ns = cluster.kernel.now_ns - int(grace_s * NS_PER_S)
         replica = leader.host.replicas[group]
         configuration = replica.core.configuration
-        if since_ns <= self._handed_over_ns.get(group, 0):
+        if since_ns <= self._transferred_ns.get(group, 0):
             return False
         if replica.me not in configuration.voters or configuration.outgoing:
             return False
         nodes = {node.replica_id: node for node in cluster.machines.values()}
-        at = [replica_of(voter) for voter in configuration.voters]
-        voters = [nodes[voter] for voter in at if voter in nodes]
+        voter_ids = [replica_of(voter) for voter in configuration.voters]
+        voters = [nodes[voter] for voter in voter_ids if voter in nodes]
         links = [
-            cluster.network.link(*way)
+            cluster.network.link(*direction)
             for voter in voters
             if voter is not leader
-            for way in ((leader.name, voter.name), (voter.name, leader.name))
+            for direction in ((leader.name, voter.name), (voter.name, leader.name))
         ]
-        if max(voter.changed_ns for voter in voters) >= since_ns - self._echo_ns:
+        if max(voter.changed_ns for voter in voters) >= since_ns - self._late_message_ns:
             return False
         if max((link.changed_ns for link in links), default=0) >= since_ns:
             return False
-        sound = {voter.replica_id for voter in voters if self._supports(voter, leader, since_ns)}
-        return leader.replica_id in sound and is_majority(
-            configuration, lambda voter: replica_of(voter) in sound
+        supporters = {
+            voter.replica_id for voter in voters if self._supports(voter, leader, since_ns)
+        }
+        return leader.replica_id in supporters and is_majority(
+            configuration, lambda voter: replica_of(voter) in supporters
         )
 
     def _supports(self, voter: SimulatedNode, leader: SimulatedNode, since_ns: int) -> bool:
@@ -104,10 +106,10 @@ class Leadership:
         network = self._cluster.network
         return (
             voter.is_up
-            and voter.state is State.RUNNING
-            and network.link(voter.name, leader.name).is_sound
-            and network.link(leader.name, voter.name).is_sound
-            and not voter.has_waited_for_disk(since_ns)
+            and voter.state is MachineState.RUNNING
+            and network.link(voter.name, leader.name).is_healthy
+            and network.link(leader.name, voter.name).is_healthy
+            and not voter.has_disk_stalled_since(since_ns)
         )
 
 
@@ -125,7 +127,7 @@ def is_out_of_space(problem: BaseException | None) -> bool:
     return False
 
 
-def was_named(damage: SilentDamage | None, problem: BaseException) -> bool:
+def is_scrub_report_of(damage: SilentDamage | None, problem: BaseException) -> bool:
     """Returns whether `problem` reports that a scrub found the injected `damage`."""
     return (
         damage is not None
@@ -138,16 +140,18 @@ def was_named(damage: SilentDamage | None, problem: BaseException) -> bool:
 def may_stop(node: SimulatedNode, problem: BaseException) -> bool:
     """Returns whether `node` may exit with `problem`: its disk fails or its data is damaged."""
     if isinstance(problem, CorruptionError):
-        return node.is_rotten or was_named(node.damage, problem)
+        return node.has_bit_rot or is_scrub_report_of(node.damage, problem)
     fails = isinstance(problem, CommitLogFailed | KVStoreError | OSError)
     return fails and (node.may_fail or is_out_of_space(problem))
 
 
-def watch_reads(node: SimulatedNode, engine: SimulatedEngine) -> None:
+def schedule_read_check(node: SimulatedNode, engine: SimulatedEngine) -> None:
     """Checks that the reads that waited for a stalled engine are served soon after it recovers."""
     refusals = engine.refusals
-    delay_s = _TICKS * node.settings.tick_ms / 1000 / node.rate
-    node.kernel.after(delay_s, partial(_check_reads, node, engine, refusals, node.changed_ns))
+    delay_s = _READ_TICKS_MAX * node.settings.tick_ms / 1000 / node.clock_rate
+    node.kernel.schedule_after(
+        delay_s, partial(_check_reads, node, engine, refusals, node.changed_ns)
+    )
 
 
 def _check_reads(
@@ -159,7 +163,7 @@ def _check_reads(
     if node.host.is_stopped:
         return
     for group, replica in node.host.replicas.items():
-        if replica.has_readable:
+        if replica.has_ready_reads:
             node.kernel.fail(
                 Violation(
                     "reads are served",

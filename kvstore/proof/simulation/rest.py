@@ -13,42 +13,42 @@ from kvstore.cluster.ids import META_GROUP, group_of, replica_of
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.control.replica_gc import has_state
 from kvstore.node.datadir.identity import read_identity
-from kvstore.proof.simulation.cluster import Cluster
-from kvstore.proof.simulation.runtime.machine import State
+from kvstore.proof.simulation.cluster import SimulatedCluster
+from kvstore.proof.simulation.runtime.machine import MachineState
 
 _STABLE_S: Final = 8.0
 """Work that is blocked for this long, which exceeds the planner's interval, will stay blocked."""
 _META_VOTERS: Final = range(3, 6)
 
 
-class Rest:
+class ConvergenceCheck:
     """Decides from the cluster status whether rebalancing, joins and removals have finished."""
 
-    def __init__(self, cluster: Cluster, healthy: list[str]) -> None:
+    def __init__(self, cluster: SimulatedCluster, healthy: list[str]) -> None:
         self._cluster = cluster
         self._healthy = healthy
-        self._seen: object = None
+        self._last_blockers: object = None
         self._since_s = 0.0
-        self.left = "no node has reported the cluster status"
+        self.pending = "no node has reported the cluster status"
         """What must still happen; empty once the cluster has settled."""
 
-    def look(self, status: ClusterStatus) -> None:
+    def on_status(self, status: ClusterStatus) -> None:
         """Sets `pending` to the first condition for convergence that `status` does not meet."""
         cluster_map, shape = self._cluster.map, status.shape
         if cluster_map is None or shape is None or status.epoch != cluster_map.epoch:
-            self.left = "the meta group has no leader with the newest map"
+            self.pending = "the meta group has no leader with the newest map"
             return
         if not cluster_map.level:
-            self.left = ""  # nodes of an old release are down, so nothing moves
+            self.pending = ""  # nodes of an old release are down, so nothing moves
             return
-        self.left = next(self._unrest(cluster_map, shape), "")
+        self.pending = next(self._unmet_conditions(cluster_map, shape), "")
 
-    def _unrest(self, cluster_map: ClusterMap, shape: Shape) -> Iterator[str]:
+    def _unmet_conditions(self, cluster_map: ClusterMap, shape: Shape) -> Iterator[str]:
         """Yields a message for each condition of a settled cluster that does not hold yet."""
         cluster = self._cluster
-        there = set(self._healthy) - cluster.soundness.unsound().keys()
+        intact = set(self._healthy) - cluster.quorums.impaired_nodes().keys()
         for info in cluster_map.partitions:
-            if info.is_moving and info.partition not in cluster.soundness.given_up:
+            if info.is_moving and info.partition not in cluster.quorums.unavailable_partitions:
                 yield f"{info} moves"
         reasons = tuple(
             filter(None, (shape.waiting, *(node.waiting for node in shape.nodes.values())))
@@ -58,11 +58,11 @@ class Rest:
         if not shape.is_settled:
             if not reasons:
                 yield "partitions are misplaced, and the status gives no reason"
-            if not self._may_wait(cluster_map, there):
+            if not self._may_wait(cluster_map, intact):
                 yield f"rebalancing waits although nothing blocks it: {reasons}"
             seen = cluster_map.epoch, reasons
-            if seen != self._seen:
-                self._seen, self._since_s = seen, cluster.now_s
+            if seen != self._last_blockers:
+                self._last_blockers, self._since_s = seen, cluster.now_s
             if cluster.now_s - self._since_s < _STABLE_S:
                 yield f"the reasons for waiting changed recently: {reasons}"
         elif any(len(info.members) < wanted for info in cluster_map.partitions):
@@ -70,35 +70,35 @@ class Rest:
         elif any(node.is_draining and node.partitions for node in shape.nodes.values()):
             yield "a drained node holds partitions, and the status gives no reason"
         if (
-            len([node for node in active if node.node_id in there]) >= _META_VOTERS.start
+            len([node for node in active if node.node_id in intact]) >= _META_VOTERS.start
             and len(cluster_map.voters) not in _META_VOTERS
         ):
             yield f"{len(cluster_map.voters)} nodes vote in the meta group"
-        yield from self._strays(cluster_map, there)
+        yield from self._leftovers(cluster_map, intact)
 
-    def _may_wait(self, cluster_map: ClusterMap, there: set[str]) -> bool:
+    def _may_wait(self, cluster_map: ClusterMap, intact: set[str]) -> bool:
         """Returns whether the cluster has a good reason not to finish rebalancing.
 
         Good reasons are too few healthy nodes, a lost partition, or several unhealthy nodes that
         hold replicas. `intact` names the nodes that are up and have intact data.
         """
         active = [node for node in cluster_map.nodes if not node.is_draining]
-        missed = [
+        unavailable = [
             node
             for node in active
-            if node.node_id not in there and cluster_map.partitions_of(node.replica)
+            if node.node_id not in intact and cluster_map.partitions_of(node.replica)
         ]
         wanted = cluster_map.settings.replication_factor
         return (
-            len(missed) > 1
-            or bool(self._cluster.soundness.given_up)
-            or sum(node.node_id in there for node in active) < wanted
+            len(unavailable) > 1
+            or bool(self._cluster.quorums.unavailable_partitions)
+            or sum(node.node_id in intact for node in active) < wanted
         )
 
-    def _strays(self, cluster_map: ClusterMap, there: set[str]) -> Iterator[str]:
+    def _leftovers(self, cluster_map: ClusterMap, intact: set[str]) -> Iterator[str]:
         """Yields messages about incomplete joins and removals, and about leftover data."""
         for node in self._cluster.machines.values():
-            if node.name not in there or node.state is State.LOST:
+            if node.name not in intact or node.state is MachineState.LOST:
                 continue
             if not node.is_member:
                 yield f"{node.name} has not joined, or does not know that it was removed"
@@ -119,7 +119,7 @@ class Rest:
             if (
                 node.host.replicas[META_GROUP].is_leader
                 and set(voters) != set(cluster_map.voters)
-                and self._cluster.soundness.electorates[-1] <= there
+                and self._cluster.quorums.meta_voter_sets[-1] <= intact
             ):
                 yield "the meta group's voters differ from those in the map"
             for group, replica in node.host.replicas.items():

@@ -7,37 +7,37 @@ from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, NodeId
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.proof.simulation.checkers.checker import Observers
+from kvstore.proof.simulation.checkers.checker import CheckerHooks
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.runtime.machine import State
-from kvstore.proof.simulation.runtime.network import Network
+from kvstore.proof.simulation.runtime.machine import MachineState
+from kvstore.proof.simulation.runtime.network import SimulatedNetwork
 from kvstore.proof.simulation.runtime.rpc import SimulatedServer
-from kvstore.proof.simulation.shape import Shape
+from kvstore.proof.simulation.shape import RunConfig
 
-NOBODY: Final = "nobody"
+NO_MACHINE: Final = "nobody"
 """The machine name for an address that belongs to no node."""
 _RESTART_S_MIN: Final = 0.5
 _RESTART_S_MAX: Final = 5.0
 """A process that exits is restarted after a delay, as a service manager would do."""
 
 
-class Roster:
+class ClusterMachines:
     """All machines of a simulated cluster, with their addresses and the network between them.
 
     Implements `ObservedCluster` for checkers, `ReachableCluster` for client machines, and
     `NodeSupervisor` for nodes.
     """
 
-    def __init__(self, kernel: Kernel, shape: Shape, checkers: Iterable[object]) -> None:
+    def __init__(self, kernel: Kernel, config: RunConfig, checkers: Iterable[object]) -> None:
         self.kernel: Final = kernel
-        self.shape: Final = shape
-        self.network: Final = Network(kernel, shape.conditions)
-        for link, distance_s in shape.distances_s.items():
+        self.config: Final = config
+        self.network: Final = SimulatedNetwork(kernel, config.network)
+        for link, distance_s in config.distances_s.items():
             self.network.link(*link).distance_s = distance_s
-        self.observers: Final = Observers(kernel, checkers)
+        self.observers: Final = CheckerHooks(kernel, checkers)
         self.random = kernel.random("cluster")
-        self.jumps: Final[list[tuple[int, float]]] = []
+        self.clock_jumps: Final[list[tuple[int, float]]] = []
         """When node clocks jumped ahead, and by how many seconds."""
         self.map: ClusterMap | None = None
         """The newest map that any node has known, whether or not that node is still up."""
@@ -45,16 +45,16 @@ class Roster:
         """All nodes that ever existed, by name."""
         self.copies: Final[dict[str, SimulatedNode]] = {}
         """The processes that run on copies of a node's data, by machine name."""
-        self.owners: Final[dict[str, str]] = {}
+        self.machine_by_address: Final[dict[str, str]] = {}
         """The name of the machine at each address."""
 
     @property
     def nodes(self) -> list[SimulatedNode]:
         """The nodes that are up, excluding paused nodes, which may have unfinished work."""
-        return [node for node in self.up if node.state is State.RUNNING]
+        return [node for node in self.up_nodes if node.state is MachineState.RUNNING]
 
     @property
-    def up(self) -> list[SimulatedNode]:
+    def up_nodes(self) -> list[SimulatedNode]:
         """The nodes that are up, including paused ones."""
         return [node for node in self.machines.values() if node.is_up]
 
@@ -71,13 +71,13 @@ class Roster:
     @property
     def client_timeout_s(self) -> float:
         """The default timeout of a client operation."""
-        return self.shape.load.timeout_s
+        return self.config.load.timeout_s
 
     def leader_names(self) -> list[str]:
         """Returns the names of the nodes that believe they lead a partition."""
         return [
             node.name
-            for node in self.up
+            for node in self.up_nodes
             if any(
                 replica.is_leader
                 for group, replica in node.host.replicas.items()
@@ -88,7 +88,7 @@ class Roster:
     def is_removed(self, node: SimulatedNode) -> bool:
         """Returns whether the operator has removed `node`."""
         return (
-            node.is_to_go
+            node.is_removal_requested
             and self.map is not None
             and self.map.node(NodeId(node.name)) is None
             and self.map.has_replaced(node.replica_id)
@@ -96,7 +96,7 @@ class Roster:
 
     def newest_map(self) -> ClusterMap | None:
         """Returns the newest cluster map among the nodes that are up."""
-        maps = [node.host.meta.map for node in self.up]
+        maps = [node.host.meta.map for node in self.up_nodes]
         return max(
             (each for each in maps if each is not None), key=lambda each: each.epoch, default=None
         )
@@ -104,17 +104,19 @@ class Roster:
     def on_exit(self, node: SimulatedNode) -> None:
         """Schedules the restart of a node whose process has exited, like a service manager."""
         delay_s = self.random.uniform(_RESTART_S_MIN, _RESTART_S_MAX)
-        self.kernel.after(delay_s, node.start)
+        self.kernel.schedule_after(delay_s, node.start)
 
     # MachineDirectory
 
     def machine_at(self, address: str) -> str:
         """Returns the name of the machine at `address`."""
-        return self.owners.get(address, NOBODY)
+        return self.machine_by_address.get(address, NO_MACHINE)
 
-    def is_on(self, machine: str) -> bool:
+    def has_power(self, machine: str) -> bool:
         """Returns whether `machine` has power."""
-        return machine == NOBODY or (self.machines.get(machine) or self.copies[machine]).is_on
+        return (
+            machine == NO_MACHINE or (self.machines.get(machine) or self.copies[machine]).has_power
+        )
 
     def server_on(self, machine: str) -> SimulatedServer | None:
         """Returns the server of the process on `machine`, or None if there is none."""

@@ -14,70 +14,78 @@ from kvstore.cluster.ids import GroupId, replica_of
 from kvstore.cluster.raft.quorum import is_majority
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.judge.judge import judge
-from kvstore.proof.judge.mixed.meetings import meetings
-from kvstore.proof.judge.registers.decide import Limits
+from kvstore.proof.judge.mixed.meetings import count_feature_pairs
+from kvstore.proof.judge.registers.decide import SearchLimits
 from kvstore.proof.simulation.backups import simulated_backups
 from kvstore.proof.simulation.clients.client import SimulatedClient
 from kvstore.proof.simulation.clients.guest import draw_guests
-from kvstore.proof.simulation.clients.journal import Levels, RunJournal, earliest_expiry_ns
-from kvstore.proof.simulation.clients.keeper import Keeper
-from kvstore.proof.simulation.clients.prober import Prober
-from kvstore.proof.simulation.cluster import Cluster
-from kvstore.proof.simulation.faults.injector import Injector
-from kvstore.proof.simulation.faults.snapshot_cuts import SnapshotCuts
-from kvstore.proof.simulation.limits import late_resolves, smaller_limits
-from kvstore.proof.simulation.rest import Rest
-from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.runtime.process_loop import endings_unheard
-from kvstore.proof.simulation.runtime.trace import Failure, Report, Trace
-from kvstore.proof.simulation.shape import (
-    Guests,
-    Profile,
-    Shape,
-    draw_shape,
-    with_guards,
-    with_leases,
+from kvstore.proof.simulation.clients.journal import (
+    FreshnessChecker,
+    RunJournal,
+    earliest_expiry_ns,
 )
-from kvstore.proof.simulation.upgrade import Upgrade
+from kvstore.proof.simulation.clients.keeper import PermissionTester
+from kvstore.proof.simulation.clients.prober import LivenessProber
+from kvstore.proof.simulation.cluster import SimulatedCluster
+from kvstore.proof.simulation.faults.injector import FaultInjector
+from kvstore.proof.simulation.faults.snapshot_cuts import SnapshotInterrupter
+from kvstore.proof.simulation.limits import delayed_intent_resolution, lowered_limits
+from kvstore.proof.simulation.rest import ConvergenceCheck
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
+from kvstore.proof.simulation.runtime.process_loop import unraisable_errors_ignored
+from kvstore.proof.simulation.runtime.trace import RunFailure, RunTrace, SeedReport
+from kvstore.proof.simulation.shape import (
+    FaultProfile,
+    GuestWorkloads,
+    RunConfig,
+    draw_config,
+    with_auth,
+    with_lease_reads,
+)
+from kvstore.proof.simulation.upgrade import RollingUpgrade
 
 LIVENESS_TIMEOUTS: Final = 10
 """Within this many maximum election timeouts, all requests must end and new ones must succeed."""
-_REST_TIMEOUTS: Final = 4
+_IDLE_TIMEOUTS: Final = 4
 """How long the cluster idles before the final checks, in maximum election timeouts."""
-_REST_S_MAX: Final = 180.0
+_CONVERGENCE_S_MAX: Final = 180.0
 """The time allowed for replacing dead nodes and moving all partitions, one after another."""
 _JUDGE_POSITIONS_MAX: Final = 100_000
 
-MakeCheckers = Callable[[], Iterable[object]]
+CheckerFactory = Callable[[], Iterable[object]]
 
 
-class Run:
+class SimulationRun:
     """One simulated run. Everything in it is determined by `seed` and `profile`."""
 
     def __init__(
-        self, seed: int, profile: Profile, trace: Trace, checkers: Iterable[object]
+        self, seed: int, profile: FaultProfile, trace: RunTrace, checkers: Iterable[object]
     ) -> None:
         self.kernel: Final = Kernel(seed, trace)
-        shape = draw_shape(self.kernel.random("shape"), self.kernel.random("busy"), profile)
-        if self.kernel.random("guards").random() < profile.guarded:
-            shape = with_guards(shape)
-        self.shape: Final[Shape] = with_leases(shape, self.kernel.random("leases"))
-        self.cluster: Final = Cluster(self.kernel, self.shape, checkers)
-        rates = [1.0, *self.shape.clock_rates.values()]
-        self._slowest, self._fastest = min(rates), max(rates)
-        self.journal: Final = RunJournal(self.kernel, self.cluster.observers, Levels(self._slowest))
+        config = draw_config(self.kernel.random("shape"), self.kernel.random("busy"), profile)
+        if self.kernel.random("guards").random() < profile.auth_share:
+            config = with_auth(config)
+        self.config: Final[RunConfig] = with_lease_reads(config, self.kernel.random("leases"))
+        self.cluster: Final = SimulatedCluster(self.kernel, self.config, checkers)
+        rates = [1.0, *self.config.clock_rates.values()]
+        self._clock_rate_min, self._clock_rate_max = min(rates), max(rates)
+        self.journal: Final = RunJournal(
+            self.kernel, self.cluster.observers, FreshnessChecker(self._clock_rate_min)
+        )
         self.clients: Final = [
             SimulatedClient(self.cluster, number, self.journal)
-            for number in range(1, self.shape.load.clients + 1)
+            for number in range(1, self.config.load.clients + 1)
         ]
         for client in self.clients:
-            client.witnesses = [other for other in self.clients if other is not client]
+            client.other_clients = [other for other in self.clients if other is not client]
         self.guests, self._workloads = draw_guests(self.cluster, self.journal, profile)
-        self._guests_share_keys = profile.guests is not Guests.SOME
-        self.injector: Final = Injector(self.cluster, self.clients, profile)
-        self._cuts = SnapshotCuts(self.cluster) if profile.cuts_snapshots else None
-        self.upgrade: Final = Upgrade(self.cluster, profile)
-        self.keeper: Final = Keeper(self.cluster)
+        self._guests_share_keys = profile.guests is not GuestWorkloads.SEPARATE
+        self.injector: Final = FaultInjector(self.cluster, self.clients, profile)
+        self._snapshot_faults = (
+            SnapshotInterrupter(self.cluster) if profile.interrupts_snapshots else None
+        )
+        self.upgrade: Final = RollingUpgrade(self.cluster, profile)
+        self.permission_tester: Final = PermissionTester(self.cluster)
         self._undecided = 0
 
     def run(self) -> None:
@@ -92,51 +100,53 @@ class Run:
             client.start()
         for guest in self.guests:
             guest.start()
-        self.keeper.start()
+        self.permission_tester.start()
         self.injector.start()
-        if self._cuts is not None:
-            self._cuts.start()
+        if self._snapshot_faults is not None:
+            self._snapshot_faults.start()
         self.upgrade.start()
-        kernel.run_until(int(self.shape.safety_s * NS_PER_S))
-        healthy = self.injector.end()
-        self._see_that_it_lives(healthy)
-        self._see_that_damage_is_found(healthy)
-        self._see_that_all_are_rebuilt()
-        if self.shape.is_elastic:
-            self._see_that_it_rests(healthy)
-            self._see_that_all_are_rebuilt()  # including nodes that a move has delayed
-        kernel.run_until(kernel.now_ns + self._timeouts_ns(_REST_TIMEOUTS))
+        kernel.run_until(int(self.config.fault_phase_s * NS_PER_S))
+        healthy = self.injector.heal()
+        self._check_liveness(healthy)
+        self._check_damage_is_found(healthy)
+        self._check_nodes_are_rebuilt()
+        if self.config.is_elastic:
+            self._check_convergence(healthy)
+            self._check_nodes_are_rebuilt()  # including nodes that a move has delayed
+        kernel.run_until(kernel.now_ns + self._timeouts_ns(_IDLE_TIMEOUTS))
         # A scrub or a heartbeat may be causing a write at this very moment.
-        kernel.run_until(kernel.now_ns + self._timeouts_ns(1), self._is_nothing_written)
-        self.cluster.observers.tell("at_end", self.cluster, nodes=self.cluster.nodes)
+        kernel.run_until(kernel.now_ns + self._timeouts_ns(1), self._are_log_writes_done)
+        self.cluster.observers.notify("at_end", self.cluster, nodes=self.cluster.nodes)
         kernel.run_until(kernel.now_ns)
-        self._judge()
+        self._check_history()
 
-    def _see_that_it_lives(self, healthy: list[str]) -> None:
+    def _check_liveness(self, healthy: list[str]) -> None:
         """Checks liveness: operations in flight end in time, and new operations succeed."""
         kernel = self.kernel
         for client in self.clients:
             client.is_stopping = True
         for guest in self.guests:
             guest.is_stopping = True
-        self.keeper.is_stopping = True
-        self.cluster.operator.help_the_lost(healthy)
+        self.permission_tester.is_stopping = True
+        self.cluster.operator.reconnect_stranded_nodes(healthy)
         number = len(self.clients) + 1
-        prober = Prober(self.cluster, number, self.journal, healthy, self._workloads)
+        prober = LivenessProber(self.cluster, number, self.journal, healthy, self._workloads)
         deadline_ns = kernel.now_ns + self._timeouts_ns(LIVENESS_TIMEOUTS)
         # The judge covers the calls that end before the read-back, which needs every partition.
-        if self._guests_share_keys and self._serves_all(healthy):
-            kernel.run_until(deadline_ns, lambda: not any(each.doing for each in self.guests))
+        if self._guests_share_keys and self._serves_all_partitions(healthy):
+            kernel.run_until(
+                deadline_ns, lambda: not any(each.running_steps for each in self.guests)
+            )
         prober.start()
 
         def left_to_do() -> Iterator[str]:
-            yield from prober.missing
-            yield from self._under_way()
+            yield from prober.pending
+            yield from self._pending_operations()
             yield from self._not_rebuilt()
-            yield from self.upgrade.left(healthy)
-            yield from self.keeper.left(healthy)
-            if not self.shape.is_elastic:  # in elastic runs, one move follows another
-                moving = self.cluster.soundness.moving(healthy)
+            yield from self.upgrade.pending(healthy)
+            yield from self.permission_tester.pending(healthy)
+            if not self.config.is_elastic:  # in elastic runs, one move follows another
+                moving = self.cluster.quorums.unfinished_moves(healthy)
                 yield from (f"the move of partition {each}" for each in moving)
 
         # Evaluated after every event, so stop at the first item that is left.
@@ -147,22 +157,22 @@ class Run:
                 f" {', '.join(left_to_do())}",
             )
 
-    def _serves_all(self, healthy: list[str]) -> bool:
+    def _serves_all_partitions(self, healthy: list[str]) -> bool:
         """Returns whether every partition has a majority among the `healthy` nodes."""
         newest = self.cluster.newest_map()
         if newest is None:
             return True
-        served = frozenset(self.cluster.soundness.served_partitions(newest, healthy))
+        served = frozenset(self.cluster.quorums.served_partitions(newest, healthy))
         return len(served) == len(newest.partitions)
 
-    def _see_that_damage_is_found(self, healthy: list[str]) -> None:
+    def _check_damage_is_found(self, healthy: list[str]) -> None:
         """Checks that scrubs find and stop each silently damaged node.
 
         Damage is exempt if its group lacks a majority of intact replicas to compare with.
         """
         kernel = self.kernel
         # A node whose data was lost and cannot be rebuilt has nothing to compare.
-        there = {
+        intact = {
             node.replica_id
             for node in self.cluster.nodes
             if node.name in healthy and node.damage is None
@@ -173,11 +183,11 @@ class Run:
                 (node.name, node.damage.group)
                 for node in self.cluster.nodes
                 if node.damage is not None
-                and node.is_damaged_in_silence
+                and node.has_undetected_damage
                 and node.damage.group in node.host.replicas  # else it is being deleted
                 and is_majority(
                     node.host.replicas[node.damage.group].core.configuration,
-                    lambda voter: replica_of(voter) in there,
+                    lambda voter: replica_of(voter) in intact,
                 )
             ]
 
@@ -188,11 +198,11 @@ class Run:
             for node in self.cluster.nodes:
                 for group in sorted(groups & node.host.replicas.keys()):
                     if node.host.replicas[group].is_leader:
-                        node.host.scrubber.rounds.ask(group)
+                        node.host.scrubber.rounds.request(group)
             kernel.run_until(kernel.now_ns + self._timeouts_ns(1), lambda: not undetected())
         raise Violation("damage is found", f"{LIVENESS_TIMEOUTS} scrubs left {undetected()}")
 
-    def _see_that_all_are_rebuilt(self) -> None:
+    def _check_nodes_are_rebuilt(self) -> None:
         """Checks that all nodes are rebuilt in time, including those that a scrub has stopped."""
         deadline_ns = self.kernel.now_ns + self._timeouts_ns(LIVENESS_TIMEOUTS)
         if not self.kernel.run_until(deadline_ns, lambda: not self._not_rebuilt()):
@@ -200,125 +210,136 @@ class Run:
                 "liveness", f"{LIVENESS_TIMEOUTS} election timeouts later: {self._not_rebuilt()}"
             )
 
-    def _see_that_it_rests(self, healthy: list[str]) -> None:
+    def _check_convergence(self, healthy: list[str]) -> None:
         """Checks that partitions end up where they belong, or that the status says why not."""
-        rest = Rest(self.cluster, healthy)
-        self.cluster.operator.watch(rest.look)
-        deadline_ns = self.kernel.now_ns + int(_REST_S_MAX * NS_PER_S)
-        if not self.kernel.run_until(deadline_ns, lambda: not rest.left):
-            raise Violation("rest", f"{_REST_S_MAX:g} s later, with {healthy}: {rest.left}")
+        convergence = ConvergenceCheck(self.cluster, healthy)
+        self.cluster.operator.poll_status(convergence.on_status)
+        deadline_ns = self.kernel.now_ns + int(_CONVERGENCE_S_MAX * NS_PER_S)
+        if not self.kernel.run_until(deadline_ns, lambda: not convergence.pending):
+            raise Violation(
+                "rest", f"{_CONVERGENCE_S_MAX:g} s later, with {healthy}: {convergence.pending}"
+            )
 
     def _not_rebuilt(self) -> list[str]:
         """Lists the nodes whose data was lost or found damaged, and is not yet fully rebuilt."""
-        machines, soundness = self.cluster.machines, self.cluster.soundness
+        machines, quorums = self.cluster.machines, self.cluster.quorums
         return [
             f"{name} rebuilt"
-            for name in soundness.unsound()
-            if soundness.can_be_rebuilt(name)
-            and not machines[name].is_damaged_in_silence
-            and not (self.shape.is_elastic and soundness.is_held_up(name))
+            for name in quorums.impaired_nodes()
+            if quorums.can_be_rebuilt(name)
+            and not machines[name].has_undetected_damage
+            and not (self.config.is_elastic and quorums.is_rebuild_blocked(name))
         ]
 
-    def _is_nothing_written(self) -> bool:
+    def _are_log_writes_done(self) -> bool:
         return not any(node.host.pipeline.waiting for node in self.cluster.nodes)
 
-    def _under_way(self) -> Iterator[str]:
+    def _pending_operations(self) -> Iterator[str]:
         """Yields the operations that clients are still waiting for."""
-        for each in self.journal.under_way:
+        for each in self.journal.in_flight:
             yield f"{each.op.value} {each.key.decode()} of c{each.client}"
         for guest in self.guests:
-            for client, name in guest.doing.items():
+            for client, name in guest.running_steps.items():
                 yield f"a step of {name} of c{client}"
 
     def _timeouts_ns(self, count: int) -> int:
         """Returns the duration of `count` election timeouts on the slowest clock."""
-        return int(count * self.shape.election_timeout_s / self._slowest * NS_PER_S)
+        return int(count * self.config.election_timeout_s / self._clock_rate_min * NS_PER_S)
 
-    def _judge(self) -> None:
+    def _check_history(self) -> None:
         """Checks the history of all client operations, and raises Violation for an anomaly."""
-        history = self.journal.history(self._fastest, self.cluster.jumps)
+        history = self.journal.history(self._clock_rate_max, self.cluster.clock_jumps)
         judgement = judge(
             history,
-            Limits(positions_max=_JUDGE_POSITIONS_MAX),
+            SearchLimits(positions_max=_JUDGE_POSITIONS_MAX),
             bank_total=0,
             earliest_expiry=partial(
-                earliest_expiry_ns, fastest=self._fastest, jumps=self.cluster.jumps
+                earliest_expiry_ns,
+                clock_rate_max=self._clock_rate_max,
+                jumps=self.cluster.clock_jumps,
             ),
         )
         if judgement.violations:
             raise Violation("what clients saw", judgement.findings[0].text())
         self._undecided = judgement.undecided_objects
 
-    def report(self, seed: int, profile: Profile, violation: Exception | None) -> Report:
+    def report(self, seed: int, profile: FaultProfile, violation: Exception | None) -> SeedReport:
         """Returns the run's trace hash, its counts of operations and faults, and any failure."""
         trace = self.kernel.trace
         operations: dict[str, int] = {}
         for each in self.journal.operations:
             operations[each.outcome.value] = operations.get(each.outcome.value, 0) + 1
-        return Report(
+        return SeedReport(
             seed=seed,
             profile=profile.name,
-            shape=str(self.shape),
+            shape=str(self.config),
             hash=trace.hash,
             events=trace.events,
             virtual_s=self.cluster.now_s,
             operations=operations,
-            faults=self.injector.counts | ({} if self._cuts is None else self._cuts.counts),
+            faults=self.injector.counts
+            | ({} if self._snapshot_faults is None else self._snapshot_faults.counts),
             undecided=self._undecided,
-            failure=None if violation is None else Failure.of(violation, trace.recent),
-            meetings=dict(meetings(self.journal.operations)),
+            failure=None
+            if violation is None
+            else RunFailure.from_exception(violation, trace.recent),
+            meetings=dict(count_feature_pairs(self.journal.operations)),
         )
 
 
 def run_seed(
     seed: int,
-    profile: Profile,
-    make_checkers: MakeCheckers,
+    profile: FaultProfile,
+    make_checkers: CheckerFactory,
     trace_file: TextIO | None = None,
-) -> Report:
+) -> SeedReport:
     """Runs one seed to its end or its first violation. A process can run only one at a time."""
-    with collected():
+    with deferred_gc():
         return _run_seed(seed, profile, make_checkers, trace_file)
 
 
 def _run_seed(
-    seed: int, profile: Profile, make_checkers: MakeCheckers, trace_file: TextIO | None
-) -> Report:
-    trace = Trace(trace_file)
-    run = Run(seed, profile, trace, make_checkers())
+    seed: int, profile: FaultProfile, make_checkers: CheckerFactory, trace_file: TextIO | None
+) -> SeedReport:
+    trace = RunTrace(trace_file)
+    run = SimulationRun(seed, profile, trace, make_checkers())
     violation: Exception | None = None
-    with logs_into(run.kernel), _limits(run, profile), simulated_backups(run.cluster, run.guests):
+    with (
+        logs_to_trace(run.kernel),
+        _lower_limits(run, profile),
+        simulated_backups(run.cluster, run.guests),
+    ):
         try:
             run.run()
         except Exception as problem:  # a checker or a part of the simulation may fail, too
             violation = problem
         finally:
-            run.kernel.end()
+            run.kernel.shut_down()
     violation = violation or run.kernel.violation
     return run.report(seed, profile, violation)
 
 
-def _limits(run: Run, profile: Profile) -> ExitStack:
+def _lower_limits(run: SimulationRun, profile: FaultProfile) -> ExitStack:
     """Lowers the store's limits for this run, until the returned stack is closed.
 
     Runs that check for starvation keep the real limits.
     """
     stack, random = ExitStack(), run.kernel.random("limits")
-    if profile.guests is Guests.SOME:
-        stack.enter_context(smaller_limits(random, is_busy=run.shape.load.is_open))
-    elif profile.guests is Guests.MIXED:
-        stack.enter_context(smaller_limits(random, is_busy=True))
-        stack.enter_context(late_resolves(random))
+    if profile.guests is GuestWorkloads.SEPARATE:
+        stack.enter_context(lowered_limits(random, is_busy=run.config.load.is_open_loop))
+    elif profile.guests is GuestWorkloads.MIXED:
+        stack.enter_context(lowered_limits(random, is_busy=True))
+        stack.enter_context(delayed_intent_resolution(random))
     return stack
 
 
 @contextmanager
-def logs_into(kernel: Kernel) -> Iterator[None]:
+def logs_to_trace(kernel: Kernel) -> Iterator[None]:
     """Redirects the log output of nodes to the run's trace within the `with` block."""
 
     def into_trace(_logger: object, level: str, event: Any) -> Any:
         words = " ".join(f"{name}={value}" for name, value in event.items() if name != "event")
-        kernel.trace.say(kernel.now_ns, "log", level, event["event"], words)
+        kernel.trace.log(kernel.now_ns, "log", level, event["event"], words)
         raise structlog.DropEvent
 
     before = structlog.get_config()
@@ -330,7 +351,7 @@ def logs_into(kernel: Kernel) -> Iterator[None]:
 
 
 @contextmanager
-def collected() -> Iterator[None]:
+def deferred_gc() -> Iterator[None]:
     """Defers garbage collection until after the run, when nothing references it any more.
 
     This is faster, and finalizers run at a known time.
@@ -341,7 +362,7 @@ def collected() -> Iterator[None]:
     try:
         yield
     finally:
-        with endings_unheard():
+        with unraisable_errors_ignored():
             # Finalizers leave more garbage, whose finalizers must be silenced too.
             while gc.collect():
                 pass

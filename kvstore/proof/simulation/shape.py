@@ -12,20 +12,20 @@ from typing import Final
 
 from kvstore.cluster.partition.outlook import SILENT_AFTER_S
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.proof.simulation.runtime.network import Conditions, Link
+from kvstore.proof.simulation.runtime.network import LinkKey, NetworkConditions
 
 PORT: Final = 7001
 DRIFT_PPM: Final = 250_000
 """The maximum clock drift, in ppm."""
-_SAFETY_S: Final = (15.0, 30.0)
+_FAULT_PHASE_S: Final = (15.0, 30.0)
 """The range from which the duration of the fault phase is drawn."""
 _OPERATIONS_PER_S: Final = (1, 2, 4, 8)
 """The operation rate of all clients together. Operations cost far more real time than ticks."""
-_BUSY_SAFETY_S: Final = (6.0, 10.0)
+_BUSY_FAULT_PHASE_S: Final = (6.0, 10.0)
 _BUSY_OPERATIONS_PER_S: Final = (60.0, 250.0)
-_ELASTIC_SAFETY_S: Final = (30.0, 60.0)
-_SHARED_SAFETY_S: Final = (5.0, 6.0)
-_CROWD_DEFAULTS: Final = ("pending_requests_max", "inflight_messages_max")
+_ELASTIC_FAULT_PHASE_S: Final = (30.0, 60.0)
+_SHARED_FAULT_PHASE_S: Final = (5.0, 6.0)
+_CONTENTION_DEFAULTS: Final = ("pending_requests_max", "inflight_messages_max")
 """The settings that keep their default values in the contention workload."""
 _SLOW_SNAPSHOTS: Final = {
     "snapshot_chunk_bytes": 256,
@@ -34,61 +34,61 @@ _SLOW_SNAPSHOTS: Final = {
     "commit_log_kept_segments": 0,
 }
 """Settings with which most new replicas need a snapshot, of many chunks and several ticks."""
-_USERS_S: Final = 15.0
+_AUTH_EXTRA_S: Final = 15.0
 """The extra time in the fault phase for creating and changing users."""
 _ZONES: Final = (("",), ("",), ("a", "b"), ("a", "b", "c"), ("", "a"))
 _WEIGHTS: Final = (1, 1, 1, 2)
-_ONLY_WRITES: Final = 0.5
+_WRITE_ONLY_SHARE: Final = 0.5
 """Share of busy seeds whose clients only write."""
 
 
 @unique
-class Guests(Enum):
+class GuestWorkloads(Enum):
     """The workloads that a seed's short-lived clients (guests) run."""
 
-    SOME = auto()
+    SEPARATE = auto()
     """Some of the workloads, each on its own keys."""
     MIXED = auto()
     """The mixed workload."""
-    CROWDS = auto()
+    CONTENTION = auto()
     """The contention workload, which checks that no caller starves."""
 
 
 @dataclass(frozen=True, slots=True)
-class Profile:
+class FaultProfile:
     """A named selection of faults, conditions and workloads, as in `kvstore simulate --profile`."""
 
     name: str
-    kinds: tuple[str, ...]
-    always: tuple[str, ...] = ()
+    fault_kinds: tuple[str, ...]
+    required_kinds: tuple[str, ...] = ()
     """The kinds of fault, out of `fault_kinds`, that every seed includes."""
     noisy_network: bool = False
     """Messages are constantly lost, duplicated and reordered."""
     drifting_clocks: bool = False
     """The clocks of the nodes run at different rates."""
-    busy: float = 0.0
+    busy_share: float = 0.0
     """Share of seeds whose clients send a realistic load to one or two partitions."""
-    elastic: float = 0.0
+    elastic_share: float = 0.0
     """Share of seeds in which nodes join and leave, and dead nodes are replaced."""
-    guarded: float = 0.0
+    auth_share: float = 0.0
     """Share of seeds with auth on, in which users and their permissions change."""
     elastic_kinds: tuple[str, ...] = ()
     """The additional kinds of fault for seeds in which nodes join and leave."""
-    guests: Guests = Guests.SOME
+    guests: GuestWorkloads = GuestWorkloads.SEPARATE
     snapshots: bool = False
     """Whether the mixed workload constantly takes snapshots and backups, including of a bank."""
-    cuts_snapshots: bool = False
+    interrupts_snapshots: bool = False
     """Whether Raft snapshots are slow, and are interrupted (faults/snapshot_cuts.py)."""
-    upgrades: float = 0.3
+    upgrade_share: float = 0.3
     """Share of seeds that begin with nodes of older releases."""
-    sizes: tuple[int, ...] = (1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7)
+    cluster_sizes: tuple[int, ...] = (1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7)
     """The numbers of initial nodes to draw from, unless the guests share keys."""
     is_disaster: bool = False
     """Whether each seed loses a majority and is recovered (recovery/run.py)."""
 
 
 @dataclass(frozen=True, slots=True)
-class Load:
+class ClientLoad:
     """The load that the simulated clients generate. Times are in seconds."""
 
     clients: int
@@ -101,12 +101,12 @@ class Load:
     """The timeout of each operation."""
     burst_max: int
     """The most operations that a client starts in a burst around a fault."""
-    plain: float
+    gateway_share: float
     """Share of operations that are sent to a random node as gateway calls."""
-    scans: float
+    scan_share: float
     """Share of operations that are scans."""
     value_bytes_max: int
-    is_open: bool = False
+    is_open_loop: bool = False
     """Open-loop load: workers start operations on schedule, without waiting for earlier ones."""
     only_writes: bool = False
     """Whether clients only write, as in a bulk load.
@@ -116,26 +116,26 @@ class Load:
 
 
 @dataclass(frozen=True, slots=True)
-class Shape:
+class RunConfig:
     """The cluster, settings, network conditions and load of one run."""
 
     nodes: int
     settings: dict[str, NodeSettings]
     """The settings of each node, by name."""
-    conditions: Conditions
+    network: NetworkConditions
     disk_latency_s_mean: float
-    load: Load
-    safety_s: float
+    load: ClientLoad
+    fault_phase_s: float
     """How long the phase with faults lasts."""
     clock_rates: dict[str, float] = field(default_factory=dict)
     """The clock rate of each node whose rate is not 1."""
-    distances_s: dict[Link, float] = field(default_factory=dict)
+    distances_s: dict[LinkKey, float] = field(default_factory=dict)
     """The permanent extra delay of some links between nodes."""
     is_elastic: bool = False
     """Nodes join and leave, and dead nodes are replaced."""
 
     @property
-    def is_guarded(self) -> bool:
+    def has_auth(self) -> bool:
         """Whether auth is on."""
         return self.any_settings.auth == "on"
 
@@ -147,7 +147,7 @@ class Shape:
     @property
     def has_noisy_network(self) -> bool:
         """Whether messages are constantly lost, duplicated or reordered."""
-        return bool(self.conditions.loss or self.conditions.repeat or self.conditions.overtake)
+        return bool(self.network.loss or self.network.duplication or self.network.reordering)
 
     @property
     def election_timeout_s(self) -> float:
@@ -155,73 +155,79 @@ class Shape:
         return self.any_settings.election_timeout_ms_max / 1000
 
     def __str__(self) -> str:
-        of_all, load = self.any_settings, self.load
+        shared, load = self.any_settings, self.load
         return (
-            f"{self.nodes} nodes, {of_all.partitions} partitions of {of_all.replicas} replicas,"
+            f"{self.nodes} nodes, {shared.partitions} partitions of {shared.replicas} replicas,"
             f" {load.clients} clients of {load.workers} workers on {load.keys} keys,"
-            f" {self.safety_s:.0f} s of faults"
+            f" {self.fault_phase_s:.0f} s of faults"
         )
 
 
-def draw_shape(random: Random, busy_random: Random, profile: Profile) -> Shape:
+def draw_config(random: Random, busy_random: Random, profile: FaultProfile) -> RunConfig:
     """Draws the cluster, settings, network conditions and load of one run.
 
     `busy_random` is a separate random source, which decides on heavy load and membership changes.
     """
-    is_shared = profile.guests is not Guests.SOME
-    nodes = random.choice((1, 3, 3, 3, 4) if is_shared else profile.sizes)
-    shape = draw_shape_of(random, profile, nodes, {})
+    is_shared = profile.guests is not GuestWorkloads.SEPARATE
+    nodes = random.choice((1, 3, 3, 3, 4) if is_shared else profile.cluster_sizes)
+    config = draw_base_config(random, profile, nodes, {})
     in_background = {
         "scrub_bytes_per_s": random.choice((0, 4096, 1 << 20)),
         "scrub_interval_s": random.choice((3, 10)),
         "history_s": random.choice((2, 8, 900)),
         "history_bytes": random.choice((1 << 10, 1 << 14, 1 << 28)),
     }
-    shape = _with_settings(shape, in_background)
-    if profile.cuts_snapshots:
-        shape = _with_settings(shape, _SLOW_SNAPSHOTS)
+    config = _with_settings(config, in_background)
+    if profile.interrupts_snapshots:
+        config = _with_settings(config, _SLOW_SNAPSHOTS)
     if is_shared:
-        shape = _for_shared_keys(random, shape)
-        if profile.upgrades == 1:
-            shape = replace(shape, safety_s=2 * shape.safety_s)
-        return _for_crowds(shape) if profile.guests is Guests.CROWDS else shape
-    if busy_random.random() < profile.busy:
-        return _make_busy(busy_random, shape)
-    return _make_elastic(busy_random, shape) if busy_random.random() < profile.elastic else shape
+        config = _for_shared_keys(random, config)
+        if profile.upgrade_share == 1:
+            config = replace(config, fault_phase_s=2 * config.fault_phase_s)
+        return _for_contention(config) if profile.guests is GuestWorkloads.CONTENTION else config
+    if busy_random.random() < profile.busy_share:
+        return _make_busy(busy_random, config)
+    return (
+        _make_elastic(busy_random, config)
+        if busy_random.random() < profile.elastic_share
+        else config
+    )
 
 
-def draw_shape_of(
-    random: Random, profile: Profile, nodes: int, changes: Mapping[str, float]
-) -> Shape:
+def draw_base_config(
+    random: Random, profile: FaultProfile, nodes: int, changes: Mapping[str, float]
+) -> RunConfig:
     """Draws a basic configuration with `nodes` nodes, and applies `changes` to their settings."""
-    shape = Shape(
+    config = RunConfig(
         nodes=nodes,
         settings=_draw_settings(random, nodes),
-        conditions=_draw_conditions(random, profile),
+        network=_draw_conditions(random, profile),
         disk_latency_s_mean=random.choice((0.0002, 0.001, 0.004)),
         load=_draw_load(random),
-        safety_s=random.uniform(*_SAFETY_S),
+        fault_phase_s=random.uniform(*_FAULT_PHASE_S),
         clock_rates=_draw_clock_rates(random, nodes, profile),
     )
-    return _with_settings(shape, changes)
+    return _with_settings(config, changes)
 
 
-def with_guards(shape: Shape) -> Shape:
+def with_auth(config: RunConfig) -> RunConfig:
     """Returns `config` with auth on, and with extra time to create and change users."""
-    return _with_settings(replace(shape, safety_s=shape.safety_s + _USERS_S), {"auth": "on"})
+    return _with_settings(
+        replace(config, fault_phase_s=config.fault_phase_s + _AUTH_EXTRA_S), {"auth": "on"}
+    )
 
 
-def with_leases(shape: Shape, random: Random) -> Shape:
+def with_lease_reads(config: RunConfig, random: Random) -> RunConfig:
     """Returns `config` with lease reads enabled on all, some or none of the nodes."""
     share = random.choice((0.0, 0.0, 0.7, 1.0))
     own = {
         name: each.model_copy(update={"lease_reads": DRIFT_PPM * (random.random() < share)})
-        for name, each in shape.settings.items()
+        for name, each in config.settings.items()
     }
-    return replace(shape, settings=own)
+    return replace(config, settings=own)
 
 
-def _for_shared_keys(random: Random, shape: Shape) -> Shape:
+def _for_shared_keys(random: Random, config: RunConfig) -> RunConfig:
     """Returns `config` shortened for workloads in which all guest clients use the same keys.
 
     The history checker needs the whole change stream, so the cluster retains it, and any majority
@@ -229,7 +235,7 @@ def _for_shared_keys(random: Random, shape: Shape) -> Shape:
     """
     settings = {
         "partitions": random.choice((1, 2, 3, 3, 4, 4)),
-        "replicas": min(3, shape.nodes),
+        "replicas": min(3, config.nodes),
         "pending_requests_max": random.choice((16, 4096, 4096)),
         "commit_log_segment_bytes": random.choice((1 << 13, 1 << 16)),
         "tick_ms": 50,
@@ -240,7 +246,7 @@ def _for_shared_keys(random: Random, shape: Shape) -> Shape:
         "history_bytes": 1 << 28,
     }
     load = replace(
-        shape.load,
+        config.load,
         clients=1,
         workers=1,
         think_s_mean=1.0,
@@ -248,42 +254,44 @@ def _for_shared_keys(random: Random, shape: Shape) -> Shape:
         burst_max=0,
     )
     # On a lopsided network, a client's calls can overtake what one node tells another.
-    links = list(permutations(shape.settings, 2))
+    links = list(permutations(config.settings, 2))
     far = random.sample(links, min(len(links), random.choice((0, 1, 2, 2))))
     short = replace(
-        shape,
+        config,
         load=load,
-        safety_s=random.uniform(*_SHARED_SAFETY_S),
-        conditions=replace(shape.conditions, loss=min(shape.conditions.loss, 0.01)),
+        fault_phase_s=random.uniform(*_SHARED_FAULT_PHASE_S),
+        network=replace(config.network, loss=min(config.network.loss, 0.01)),
         distances_s={link: random.uniform(0.02, 0.08) for link in far},
     )
     return _with_settings(short, settings)
 
 
-def _for_crowds(shape: Shape) -> Shape:
+def _for_contention(config: RunConfig) -> RunConfig:
     """Adapts `config` to the contention workload: default limits and a slow network.
 
     On a slow network, a few concurrent calls are enough to keep a key busy.
     """
-    defaults = {name: NodeSettings.model_fields[name].default for name in _CROWD_DEFAULTS}
+    defaults = {name: NodeSettings.model_fields[name].default for name in _CONTENTION_DEFAULTS}
     slow = replace(
-        shape,
-        conditions=Conditions(delay_s_min=0.002, delay_s_mean=0.004),
+        config,
+        network=NetworkConditions(delay_s_min=0.002, delay_s_mean=0.004),
         distances_s={},
         disk_latency_s_mean=0.002,
-        load=replace(shape.load, timeout_s=2.0),
+        load=replace(config.load, timeout_s=2.0),
     )
     return _with_settings(slow, {**defaults, "partitions": 4})
 
 
-def _make_elastic(random: Random, shape: Shape) -> Shape:
+def _make_elastic(random: Random, config: RunConfig) -> RunConfig:
     """Returns `config` with enough time to replace a node, and few partitions to move."""
     settings = {
         "partitions": random.choice((1, 2, 3, 4, 8)),
         "replicas": random.choice((1, 2, 3, 3, 3, 3)),
         "replace_after": SILENT_AFTER_S,
     }
-    elastic = replace(shape, safety_s=random.uniform(*_ELASTIC_SAFETY_S), is_elastic=True)
+    elastic = replace(
+        config, fault_phase_s=random.uniform(*_ELASTIC_FAULT_PHASE_S), is_elastic=True
+    )
     elastic = _with_settings(elastic, settings)
     zones = random.choice(_ZONES)
     own = {
@@ -295,29 +303,29 @@ def _make_elastic(random: Random, shape: Shape) -> Shape:
     return replace(elastic, settings=own)
 
 
-def _with_settings(shape: Shape, changes: Mapping[str, float | str]) -> Shape:
-    settings = {name: each.model_copy(update=changes) for name, each in shape.settings.items()}
-    return replace(shape, settings=settings)
+def _with_settings(config: RunConfig, changes: Mapping[str, float | str]) -> RunConfig:
+    settings = {name: each.model_copy(update=changes) for name, each in config.settings.items()}
+    return replace(config, settings=settings)
 
 
-def _make_busy(random: Random, shape: Shape) -> Shape:
+def _make_busy(random: Random, config: RunConfig) -> RunConfig:
     """Returns `config` with so much load that every fault hits requests in flight."""
     clients = random.choice((3, 40, 40))
     election_ms = random.choice((500, 600, 600, 800))
     load = replace(
-        shape.load,
+        config.load,
         clients=clients,
         workers=1,
         keys=random.choice((8, 16, 32)),
         think_s_mean=clients / random.uniform(*_BUSY_OPERATIONS_PER_S),
-        scans=0.0,
-        burst_max=min(shape.load.burst_max, 24 // clients),
-        is_open=True,
-        only_writes=random.random() < _ONLY_WRITES,
+        scan_share=0.0,
+        burst_max=min(config.load.burst_max, 24 // clients),
+        is_open_loop=True,
+        only_writes=random.random() < _WRITE_ONLY_SHARE,
     )
     settings = {
         "partitions": random.choice((1, 1, 2)),
-        "replicas": random.choice((2, 3, 3, 3, 5)) if shape.nodes > 1 else 1,
+        "replicas": random.choice((2, 3, 3, 3, 5)) if config.nodes > 1 else 1,
         "pending_requests_max": random.choice((64, 4096)),
         "inflight_messages_max": random.choice((4, 128, 128, 128)),
         "tick_ms": 50,
@@ -325,7 +333,7 @@ def _make_busy(random: Random, shape: Shape) -> Shape:
         "election_timeout_ms_min": election_ms,
         "election_timeout_ms_max": 2 * election_ms,
     }
-    busy = replace(shape, load=load, safety_s=random.uniform(*_BUSY_SAFETY_S))
+    busy = replace(config, load=load, fault_phase_s=random.uniform(*_BUSY_FAULT_PHASE_S))
     return _with_settings(busy, settings)
 
 
@@ -368,40 +376,40 @@ def _draw_settings(random: Random, nodes: int) -> dict[str, NodeSettings]:
                 "node_id": name,
                 "listen": f"{name}:{PORT}",
                 # Every second node has no reserve, so its log runs into a full disk.
-                "disk_reserve_bytes": 4096 * (place % 2),
+                "disk_reserve_bytes": 4096 * (position % 2),
             },
         )
-        for place, name in enumerate(names)
+        for position, name in enumerate(names)
     }
 
 
-def _draw_conditions(random: Random, profile: Profile) -> Conditions:
+def _draw_conditions(random: Random, profile: FaultProfile) -> NetworkConditions:
     delay_s = random.choice((0.0001, 0.0005, 0.002, 0.01))
-    conditions = Conditions(delay_s_min=delay_s / 2, delay_s_mean=delay_s)
+    conditions = NetworkConditions(delay_s_min=delay_s / 2, delay_s_mean=delay_s)
     if profile.noisy_network:
         conditions.loss = random.choice((0.0, 0.001, 0.01, 0.05))
-        conditions.repeat = random.choice((0.0, 0.01, 0.05))
-        conditions.overtake = random.choice((0.0, 0.02, 0.2))
+        conditions.duplication = random.choice((0.0, 0.01, 0.05))
+        conditions.reordering = random.choice((0.0, 0.02, 0.2))
     return conditions
 
 
-def _draw_load(random: Random) -> Load:
+def _draw_load(random: Random) -> ClientLoad:
     clients, workers = random.randint(1, 4), random.randint(1, 4)
     operations_per_s = random.choice(_OPERATIONS_PER_S)
-    return Load(
+    return ClientLoad(
         clients=clients,
         workers=workers,
         keys=random.choice((1, 2, 4, 8, 16)),
         think_s_mean=clients * workers / operations_per_s,
         timeout_s=random.choice((0.5, 2.0, 5.0)),
         burst_max=random.choice((0, 2, 6, 12)) * 2 // clients,
-        plain=random.choice((0.0, 0.2)),
-        scans=random.choice((0.0, 0.05)),
+        gateway_share=random.choice((0.0, 0.2)),
+        scan_share=random.choice((0.0, 0.05)),
         value_bytes_max=random.choice((16, 64, 512)),
     )
 
 
-def _draw_clock_rates(random: Random, nodes: int, profile: Profile) -> dict[str, float]:
+def _draw_clock_rates(random: Random, nodes: int, profile: FaultProfile) -> dict[str, float]:
     if not profile.drifting_clocks:
         return {}
     drift = DRIFT_PPM / 1e6

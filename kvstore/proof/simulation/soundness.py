@@ -17,69 +17,71 @@ from kvstore.cluster.ids import (
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.partition.map import ClusterMap, PartitionInfo
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.operator import Operator
-from kvstore.proof.simulation.roster import Roster
-from kvstore.proof.simulation.runtime.machine import State
+from kvstore.proof.simulation.operator import SimulatedOperator
+from kvstore.proof.simulation.roster import ClusterMachines
+from kvstore.proof.simulation.runtime.machine import MachineState
 from kvstore.replica.replica import Replica
-from kvstore.storage.apply.meta_machine import MetaMachine
+from kvstore.storage.apply.meta_machine import MetaStateMachine
 
 
-class Soundness:
+class QuorumTracker:
     """Tracks which nodes have intact data, and which Raft groups still have a quorum.
 
     The simulation uses this to decide which faults are allowed, and what must recover afterwards.
     """
 
-    def __init__(self, cluster: Roster, operator: Operator) -> None:
+    def __init__(self, cluster: ClusterMachines, operator: SimulatedOperator) -> None:
         self._operator = operator
         self._cluster = cluster
         self.rebuilding: Final[dict[str, ReplicaId]] = {}
         """The nodes with lost or damaged data and their old replica ids, until they are rebuilt."""
-        self.given_up: set[PartitionId] = set()
+        self.unavailable_partitions: set[PartitionId] = set()
         """The partitions that have no majority after the faults have ended."""
-        self.electorates: list[frozenset[str]] = [frozenset(cluster.shape.settings)]
+        self.meta_voter_sets: list[frozenset[str]] = [frozenset(cluster.config.settings)]
         """The possible sets of voters of the meta group.
 
         The last set comes from the newest map. Earlier sets stay until the group has adopted the
         last.
         """
 
-    def follow(self, cluster_map: ClusterMap) -> None:
+    def record_map(self, cluster_map: ClusterMap) -> None:
         """Records the meta group's voters in a newer cluster map."""
         voters = frozenset(_name_of(cluster_map, voter) for voter in cluster_map.voters)
-        if voters != self.electorates[-1]:
-            self.electorates.append(voters)
+        if voters != self.meta_voter_sets[-1]:
+            self.meta_voter_sets.append(voters)
 
-    def see_voters(self, meta: Replica) -> None:
+    def prune_voter_sets(self, meta: Replica) -> None:
         """Forgets the meta group's earlier voter sets, once its leader has adopted the newest."""
         core = meta.core
         if meta.is_leader and not core.is_changing_members and self._cluster.map is not None:
             names = {
                 _name_of(self._cluster.map, replica_of(each)) for each in core.configuration.voters
             }
-            if names == self.electorates[-1]:
-                self.electorates = self.electorates[-1:]
+            if names == self.meta_voter_sets[-1]:
+                self.meta_voter_sets = self.meta_voter_sets[-1:]
 
-    def unsound(self) -> dict[str, None]:
+    def impaired_nodes(self) -> dict[str, None]:
         """Returns the nodes without intact data: lost, damaged or not yet rebuilt."""
         for name in list(self.rebuilding):
             if self._is_rebuilt(self._cluster.machines[name]):
                 del self.rebuilding[name]
-                self._cluster.kernel.note("rebuilt", name)
-        lost = [name for name, node in self._cluster.machines.items() if node.state is State.LOST]
+                self._cluster.kernel.record("rebuilt", name)
+        lost = [
+            name for name, node in self._cluster.machines.items() if node.state is MachineState.LOST
+        ]
         return dict.fromkeys((*lost, *self.rebuilding))
 
-    def may_lose_another(self, name: str) -> bool:
+    def may_lose_data(self, name: str) -> bool:
         """Returns whether a majority remains if node `name` loses its data too."""
-        unsound = self.unsound()
-        gone = {*unsound, name}
+        impaired = self.impaired_nodes()
+        gone = {*impaired, name}
         return (
-            not self.needs_everybody
-            and name not in unsound
+            not self.needs_all_nodes
+            and name not in impaired
             and name in self.member_names
             and _is_majority_left(self.member_names, gone)
             and _is_majority_left(self._staying_names, gone)
-            and self.can_vote_without(gone)
+            and self.has_meta_quorum_without(gone)
         )
 
     def may_drain(self, name: str) -> bool:
@@ -87,8 +89,8 @@ class Soundness:
 
         The remaining nodes must keep a majority even if all damaged nodes stop.
         """
-        unsound = self.unsound()
-        return not self.rebuilding or _is_majority_left(self._staying_names - {name}, unsound)
+        impaired = self.impaired_nodes()
+        return not self.rebuilding or _is_majority_left(self._staying_names - {name}, impaired)
 
     @property
     def _staying_names(self) -> frozenset[str]:
@@ -98,37 +100,37 @@ class Soundness:
         return frozenset(name for name in staying if not self._operator.is_about_to_drain(name))
 
     @property
-    def needs_everybody(self) -> bool:
+    def needs_all_nodes(self) -> bool:
         """Whether the run cannot spare any node yet.
 
         With auth on, users can be created only after every node has announced its feature level.
         """
         level = 0 if self._cluster.map is None else self._cluster.map.level
-        return self._cluster.shape.is_guarded and level < ELASTIC
+        return self._cluster.config.has_auth and level < ELASTIC
 
     @property
     def member_names(self) -> frozenset[str]:
         """The nodes of the newest cluster map."""
         if self._cluster.map is None:
-            return frozenset(self._cluster.shape.settings)
+            return frozenset(self._cluster.config.settings)
         return frozenset(node.node_id for node in self._cluster.map.nodes)
 
-    def can_vote_without(self, gone: Container[str]) -> bool:
+    def has_meta_quorum_without(self, gone: Container[str]) -> bool:
         """Returns whether the meta group keeps its majorities without the nodes in `gone`."""
-        return all(_is_majority_left(names, gone) for names in self.electorates)
+        return all(_is_majority_left(names, gone) for names in self.meta_voter_sets)
 
-    def can_do_without(self, name: str) -> bool:
+    def has_quorums_without(self, name: str) -> bool:
         """Returns whether every group of node `name` keeps a majority without it."""
         cluster_map = self._cluster.newest_map()
         if cluster_map is None:
             return False
-        gone = {*self.unsound(), name}
+        gone = {*self.impaired_nodes(), name}
         groups = [
             [_name_of(cluster_map, replica) for replica in replicas]
             for info in cluster_map.partitions
-            for replicas in _electorates(info)
+            for replicas in _possible_voter_sets(info)
         ]
-        return self.can_vote_without(gone) and all(
+        return self.has_meta_quorum_without(gone) and all(
             _is_majority_left(names, gone) for names in groups if name in names
         )
 
@@ -136,11 +138,15 @@ class Soundness:
         """Returns whether the node can get its data back: all its partitions have a majority."""
         cluster_map = self._cluster.newest_map()
         info = None if cluster_map is None else cluster_map.node(NodeId(name))
-        if cluster_map is None or info is None or self._cluster.machines[name].state is State.LOST:
+        if (
+            cluster_map is None
+            or info is None
+            or self._cluster.machines[name].state is MachineState.LOST
+        ):
             return False
-        return self.given_up.isdisjoint(cluster_map.partitions_of(info.replica))
+        return self.unavailable_partitions.isdisjoint(cluster_map.partitions_of(info.replica))
 
-    def is_held_up(self, name: str) -> bool:
+    def is_rebuild_blocked(self, name: str) -> bool:
         """Returns whether a stuck partition move delays the rebuilding of node `name`.
 
         That is so if the node's old replica id is still a voter in a partition that is moving to a
@@ -150,7 +156,7 @@ class Soundness:
         cluster_map = self._cluster.newest_map()
         if cluster_map is None:
             return False
-        up = {node.replica_id for node in self._cluster.up}
+        up = {node.replica_id for node in self._cluster.up_nodes}
         return any(
             self.rebuilding[name] in self._voters(group_of(info.partition))
             for info in cluster_map.partitions
@@ -159,19 +165,19 @@ class Soundness:
 
     def expect_rebuilding(self, name: str) -> None:
         """Marks the node's data as unsound until the node has rejoined and is fully rebuilt."""
-        self._cluster.machines[name].is_expendable = self.can_do_without(name)
+        self._cluster.machines[name].is_expendable = self.has_quorums_without(name)
         self.rebuilding[name] = self._cluster.machines[name].replica_id
 
-    def do_all_know(self, name: str) -> bool:
+    def is_incarnation_recorded(self, name: str) -> bool:
         """Returns whether all other nodes have durably recorded the incarnation of node `name`."""
         me = self._cluster.machines[name].replica_id
         others = [node for each, node in self._cluster.machines.items() if each != name]
         for node in others:
             engine = node.engine.after_crash()
-            engine.is_watched = True
-            cluster_map = MetaMachine(engine).map
+            engine.is_inspected = True
+            cluster_map = MetaStateMachine(engine).map
             info = None if cluster_map is None else cluster_map.replica(me)
-            if node.state is not State.LOST and (info is None or not info.incarnation):
+            if node.state is not MachineState.LOST and (info is None or not info.incarnation):
                 return False
         return True
 
@@ -182,19 +188,19 @@ class Soundness:
         """
         cluster_map = self._cluster.newest_map()
         info = None if cluster_map is None else cluster_map.node(NodeId(node.name))
-        if info is None or cluster_map is None or not node.is_up or node.is_rotten:
+        if info is None or cluster_map is None or not node.is_up or node.has_bit_rot:
             return False
         if node.damage is not None and node.damage.is_in(node.engine):
             return False
         if info.replica != node.replica_id:
             return False
-        was = self.rebuilding[node.name]
-        if was == node.replica_id:
+        old_id = self.rebuilding[node.name]
+        if old_id == node.replica_id:
             return True  # the damaged data was never needed again, and is gone
         groups = {
             group_of(each.partition): each.replicas
             for each in cluster_map.partitions
-            if each.partition not in self.given_up
+            if each.partition not in self.unavailable_partitions
         } | {META_GROUP: cluster_map.voters}
         return all(
             self._has_replaced(cluster_map, self._voters(group), info.replica, replicas)
@@ -217,12 +223,12 @@ class Soundness:
 
     def _voters(self, group: GroupId) -> frozenset[ReplicaId]:
         """Returns a group's voters according to its leader; none during a membership change."""
-        led = [
+        leaders = [
             node.host.replicas[group].core
-            for node in self._cluster.up
+            for node in self._cluster.up_nodes
             if group in node.host.replicas and node.host.replicas[group].is_leader
         ]
-        core = max(led, key=lambda each: each.term, default=None)
+        core = max(leaders, key=lambda each: each.term, default=None)
         if core is None or core.is_changing_members:
             return frozenset()
         return frozenset(map(replica_of, core.configuration.voters))
@@ -234,35 +240,37 @@ class Soundness:
 
         Records the other partitions in `unavailable_partitions`.
         """
-        there = {name for name in healthy if name not in self.unsound()}
+        intact = {name for name in healthy if name not in self.impaired_nodes()}
 
         def has_majority(replicas: Iterable[ReplicaId]) -> bool:
-            found = [_name_of(cluster_map, each) in there for each in replicas]
+            found = [_name_of(cluster_map, each) in intact for each in replicas]
             return 2 * sum(found) > len(found)
 
         served = [
             info.partition
             for info in cluster_map.partitions
-            if all(map(has_majority, _electorates(info)))
+            if all(map(has_majority, _possible_voter_sets(info)))
         ]
-        self.given_up = {info.partition for info in cluster_map.partitions} - set(served)
+        self.unavailable_partitions = {info.partition for info in cluster_map.partitions} - set(
+            served
+        )
         return served
 
-    def moving(self, healthy: Iterable[str]) -> list[PartitionId]:
+    def unfinished_moves(self, healthy: Iterable[str]) -> list[PartitionId]:
         """Returns the partitions that are still moving, although all nodes involved are intact."""
         cluster_map = self._cluster.newest_map()
         if cluster_map is None:
             return []
-        there = set(healthy) - self.unsound().keys()
+        intact = set(healthy) - self.impaired_nodes().keys()
         holders = {
             info.partition: tuple(map(replica_of, info.holders))
             for info in cluster_map.partitions
-            if info.is_moving and info.partition not in self.given_up
+            if info.is_moving and info.partition not in self.unavailable_partitions
         }
         return [
             partition
             for partition, replicas in holders.items()
-            if there.issuperset(_name_of(cluster_map, each) for each in replicas)
+            if intact.issuperset(_name_of(cluster_map, each) for each in replicas)
         ]
 
 
@@ -276,7 +284,7 @@ def _is_majority_left(names: Collection[str], gone: Container[str]) -> bool:
     return 2 * sum(name not in gone for name in names) > len(names)
 
 
-def _electorates(info: PartitionInfo) -> Iterator[list[ReplicaId]]:
+def _possible_voter_sets(info: PartitionInfo) -> Iterator[list[ReplicaId]]:
     """Yields the possible sets of voters of a partition.
 
     During a move, its group may need a majority of the old set, of the new set, or of both.

@@ -12,43 +12,45 @@ from typing import Final
 
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.errors import TransactionConflict
-from kvstore.proof.judge.operation import SEPARATOR, Kind, Step
-from kvstore.proof.workloads.session import Session
+from kvstore.proof.judge.operation import SEPARATOR, OpKind, TxnStep
+from kvstore.proof.workloads.session import WorkloadSession
 from kvstore.proof.workloads.workload import READ_BACK_S, Workload
 
 _KEYS: Final = 3
 """The number of lists, and of registers, per object."""
 _STEPS_MAX: Final = 5
-_PLAIN: Final = 0.2
+_SINGLE_OPERATION_SHARE: Final = 0.2
 """Share of operations that are not transactions."""
 
-Plan = list[tuple[Kind, bytes]]
+TransactionPlan = list[tuple[OpKind, bytes]]
 
 
-class Lists(Workload):
+class ListWorkload(Workload):
     """Runs transactions and single operations on a few lists and registers."""
 
     name = "lists"
-    is_spread = True
+    spans_partitions = True
 
-    async def step(self, session: Session, random: Random) -> None:
+    async def step(self, session: WorkloadSession, random: Random) -> None:
         """Runs one or more concurrent transactions or single operations on one group of keys."""
         name = self.draw_object(random)
-        await self.at_once(random, lambda: self._operate(session, random, name))
+        await self.run_concurrently(random, lambda: self._operate(session, random, name))
 
-    async def _operate(self, session: Session, random: Random, name: bytes) -> None:
-        if random.random() < _PLAIN:
+    async def _operate(self, session: WorkloadSession, random: Random, name: bytes) -> None:
+        if random.random() < _SINGLE_OPERATION_SHARE:
             ((op, key),) = _draw_plan(random, name, 1)
-            await _do_plainly(session, op, key)
+            await _run_single_operation(session, op, key)
             return
-        await _run(session, name, _draw_plan(random, name, random.randint(1, _STEPS_MAX)))
+        await _run_transaction(
+            session, name, _draw_plan(random, name, random.randint(1, _STEPS_MAX))
+        )
 
-    async def read_back(self, session: Session, key: bytes) -> None:
+    async def read_back(self, session: WorkloadSession, key: bytes) -> None:
         """Reads all lists and registers that belong to `key` in one transaction."""
-        if not await self.knows_transactions(session):
+        if not await self.supports_transactions(session):
             return
-        plan = [(Kind.GET, each) for each in (*_lists(key), *_registers(key))]
-        await _run(session, key, plan, READ_BACK_S)
+        plan = [(OpKind.GET, each) for each in (*_lists(key), *_registers(key))]
+        await _run_transaction(session, key, plan, READ_BACK_S)
 
 
 def _lists(name: bytes) -> list[bytes]:
@@ -59,15 +61,17 @@ def _registers(name: bytes) -> list[bytes]:
     return [b"%b/register%d" % (name, number) for number in range(_KEYS)]
 
 
-def _draw_plan(random: Random, name: bytes, steps: int) -> Plan:
+def _draw_plan(random: Random, name: bytes, steps: int) -> TransactionPlan:
     plan = []
     for _ in range(steps):
-        write, keys = random.choice(((Kind.APPEND, _lists(name)), (Kind.PUT, _registers(name))))
-        plan.append((random.choice((Kind.GET, write)), random.choice(keys)))
+        write, keys = random.choice(((OpKind.APPEND, _lists(name)), (OpKind.PUT, _registers(name))))
+        plan.append((random.choice((OpKind.GET, write)), random.choice(keys)))
     return plan
 
 
-async def _run(session: Session, name: bytes, plan: Plan, timeout_s: float | None = None) -> None:
+async def _run_transaction(
+    session: WorkloadSession, name: bytes, plan: TransactionPlan, timeout_s: float | None = None
+) -> None:
     """Runs `plan` in a transaction.
 
     Each attempt is recorded as its own transaction, with new values, because the writes of an
@@ -78,15 +82,15 @@ async def _run(session: Session, name: bytes, plan: Plan, timeout_s: float | Non
         async def attempt(txn: AsyncTransaction[bytes]) -> None:
             with suppress(TransactionConflict), current.pop_all():
                 raise TransactionConflict("another transaction was faster")
-            steps: list[Step] = []
-            current.enter_context(session.asking(Kind.TXN, name, steps=steps))
+            steps: list[TxnStep] = []
+            current.enter_context(session.recording(OpKind.TXN, name, steps=steps))
             for op, key in plan:
-                if op is Kind.GET:
-                    steps.append(Step(op, key, await txn.get(key)))
+                if op is OpKind.GET:
+                    steps.append(TxnStep(op, key, await txn.get(key)))
                     continue
                 value = session.new_value()
-                steps.append(Step(op, key, value))
-                if op is Kind.PUT:
+                steps.append(TxnStep(op, key, value))
+                if op is OpKind.PUT:
                     txn.put(key, value)
                 else:
                     txn.append(key, value + SEPARATOR)
@@ -94,13 +98,13 @@ async def _run(session: Session, name: bytes, plan: Plan, timeout_s: float | Non
         await session.client.run(attempt, timeout_s=timeout_s)
 
 
-async def _do_plainly(session: Session, op: Kind, key: bytes) -> None:
-    if op is Kind.GET:
+async def _run_single_operation(session: WorkloadSession, op: OpKind, key: bytes) -> None:
+    if op is OpKind.GET:
         await session.get(key)
         return
     value = session.new_value()
-    with session.asking(op, key, value):
-        if op is Kind.PUT:
+    with session.recording(op, key, value):
+        if op is OpKind.PUT:
             await session.client.put(key, value)
         else:
             await session.client.append(key, value + SEPARATOR)

@@ -7,8 +7,8 @@ from random import Random
 from typing import Final
 
 from kvstore.client import Consistency, Stale
-from kvstore.proof.judge.operation import Kind
-from kvstore.proof.workloads.session import Session
+from kvstore.proof.judge.operation import OpKind
+from kvstore.proof.workloads.session import WorkloadSession
 from kvstore.proof.workloads.workload import Workload
 
 _READS_MAX: Final = 20
@@ -17,17 +17,17 @@ _PAUSE_S: Final = 0.01
 _LEVELS: Final = (Consistency.SESSION, Consistency.SESSION, Stale(0.1), Stale(1.0))
 
 
-class NearReads(Workload):
+class NearCacheWorkload(Workload):
     """Alternates between a put and a burst of reads that a near cache can serve."""
 
     name = "near"
     objects = 2
 
-    async def step(self, session: Session, random: Random) -> None:
+    async def step(self, session: WorkloadSession, random: Random) -> None:
         """Puts a key, then makes several session and stale reads."""
         key, value = self.draw_object(random), session.new_value()
-        with session.asking(Kind.PUT, key, value) as answer:
-            answer.receipt = await session.put(key, value)
+        with session.recording(OpKind.PUT, key, value) as result:
+            result.receipt = await session.put(key, value)
         for _ in range(random.randint(1, _READS_MAX)):
-            await session.record(self.draw_object(random), random.choice(_LEVELS))
+            await session.get_record(self.draw_object(random), random.choice(_LEVELS))
             await asyncio.sleep(random.expovariate(1 / _PAUSE_S))

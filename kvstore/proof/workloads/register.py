@@ -5,12 +5,12 @@ from __future__ import annotations
 from random import Random
 
 from kvstore.client import Consistency
-from kvstore.proof.judge.operation import Kind
-from kvstore.proof.workloads.session import Session, draw_level
+from kvstore.proof.judge.operation import OpKind
+from kvstore.proof.workloads.session import WorkloadSession, draw_consistency
 from kvstore.proof.workloads.workload import Workload
 
 
-class Registers(Workload):
+class RegisterWorkload(Workload):
     """Runs gets, puts, compare-and-sets and deletes on a few keys."""
 
     name = "register"
@@ -22,41 +22,41 @@ class Registers(Workload):
         self._seen: dict[bytes, bytes | None] = {}
         """The last known value of each key in use."""
 
-    async def step(self, session: Session, random: Random) -> None:
+    async def step(self, session: WorkloadSession, random: Random) -> None:
         """Runs one get, put, compare-and-set or delete."""
         key = self.draw_object(random)
         if key not in self._seen and len(self._seen) >= self.objects:
             self._seen.clear()
-        (kind,) = random.choices((Kind.GET, Kind.PUT, Kind.CAS, Kind.DELETE), (4, 3, 2, 1))
+        (kind,) = random.choices((OpKind.GET, OpKind.PUT, OpKind.CAS, OpKind.DELETE), (4, 3, 2, 1))
         match kind:
-            case Kind.GET:
-                level = draw_level(random)
+            case OpKind.GET:
+                level = draw_consistency(random)
                 found = await session.get(key, level)
                 if level in (None, Consistency.LINEARIZABLE):
                     self._seen[key] = found
-            case Kind.PUT:
+            case OpKind.PUT:
                 value = session.new_value()
-                with session.asking(Kind.PUT, key, value) as answer:
-                    answer.receipt = await session.put(key, value)
+                with session.recording(OpKind.PUT, key, value) as result:
+                    result.receipt = await session.put(key, value)
                 self._seen[key] = value
-            case Kind.CAS:
+            case OpKind.CAS:
                 await self._compare_and_set(session, random, key)
-            case Kind.DELETE:
-                with session.asking(Kind.DELETE, key) as answer:
-                    answer.applied = await session.client.delete(key)
+            case OpKind.DELETE:
+                with session.recording(OpKind.DELETE, key) as result:
+                    result.applied = await session.client.delete(key)
                 self._seen[key] = None
 
-    async def _compare_and_set(self, session: Session, random: Random, key: bytes) -> None:
+    async def _compare_and_set(self, session: WorkloadSession, random: Random, key: bytes) -> None:
         expected, value = self._seen.get(key), session.new_value()
         if expected is not None and random.random() < 0.2:
-            with session.asking(Kind.CAS, key, expected=expected) as answer:
+            with session.recording(OpKind.CAS, key, expected=expected) as result:
                 await session.client.delete(key, if_value=expected)
-            if answer.applied:
+            if result.applied:
                 self._seen[key] = None
             return
-        with session.asking(Kind.CAS, key, value, expected=expected) as answer:
-            answer.receipt = await session.put(
+        with session.recording(OpKind.CAS, key, value, expected=expected) as result:
+            result.receipt = await session.put(
                 key, value, if_absent=expected is None, if_value=expected
             )
-        if answer.applied:
+        if result.applied:
             self._seen[key] = value

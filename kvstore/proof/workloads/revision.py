@@ -6,12 +6,12 @@ from random import Random
 
 from kvstore.client import Consistency
 from kvstore.codec.record import Record
-from kvstore.proof.judge.operation import Kind
-from kvstore.proof.workloads.session import Session, draw_level
+from kvstore.proof.judge.operation import OpKind
+from kvstore.proof.workloads.session import WorkloadSession, draw_consistency
 from kvstore.proof.workloads.workload import Workload
 
 
-class Revisions(Workload):
+class RevisionWorkload(Workload):
     """Reads keys, and writes them on condition that their revision is unchanged."""
 
     name = "revision"
@@ -23,16 +23,16 @@ class Revisions(Workload):
         self._seen: dict[bytes, Record | None] = {}
         """The last record read from each key. It is often outdated, because other clients write."""
 
-    async def step(self, session: Session, random: Random) -> None:
+    async def step(self, session: WorkloadSession, random: Random) -> None:
         """Reads a key, or puts it with `if_revision` set to the last revision read."""
         key = self.draw_object(random)
         if key not in self._seen or random.random() < 0.4:
-            level = draw_level(random) or Consistency.LINEARIZABLE
-            self._seen[key] = await session.record(key, level)
+            level = draw_consistency(random) or Consistency.LINEARIZABLE
+            self._seen[key] = await session.get_record(key, level)
             return
         seen, value = self._seen[key], session.new_value()
         revision, expected = (0, None) if seen is None else (seen.mod_revision, seen.value)
-        with session.asking(Kind.CAS, key, value, expected=expected) as answer:
-            answer.receipt = await session.put(key, value, if_revision=revision)
-        if not answer.applied:
+        with session.recording(OpKind.CAS, key, value, expected=expected) as result:
+            result.receipt = await session.put(key, value, if_revision=revision)
+        if not result.applied:
             self._seen.pop(key, None)

@@ -18,11 +18,11 @@ from kvstore.client import AsyncClient, Consistency, Receipt, Stale
 from kvstore.client.consistency import Level
 from kvstore.codec.record import Record
 from kvstore.errors import ConditionFailed, InvalidArgument, KVStoreError, Outcome
-from kvstore.proof.judge.call import Call
+from kvstore.proof.judge.call import MixedCall
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.judge.operation import READS, Ending, Kind, Operation, Step
-from kvstore.proof.judge.operation import Receipt as Told
-from kvstore.proof.judge.stream import Stream
+from kvstore.proof.judge.operation import READ_KINDS, Operation, OpKind, OpOutcome, TxnStep
+from kvstore.proof.judge.operation import RecordedReceipt as Told
+from kvstore.proof.judge.stream import RecordedStream
 
 _AGE_ROUNDING_S: Final = 0.001
 """Ages are in whole milliseconds, rounded up."""
@@ -36,7 +36,7 @@ _LEVELS: Final[tuple[tuple[Level | None, int], ...]] = (
 )
 
 
-def draw_level(random: Random) -> Level | None:
+def draw_consistency(random: Random) -> Level | None:
     """Draws a consistency level, mostly linearizable.
 
     None means a plain `get`, which does not report the state that served it.
@@ -46,17 +46,17 @@ def draw_level(random: Random) -> Level | None:
 
 
 @dataclass(slots=True)
-class Answer:
+class RecordedResult:
     """What one operation returned, for the history. It stays empty for a plain success."""
 
     output: bytes | None = None
     outputs: tuple[bytes, ...] | None = None
     applied: bool | None = None
     receipt: Receipt | None = None
-    stream: Stream | None = None
+    stream: RecordedStream | None = None
 
 
-class Journal(ABC):
+class OperationJournal(ABC):
     """Records the start and end of client operations, with unique timestamps from one clock."""
 
     def __init__(self, clock_ns: Callable[[], int]) -> None:
@@ -76,11 +76,11 @@ class Journal(ABC):
         """
 
     @abstractmethod
-    def end(self, operation: Operation, answer: Answer, error: str | None) -> None:
+    def end(self, operation: Operation, result: RecordedResult, error: str | None) -> None:
         """Records the end of an operation. `error` names the exception that it raised, if any."""
 
 
-class Session:
+class WorkloadSession:
     """A workload's client, which makes one request at a time and records each in the history.
 
     Several sessions may share one AsyncClient.
@@ -90,9 +90,9 @@ class Session:
         self,
         number: int,
         client: AsyncClient,
-        journal: Journal,
+        journal: OperationJournal,
         open_client: Callable[[], AsyncClient],
-        hang: Callable[[float], Awaitable[None]] | None = None,
+        pause_process: Callable[[float], Awaitable[None]] | None = None,
     ) -> None:
         """`pause_process` suspends the whole process for some seconds, where that is possible."""
         self.number: Final = number
@@ -100,7 +100,7 @@ class Session:
         self.client: Final = client
         self.journal: Final = journal
         self._open_client = open_client
-        self._hang = hang
+        self._pause_process = pause_process
         self._values = count(1)
 
     def new_value(self) -> bytes:
@@ -108,44 +108,44 @@ class Session:
         return b"%d.%d" % (self.number, next(self._values))
 
     @asynccontextmanager
-    async def elsewhere(self, number: int | None = None) -> AsyncIterator[Session]:
+    async def on_new_client(self, number: int | None = None) -> AsyncIterator[WorkloadSession]:
         """Yields a session on a fresh AsyncClient.
 
         It counts as the same client in the history, unless it is given its own `number`.
         """
         async with self._open_client() as client:
-            other = Session(number or self.number, client, self.journal, self._open_client)
+            other = WorkloadSession(number or self.number, client, self.journal, self._open_client)
             other._values = self._values
             yield other
 
-    async def hang(self, seconds: float) -> bool:
+    async def pause_process(self, seconds: float) -> bool:
         """Pauses the whole process, as if it were swapped out. Returns False if unsupported."""
-        if self._hang is None:
+        if self._pause_process is None:
             return False
-        await self._hang(seconds)
+        await self._pause_process(seconds)
         return True
 
     @contextmanager
-    def asking(
+    def recording(
         self,
-        op: Kind,
+        op: OpKind,
         key: bytes,
         value: bytes | None = None,
         *,
         expected: bytes | None = None,
         ttl_s: float | None = None,
-        steps: Sequence[Step] | None = None,
-        call: Call | None = None,
-    ) -> Iterator[Answer]:
+        steps: Sequence[TxnStep] | None = None,
+        call: MixedCall | None = None,
+    ) -> Iterator[RecordedResult]:
         """Records the operation that the block performs. The block fills in the yielded result.
 
         A failed condition is the normal response to a `cas`. Other store errors propagate, and mean
         that the operation failed or has an unknown outcome. The block adds the `steps` of a `txn`
         as it goes, and fills in the `call` of a `mixed` operation.
         """
-        answer, began_ns = Answer(), self.journal.now_ns()
+        result, began_ns = RecordedResult(), self.journal.now_ns()
         operation = Operation(
-            *(self.number, op, key, began_ns, Ending.UNKNOWN),
+            *(self.number, op, key, began_ns, OpOutcome.UNKNOWN),
             input=value,
             expected=expected,
             steps=steps,
@@ -153,44 +153,46 @@ class Session:
         )
         self.journal.begin(operation, ttl_s)
         try:
-            yield answer
-            if op is Kind.CAS and answer.applied is None:
-                answer.applied = True
+            yield result
+            if op is OpKind.CAS and result.applied is None:
+                result.applied = True
         except ConditionFailed:
-            if op is not Kind.CAS:
+            if op is not OpKind.CAS:
                 raise
-            answer.applied = False
+            result.applied = False
         except InvalidArgument as problem:
             raise Violation("the load breaks no rule", repr(problem)) from problem
         except KVStoreError as problem:
             if problem.outcome is Outcome.DEFINITE:
-                operation.outcome, operation.returned_ns = Ending.FAIL, self.journal.now_ns()
-            self.journal.end(operation, Answer(), type(problem).__name__)
+                operation.outcome, operation.returned_ns = OpOutcome.FAIL, self.journal.now_ns()
+            self.journal.end(operation, RecordedResult(), type(problem).__name__)
             raise
         except asyncio.CancelledError:
-            self.journal.end(operation, Answer(), "Cancelled")
+            self.journal.end(operation, RecordedResult(), "Cancelled")
             raise
-        operation.outcome, operation.returned_ns = Ending.OK, self.journal.now_ns()
-        _fill_in(operation, answer)
-        self.journal.end(operation, answer, None)
+        operation.outcome, operation.returned_ns = OpOutcome.OK, self.journal.now_ns()
+        _copy_result(operation, result)
+        self.journal.end(operation, result, None)
 
     async def get(self, key: bytes, level: Level | None = None) -> bytes | None:
         """Reads a key with the client's `get` or, if `level` is given, with `read`."""
         if level is not None:
-            record = await self.record(key, level)
+            record = await self.get_record(key, level)
             return None if record is None else record.value
-        with self.asking(Kind.GET, key) as answer:
-            answer.output = await self.client.get(key)
-        return answer.output
+        with self.recording(OpKind.GET, key) as result:
+            result.output = await self.client.get(key)
+        return result.output
 
-    async def record(self, key: bytes, level: Level = Consistency.LINEARIZABLE) -> Record | None:
+    async def get_record(
+        self, key: bytes, level: Level = Consistency.LINEARIZABLE
+    ) -> Record | None:
         """Reads a key with its revision, and records the read in the history.
 
         Raises Violation if a stale read is older than `level` allows.
         """
-        with self.asking(Kind.GET, key) as answer:
+        with self.recording(OpKind.GET, key) as result:
             found = await self.client.read(key, consistency=level)
-            answer.output, answer.receipt = found.value, found.receipt
+            result.output, result.receipt = found.value, found.receipt
         age_s = found.receipt.age_s
         if isinstance(level, Stale) and (
             age_s is None or age_s > level.max_staleness_s + _AGE_ROUNDING_S
@@ -210,11 +212,11 @@ class Session:
         return replace(receipts[-1], revision=revision) if receipts else None
 
 
-def _fill_in(operation: Operation, answer: Answer) -> None:
-    operation.output, operation.outputs = answer.output, answer.outputs
-    operation.stream, operation.applied, receipt = answer.stream, answer.applied, answer.receipt
+def _copy_result(operation: Operation, result: RecordedResult) -> None:
+    operation.output, operation.outputs = result.output, result.outputs
+    operation.stream, operation.applied, receipt = result.stream, result.applied, result.receipt
     if receipt is not None:
-        level = receipt.level.value if operation.op in READS else None
+        level = receipt.level.value if operation.op in READ_KINDS else None
         operation.node, operation.partition = receipt.node, receipt.partition
         operation.receipt = Told(receipt.revision, receipt.term, level)
     operation.check()

@@ -11,9 +11,9 @@ from typing import Final
 
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.judge.operation import Kind
+from kvstore.proof.judge.operation import OpKind
 from kvstore.proof.workloads.mixed.snapshots import read_backup
-from kvstore.proof.workloads.session import Session
+from kvstore.proof.workloads.session import WorkloadSession
 from kvstore.proof.workloads.workload import READ_BACK_S, Workload
 
 _ACCOUNTS: Final = 5
@@ -21,19 +21,19 @@ _ACCOUNTS: Final = 5
 Transaction = AsyncTransaction[bytes]
 
 
-class Transfers(Workload):
+class TransferWorkload(Workload):
     """Transfers money with cross-partition transactions, and reads the totals."""
 
     name = "transfers"
     operations_max = 5000
-    is_spread = True
+    spans_partitions = True
 
-    async def step(self, session: Session, random: Random) -> None:
+    async def step(self, session: WorkloadSession, random: Random) -> None:
         """Runs one or more concurrent transfers or reads on one bank."""
         bank = self.draw_object(random)
-        await self.at_once(random, lambda: self._operate(session, random, bank))
+        await self.run_concurrently(random, lambda: self._operate(session, random, bank))
 
-    async def _operate(self, session: Session, random: Random, bank: bytes) -> None:
+    async def _operate(self, session: WorkloadSession, random: Random, bank: bytes) -> None:
         if random.random() < 0.25:
             await self.read_back(session, bank)
             return
@@ -41,37 +41,39 @@ class Transfers(Workload):
         accounts = _accounts(bank)
         changes = {accounts[source]: -amount, accounts[target]: amount}
         move = random.choice((_increment, _rewrite, _check_and_increment))
-        with session.asking(Kind.TRANSFER, bank, b"%d from %d to %d" % (amount, source, target)):
+        with session.recording(
+            OpKind.TRANSFER, bank, b"%d from %d to %d" % (amount, source, target)
+        ):
             await session.client.run(lambda txn: move(txn, accounts, changes))
 
-    async def read_back(self, session: Session, key: bytes) -> None:
+    async def read_back(self, session: WorkloadSession, key: bytes) -> None:
         """Reads all accounts in one transaction."""
-        if not await self.knows_transactions(session):
+        if not await self.supports_transactions(session):
             return
-        with session.asking(Kind.BALANCES, key) as answer:
-            held = await session.client.run(
+        with session.recording(OpKind.BALANCES, key) as result:
+            balances = await session.client.run(
                 lambda txn: _balances(txn, _accounts(key)), timeout_s=READ_BACK_S
             )
-            answer.outputs = tuple([b"%d" % each for each in held])
+            result.outputs = tuple([b"%d" % each for each in balances])
 
 
-class AuditedTransfers(Transfers):
+class AuditedTransferWorkload(TransferWorkload):
     """Transfers money, and meanwhile reads the balances from snapshots and backups."""
 
-    async def _operate(self, session: Session, random: Random, bank: bytes) -> None:
+    async def _operate(self, session: WorkloadSession, random: Random, bank: bytes) -> None:
         if random.random() < 0.7:
             await super()._operate(session, random, bank)
             return
         await asyncio.sleep(random.expovariate(1 / 0.01))  # until transfers are under way
         accounts = _accounts(bank)
-        with session.asking(Kind.BALANCES, bank) as answer:
+        with session.recording(OpKind.BALANCES, bank) as result:
             if random.random() < 0.5:
                 records, _revisions = await read_backup(session.client, bank)
                 values = {key: record.value for key, record in records.items()}
             else:
-                async with session.client.snapshot() as then:
-                    values = await then.get_many(accounts)
-            answer.outputs = tuple([values.get(account, b"0") for account in accounts])
+                async with session.client.snapshot() as snapshot:
+                    values = await snapshot.get_many(accounts)
+            result.outputs = tuple([values.get(account, b"0") for account in accounts])
 
 
 def _accounts(bank: bytes) -> list[bytes]:
@@ -91,8 +93,8 @@ async def _increment(txn: Transaction, _accounts: list[bytes], changes: dict[byt
 async def _rewrite(txn: Transaction, _accounts: list[bytes], changes: dict[bytes, int]) -> None:
     """Transfers by reading and rewriting both accounts."""
     for account, change in changes.items():
-        (held,) = await _balances(txn, [account])
-        txn.put(account, b"%d" % (held + change))
+        (balance,) = await _balances(txn, [account])
+        txn.put(account, b"%d" % (balance + change))
 
 
 async def _check_and_increment(
@@ -103,7 +105,7 @@ async def _check_and_increment(
     Raising Violation here is safe: if the reads were inconsistent, the client discards the
     exception and retries the transaction.
     """
-    held = await _balances(txn, accounts)
-    if sum(held):
-        raise Violation("transactions read one moment", f"the accounts add up to {sum(held)}")
+    balances = await _balances(txn, accounts)
+    if sum(balances):
+        raise Violation("transactions read one moment", f"the accounts add up to {sum(balances)}")
     await _increment(txn, accounts, changes)

@@ -10,7 +10,7 @@ from typing import ClassVar, Final
 
 from kvstore.cluster import levels
 from kvstore.errors import KVStoreError
-from kvstore.proof.workloads.session import Session
+from kvstore.proof.workloads.session import WorkloadSession
 
 READ_BACK_S: Final = 10.0
 """The timeout of a transaction that reads an object back, which takes several steps."""
@@ -28,7 +28,7 @@ class Workload(ABC):
     """The number of objects in use at a time."""
     operations_max: ClassVar[int] = 300
     """The total number of operations after which the objects in use are replaced."""
-    is_spread: ClassVar[bool] = False
+    spans_partitions: ClassVar[bool] = False
     """Whether an object's keys, or the requests for it, span all partitions."""
     object_name: ClassVar[bytes] = b"%d.%d"
     """Formatted with the generation and the object's number. Braces make a hash tag."""
@@ -47,31 +47,31 @@ class Workload(ABC):
     def all_objects(self) -> list[bytes]:
         """Returns the name of every checked object (a key or a key prefix) used so far."""
         return [
-            self._prefix + self.object_name % (generation, place)
+            self._prefix + self.object_name % (generation, number)
             for generation in range(self._operations // self.operations_max + 1)
-            for place in range(self.objects)
+            for number in range(self.objects)
         ]
 
     @staticmethod
-    async def at_once(random: Random, operate: Callable[[], Awaitable[None]]) -> None:
+    async def run_concurrently(random: Random, operate: Callable[[], Awaitable[None]]) -> None:
         """Runs `operate`, usually several times at once, so that transactions overlap.
 
         Waits for all calls, and then raises the first KVStoreError among them, if any.
         """
 
-        async def ended() -> KVStoreError | None:
+        async def run_once() -> KVStoreError | None:
             try:
                 await operate()
             except KVStoreError as problem:
                 return problem
             return None
 
-        for each in await asyncio.gather(*(ended() for _ in range(random.choice((1, 2, 3, 6))))):
+        for each in await asyncio.gather(*(run_once() for _ in range(random.choice((1, 2, 3, 6))))):
             if each is not None:
                 raise each
 
     @staticmethod
-    async def knows_transactions(session: Session) -> bool:
+    async def supports_transactions(session: WorkloadSession) -> bool:
         """Returns whether all nodes support cross-partition transactions.
 
         A node of an older release may be down and never come back.
@@ -79,14 +79,14 @@ class Workload(ABC):
         return (await session.client.cluster_map()).level >= levels.ELASTIC
 
     @abstractmethod
-    async def step(self, session: Session, random: Random) -> None:
+    async def step(self, session: WorkloadSession, random: Random) -> None:
         """Performs the next operation, or a few related ones, on one key or key prefix.
 
         Raises KVStoreError if an operation failed or has an unknown outcome, and Violation if a
         single response violates a guarantee.
         """
 
-    async def read_back(self, session: Session, key: bytes) -> None:
+    async def read_back(self, session: WorkloadSession, key: bytes) -> None:
         """Reads everything stored for `key`, a key or a key prefix, after the load has ended.
 
         These reads let the history checker detect lost writes. Raises KVStoreError if one fails.

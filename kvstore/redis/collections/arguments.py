@@ -19,14 +19,14 @@ class MultiPop(NamedTuple):
     amount: int
 
 
-def span(start: int, end: int, length: int) -> tuple[int, int]:
+def slice_bounds(start: int, end: int, length: int) -> tuple[int, int]:
     """Converts inclusive indexes, which count from the end if negative, to a start and a stop."""
     start = max(start + length, 0) if start < 0 else start
     stop = min((end + length if end < 0 else end) + 1, length)
     return (start, stop) if start < stop else (0, 0)
 
 
-def end_span(length: int, count: int, *, from_end: bool) -> tuple[int, int]:
+def pop_bounds(length: int, count: int, *, from_end: bool) -> tuple[int, int]:
     """Returns the start and the stop of the first or last `count` positions."""
     return (max(length - count, 0), length) if from_end else (0, min(count, length))
 
@@ -69,7 +69,9 @@ def parse_multi_pop(arguments: list[bytes], ends: tuple[bytes, bytes]) -> MultiP
     return MultiPop(arguments[1:after_keys], from_end, count)
 
 
-def counted_keys(at: int, *, with_first: bool = False) -> Callable[[list[bytes]], Sequence[bytes]]:
+def numkeys_spec(
+    numkeys_index: int, *, with_first: bool = False
+) -> Callable[[list[bytes]], Sequence[bytes]]:
     """Returns a function that extracts the keys from the arguments of a command like ZUNION.
 
     The argument at `numkeys_index` is the number of keys that follow it. With `with_first`, the
@@ -78,11 +80,11 @@ def counted_keys(at: int, *, with_first: bool = False) -> Callable[[list[bytes]]
 
     def find(arguments: list[bytes]) -> Sequence[bytes]:
         try:
-            count = parse_int(arguments[at])
+            count = parse_int(arguments[numkeys_index])
         except RedisError:
             return []
-        if not 0 < count < len(arguments) - at:
+        if not 0 < count < len(arguments) - numkeys_index:
             return []
-        return arguments[:with_first] + arguments[at + 1 : at + 1 + count]
+        return arguments[:with_first] + arguments[numkeys_index + 1 : numkeys_index + 1 + count]
 
     return find

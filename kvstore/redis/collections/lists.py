@@ -6,42 +6,42 @@ from itertools import groupby
 from typing import Final
 
 from kvstore.redis.collections.access import load, save
-from kvstore.redis.collections.arguments import parse_choice, span
+from kvstore.redis.collections.arguments import parse_choice, slice_bounds
 from kvstore.redis.collections.sampling import parse_signed
-from kvstore.redis.core.command import Flag, Group
+from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_count, parse_int
 from kvstore.redis.core.replies import OK, RedisError, Reply, syntax_error
-from kvstore.redis.core.transaction import Transaction
-from kvstore.redis.structures.structure import List
+from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.structures.structure import RedisList
 
-group: Final = Group[Transaction]("list")
+group: Final = CommandGroup[RedisTransaction]("list")
 
 _FIRST_SEARCH_STEP: Final = 16
 _SEARCH_STEP_MAX: Final = 8192
 _REMOVAL_STEP: Final = 256
 
 
-@group.command("LLEN", 2, Flag.READONLY)
-async def _llen(txn: Transaction, arguments: list[bytes]) -> Reply:
-    return len(await load(txn, arguments[0], List))
+@group.command("LLEN", 2, CommandFlag.READONLY)
+async def _llen(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    return len(await load(txn, arguments[0], RedisList))
 
 
-def _position(elements: List, index: bytes) -> int | None:
+def _position(elements: RedisList, index: bytes) -> int | None:
     number, length = parse_int(index), len(elements)
     return number % length if -length <= number < length else None
 
 
-@group.command("LINDEX", 3, Flag.READONLY)
-async def _lindex(txn: Transaction, arguments: list[bytes]) -> Reply:
-    elements = await load(txn, arguments[0], List)
+@group.command("LINDEX", 3, CommandFlag.READONLY)
+async def _lindex(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    elements = await load(txn, arguments[0], RedisList)
     position = _position(elements, arguments[1]) if elements else None
-    return None if position is None else (await elements.tree.pick([position]))[0]
+    return None if position is None else (await elements.tree.entries_at([position]))[0]
 
 
-@group.command("LSET", 4, Flag.WRITE)
-async def _lset(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("LSET", 4, CommandFlag.WRITE)
+async def _lset(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, index, element = arguments
-    elements = await load(txn, key, List)
+    elements = await load(txn, key, RedisList)
     if not elements:
         raise RedisError("ERR no such key")
     position = _position(elements, index)
@@ -52,18 +52,18 @@ async def _lset(txn: Transaction, arguments: list[bytes]) -> Reply:
     return OK
 
 
-@group.command("LRANGE", 4, Flag.READONLY)
-async def _lrange(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("LRANGE", 4, CommandFlag.READONLY)
+async def _lrange(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     start, end = map(parse_int, arguments[1:])
-    elements = await load(txn, arguments[0], List)
-    return await elements.tree.slice(*span(start, end, len(elements)))
+    elements = await load(txn, arguments[0], RedisList)
+    return await elements.tree.slice(*slice_bounds(start, end, len(elements)))
 
 
-@group.command("LTRIM", 4, Flag.WRITE)
-async def _ltrim(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("LTRIM", 4, CommandFlag.WRITE)
+async def _ltrim(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     start, end = map(parse_int, arguments[1:])
-    elements = await load(txn, arguments[0], List)
-    start, stop = span(start, end, len(elements))
+    elements = await load(txn, arguments[0], RedisList)
+    start, stop = slice_bounds(start, end, len(elements))
     await elements.tree.splice(stop, len(elements))
     await elements.tree.splice(0, start)
     await save(txn, elements)
@@ -71,7 +71,7 @@ async def _ltrim(txn: Transaction, arguments: list[bytes]) -> Reply:
 
 
 async def _search(
-    elements: List, wanted: bytes, count: int, *, from_end: bool = False, among: int = 0
+    elements: RedisList, wanted: bytes, count: int, *, from_end: bool = False, scanned_max: int = 0
 ) -> list[int]:
     """Returns the positions of the first `count` elements that equal `wanted`.
 
@@ -79,11 +79,11 @@ async def _search(
     growing batches, so an early match costs few reads.
     """
     length = len(elements)
-    among = min(among or length, length)
+    scanned_max = min(scanned_max or length, length)
     found: list[int] = []
     done, step = 0, _FIRST_SEARCH_STEP
-    while done < among and not 0 < count <= len(found):
-        step = min(2 * step, _SEARCH_STEP_MAX, among - done)
+    while done < scanned_max and not 0 < count <= len(found):
+        step = min(2 * step, _SEARCH_STEP_MAX, scanned_max - done)
         start = length - done - step if from_end else done
         chunk = await elements.tree.slice(start, start + step)
         matches = [at for at, element in enumerate(chunk, start) if element == wanted]
@@ -92,11 +92,11 @@ async def _search(
     return found[: count or None]
 
 
-@group.command("LINSERT", 5, Flag.WRITE)
-async def _linsert(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("LINSERT", 5, CommandFlag.WRITE)
+async def _linsert(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, side, pivot, element = arguments
     is_after = parse_choice(side, (b"BEFORE", b"AFTER"))
-    elements = await load(txn, key, List)
+    elements = await load(txn, key, RedisList)
     found = await _search(elements, pivot, 1)
     if not found:
         return -1 if elements else 0
@@ -105,10 +105,10 @@ async def _linsert(txn: Transaction, arguments: list[bytes]) -> Reply:
     return len(elements)
 
 
-@group.command("LREM", 4, Flag.WRITE)
-async def _lrem(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("LREM", 4, CommandFlag.WRITE)
+async def _lrem(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     count = parse_int(arguments[1])
-    elements = await load(txn, arguments[0], List)
+    elements = await load(txn, arguments[0], RedisList)
     found = await _search(elements, arguments[2], abs(count), from_end=count < 0)
     # Matches that lie close together are removed in one step.
     for _, nearby in groupby(sorted(found, reverse=True), lambda at: at // _REMOVAL_STEP):
@@ -121,10 +121,10 @@ async def _lrem(txn: Transaction, arguments: list[bytes]) -> Reply:
     return len(found)
 
 
-@group.command("LPOS", -3, Flag.READONLY)
-async def _lpos(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("LPOS", -3, CommandFlag.READONLY)
+async def _lpos(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, element, *options = arguments
-    rank, count, among = 1, None, 0
+    rank, count, scanned_max = 1, None, 0
     for index in range(0, len(options), 2):
         match options[index].upper(), options[index + 1 : index + 2]:
             case b"RANK", [argument]:
@@ -132,13 +132,15 @@ async def _lpos(txn: Transaction, arguments: list[bytes]) -> Reply:
             case b"COUNT", [argument]:
                 count = parse_count(argument, "ERR COUNT can't be negative")
             case b"MAXLEN", [argument]:
-                among = parse_count(argument, "ERR MAXLEN can't be negative")
+                scanned_max = parse_count(argument, "ERR MAXLEN can't be negative")
             case _:
                 raise syntax_error()
     skipped = abs(rank) - 1
     needed = 0 if count == 0 else skipped + (count or 1)
-    elements = await load(txn, key, List)
-    found = (await _search(elements, element, needed, from_end=rank < 0, among=among))[skipped:]
+    elements = await load(txn, key, RedisList)
+    found = (await _search(elements, element, needed, from_end=rank < 0, scanned_max=scanned_max))[
+        skipped:
+    ]
     return found if count is not None else next(iter(found), None)
 
 

@@ -4,60 +4,64 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvstore.redis.collections.access import place
-from kvstore.redis.core.command import TWO_KEYS, Flag, Group
-from kvstore.redis.core.layout import Kind
+from kvstore.redis.collections.access import root_location
+from kvstore.redis.core.command import TWO_KEYS, CommandFlag, CommandGroup
+from kvstore.redis.core.layout import ValueType
 from kvstore.redis.core.numbers import parse_database
 from kvstore.redis.core.replies import OK, RedisError, Reply, syntax_error
-from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.core.transaction import RedisTransaction
 
-group: Final = Group[Transaction]("generic", Flag.WRITE)
+group: Final = CommandGroup[RedisTransaction]("generic", CommandFlag.WRITE)
 
 _COPY_DIFFERENCE: Final = "The time grows with the size of a collection, which may be 128 MiB."
 
 
-async def _rename(txn: Transaction, source: bytes, target: bytes, *, replaces: bool) -> int:
+async def _rename(txn: RedisTransaction, source: bytes, target: bytes, *, replaces: bool) -> int:
     value = await txn.lookup(source)
     if value is None:
         raise RedisError("ERR no such key")
     if source == target or (not replaces and await txn.lookup(target) is not None):
         return 0
-    if value.kind is not Kind.STRING:
-        txn.buffer.pages.rename(value.payload, place(txn, source), place(txn, target))
+    if value.kind is not ValueType.STRING:
+        txn.buffer.pages.rename(
+            value.payload, root_location(txn, source), root_location(txn, target)
+        )
     txn.put(target, value.kind, value.payload, await txn.ttl_ms(source))
     txn.delete(source)
     return 1
 
 
 @group.command("RENAME", 3, keys=TWO_KEYS)
-async def _rename_always(txn: Transaction, arguments: list[bytes]) -> Reply:
+async def _rename_always(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     await _rename(txn, *arguments, replaces=True)
     return OK
 
 
 @group.command("RENAMENX", 3, keys=TWO_KEYS)
-async def _rename_if_free(txn: Transaction, arguments: list[bytes]) -> Reply:
+async def _rename_if_free(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await _rename(txn, *arguments, replaces=False)
 
 
 async def _copy(
-    txn: Transaction, source: bytes, database: int, target: bytes, *, replaces: bool
+    txn: RedisTransaction, source: bytes, database: int, target: bytes, *, replaces: bool
 ) -> int:
     if (database, target) == (txn.database, source):
         raise RedisError("ERR source and destination objects are the same")
-    there = txn.in_database(database)
+    target_txn = txn.in_database(database)
     value = await txn.lookup(source)
-    if value is None or (not replaces and await there.lookup(target) is not None):
+    if value is None or (not replaces and await target_txn.lookup(target) is not None):
         return 0
     payload = value.payload
-    if value.kind is not Kind.STRING:
-        payload = await txn.buffer.pages.copy(payload, place(txn, source), place(there, target))
-    there.put(target, value.kind, payload, await txn.ttl_ms(source))
+    if value.kind is not ValueType.STRING:
+        payload = await txn.buffer.pages.copy(
+            payload, root_location(txn, source), root_location(target_txn, target)
+        )
+    target_txn.put(target, value.kind, payload, await txn.ttl_ms(source))
     return 1
 
 
 @group.command("COPY", -3, keys=TWO_KEYS, difference=_COPY_DIFFERENCE)
-async def _copy_command(txn: Transaction, arguments: list[bytes]) -> Reply:
+async def _copy_command(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     database, replaces = txn.database, False
     options = iter(arguments[2:])
     for option in options:
@@ -71,7 +75,7 @@ async def _copy_command(txn: Transaction, arguments: list[bytes]) -> Reply:
 
 
 @group.command("MOVE", 3, difference=_COPY_DIFFERENCE)
-async def _move(txn: Transaction, arguments: list[bytes]) -> Reply:
+async def _move(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, database = arguments[0], parse_database(arguments[1])
     if moved := await _copy(txn, key, database, key, replaces=False):
         txn.delete(key)

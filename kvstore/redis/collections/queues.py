@@ -9,27 +9,27 @@ from kvstore.redis.collections.access import load, save
 from kvstore.redis.collections.arguments import (
     KEYS_BEFORE_TIMEOUT,
     MultiPop,
-    counted_keys,
-    end_span,
+    numkeys_spec,
     parse_choice,
     parse_multi_pop,
+    pop_bounds,
 )
-from kvstore.redis.core.command import TWO_KEYS, Flag, Group
+from kvstore.redis.core.command import TWO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_count, parse_timeout_s
 from kvstore.redis.core.replies import NULL_ARRAY, Reply, wrong_arity
-from kvstore.redis.core.transaction import Transaction
-from kvstore.redis.structures.structure import List
+from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.structures.structure import RedisList
 
-group: Final = Group[Transaction]("list", Flag.WRITE)
+group: Final = CommandGroup[RedisTransaction]("list", CommandFlag.WRITE)
 
 _ENDS: Final = (b"LEFT", b"RIGHT")
 
 
 async def _push(
-    txn: Transaction, arguments: list[bytes], *, at_end: bool, must_exist: bool = False
+    txn: RedisTransaction, arguments: list[bytes], *, at_end: bool, must_exist: bool = False
 ) -> int:
     key, *new = arguments
-    elements = await load(txn, key, List)
+    elements = await load(txn, key, RedisList)
     if must_exist and not elements:
         return 0
     position = len(elements) if at_end else 0
@@ -44,11 +44,11 @@ group.command("LPUSHX", -3)(partial(_push, at_end=False, must_exist=True))
 group.command("RPUSHX", -3)(partial(_push, at_end=True, must_exist=True))
 
 
-async def _pop_first(txn: Transaction, pop: MultiPop) -> tuple[bytes, list[bytes]] | None:
+async def _pop_first(txn: RedisTransaction, pop: MultiPop) -> tuple[bytes, list[bytes]] | None:
     """Pops from the first list that exists, and returns its key and the elements."""
     for key in pop.keys:
-        if elements := await load(txn, key, List):
-            start, stop = end_span(len(elements), pop.amount, from_end=pop.from_end)
+        if elements := await load(txn, key, RedisList):
+            start, stop = pop_bounds(len(elements), pop.amount, from_end=pop.from_end)
             popped = await elements.tree.slice(start, stop)
             if popped:
                 await elements.tree.splice(start, stop)
@@ -57,7 +57,7 @@ async def _pop_first(txn: Transaction, pop: MultiPop) -> tuple[bytes, list[bytes
     return None
 
 
-async def _pop(txn: Transaction, arguments: list[bytes], *, from_end: bool) -> Reply:
+async def _pop(txn: RedisTransaction, arguments: list[bytes], *, from_end: bool) -> Reply:
     key, *count = arguments
     if len(count) > 1:
         raise wrong_arity("RPOP" if from_end else "LPOP")
@@ -71,28 +71,28 @@ group.command("LPOP", -2)(partial(_pop, from_end=False))
 group.command("RPOP", -2)(partial(_pop, from_end=True))
 
 
-async def _blocking_pop(txn: Transaction, arguments: list[bytes], *, from_end: bool) -> Reply:
+async def _blocking_pop(txn: RedisTransaction, arguments: list[bytes], *, from_end: bool) -> Reply:
     keys, timeout_s = arguments[:-1], parse_timeout_s(arguments[-1])
     found = await _pop_first(txn, MultiPop(keys, from_end, 1))
     return [found[0], *found[1]] if found else txn.block(keys, timeout_s)
 
 
-group.command("BLPOP", -3, Flag.BLOCKING, KEYS_BEFORE_TIMEOUT)(
+group.command("BLPOP", -3, CommandFlag.BLOCKING, KEYS_BEFORE_TIMEOUT)(
     partial(_blocking_pop, from_end=False)
 )
-group.command("BRPOP", -3, Flag.BLOCKING, KEYS_BEFORE_TIMEOUT)(
+group.command("BRPOP", -3, CommandFlag.BLOCKING, KEYS_BEFORE_TIMEOUT)(
     partial(_blocking_pop, from_end=True)
 )
 
 
-@group.command("LMPOP", -4, keys=counted_keys(0))
-async def _lmpop(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("LMPOP", -4, keys=numkeys_spec(0))
+async def _lmpop(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     found = await _pop_first(txn, parse_multi_pop(arguments, _ENDS))
     return [*found] if found else NULL_ARRAY
 
 
-@group.command("BLMPOP", -5, Flag.BLOCKING, counted_keys(1))
-async def _blmpop(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("BLMPOP", -5, CommandFlag.BLOCKING, numkeys_spec(1))
+async def _blmpop(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     pop = parse_multi_pop(arguments[1:], _ENDS)
     timeout_s = parse_timeout_s(arguments[0])
     found = await _pop_first(txn, pop)
@@ -100,18 +100,18 @@ async def _blmpop(txn: Transaction, arguments: list[bytes]) -> Reply:
 
 
 async def _move(
-    txn: Transaction, source: bytes, destination: bytes, from_end: bool, to_end: bool
+    txn: RedisTransaction, source: bytes, destination: bytes, from_end: bool, to_end: bool
 ) -> bytes | None:
-    elements = await load(txn, source, List)
+    elements = await load(txn, source, RedisList)
     if not elements:
         return None
-    start, stop = end_span(len(elements), 1, from_end=from_end)
+    start, stop = pop_bounds(len(elements), 1, from_end=from_end)
     moved = await elements.tree.slice(start, stop)
     await elements.tree.splice(start, stop)
     # Do not save a list in the middle of a rotation: if it is empty, it would lose its TTL.
     if destination != source:
         await save(txn, elements)
-        elements = await load(txn, destination, List)
+        elements = await load(txn, destination, RedisList)
     position = len(elements) if to_end else 0
     await elements.tree.splice(position, position, moved)
     await save(txn, elements)
@@ -119,25 +119,25 @@ async def _move(
 
 
 @group.command("LMOVE", 5, keys=TWO_KEYS)
-async def _lmove(txn: Transaction, arguments: list[bytes]) -> Reply:
+async def _lmove(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     from_end, to_end = [parse_choice(word, _ENDS) for word in arguments[2:]]
     return await _move(txn, arguments[0], arguments[1], from_end, to_end)
 
 
 @group.command("RPOPLPUSH", 3, keys=TWO_KEYS)
-async def _rpoplpush(txn: Transaction, arguments: list[bytes]) -> Reply:
+async def _rpoplpush(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await _lmove(txn, [*arguments, b"RIGHT", b"LEFT"])
 
 
-@group.command("BLMOVE", 6, Flag.BLOCKING, TWO_KEYS)
-async def _blmove(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("BLMOVE", 6, CommandFlag.BLOCKING, TWO_KEYS)
+async def _blmove(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     from_end, to_end = [parse_choice(word, _ENDS) for word in arguments[2:4]]
     timeout_s = parse_timeout_s(arguments[4])
     moved = await _move(txn, arguments[0], arguments[1], from_end, to_end)
     return txn.block(arguments[:1], timeout_s, otherwise=None) if moved is None else moved
 
 
-@group.command("BRPOPLPUSH", 4, Flag.BLOCKING, TWO_KEYS)
-async def _brpoplpush(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("BRPOPLPUSH", 4, CommandFlag.BLOCKING, TWO_KEYS)
+async def _brpoplpush(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     source, destination, timeout = arguments
     return await _blmove(txn, [source, destination, b"RIGHT", b"LEFT", timeout])

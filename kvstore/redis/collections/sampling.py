@@ -6,10 +6,10 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, TypeVar
 
-from kvstore.redis.core.glob import matcher
+from kvstore.redis.core.glob import compile_glob
 from kvstore.redis.core.numbers import INT_MAX, INT_MIN, parse_int
 from kvstore.redis.core.replies import RedisError, syntax_error
-from kvstore.redis.structures.maps import Item, Mapped
+from kvstore.redis.structures.maps import Item, MapCollection
 
 T = TypeVar("T")
 
@@ -19,7 +19,7 @@ SCAN_DIFFERENCE: Final = f"COUNT is reduced to {SCAN_COUNT_MAX:,}."
 SAMPLE_DIFFERENCE: Final = f"A negative count is at least -{REPEATED_SAMPLES_MAX:,}."
 
 
-class Sample(NamedTuple):
+class SampleOptions(NamedTuple):
     """The arguments of HRANDFIELD or ZRANDMEMBER after the key."""
 
     size: int
@@ -27,12 +27,14 @@ class Sample(NamedTuple):
     with_values: bool
 
 
-async def scan(mapped: Mapped, cursor: int, options: list[bytes]) -> tuple[bytes, list[Item]]:
+async def scan(
+    collection: MapCollection, cursor: int, options: list[bytes]
+) -> tuple[bytes, list[Item]]:
     """Returns the next cursor and the items for one HSCAN, SSCAN or ZSCAN call.
 
     A small collection is returned whole.
     """
-    if not mapped:
+    if not collection:
         return b"0", []
     count, pattern = 10, b"*"
     for index in range(0, len(options), 2):
@@ -41,11 +43,11 @@ async def scan(mapped: Mapped, cursor: int, options: list[bytes]) -> tuple[bytes
             pattern = argument[0]
         elif not argument or option != b"COUNT" or (count := parse_int(argument[0])) < 1:
             raise syntax_error()
-    matches = matcher(pattern)
-    if mapped.tree.has_pages:
-        cursor, items = await mapped.map.scan(cursor, min(count, SCAN_COUNT_MAX))
+    matches = compile_glob(pattern)
+    if collection.tree.has_pages:
+        cursor, items = await collection.map.scan(cursor, min(count, SCAN_COUNT_MAX))
     else:
-        cursor, items = 0, await mapped.map.items()
+        cursor, items = 0, await collection.map.items()
     return b"%d" % cursor, [item for item in items if matches(item[0])]
 
 
@@ -57,21 +59,23 @@ def parse_signed(data: bytes) -> int:
     return number
 
 
-def parse_sample(words: list[bytes], keyword: bytes) -> Sample:
+def parse_sample(words: list[bytes], keyword: bytes) -> SampleOptions:
     """Parses the arguments `count [keyword]`, where `keyword` is WITHVALUES or WITHSCORES."""
     size, options = parse_signed(words[0]), words[1:]
     if [word.upper() for word in options] not in ([], [keyword]):
         raise syntax_error()
     if options and abs(size) > INT_MAX // 2:
         raise RedisError("ERR value is out of range")
-    return Sample(size, bool(options))
+    return SampleOptions(size, bool(options))
 
 
-async def sample(mapped: Mapped, size: int, decode: Callable[[list[Item]], Sequence[T]]) -> list[T]:
+async def sample(
+    collection: MapCollection, size: int, decode: Callable[[list[Item]], Sequence[T]]
+) -> list[T]:
     """Returns random members: distinct ones if `size` is positive, else exactly `-size` of them."""
-    everything = range(len(mapped))
-    if size >= 0 or not mapped:
-        positions = random.sample(everything, min(abs(size), len(mapped)))
+    everything = range(len(collection))
+    if size >= 0 or not collection:
+        positions = random.sample(everything, min(abs(size), len(collection)))
     elif -size > REPEATED_SAMPLES_MAX:
         raise RedisError(
             f"ERR value is out of range, the count is at least -{REPEATED_SAMPLES_MAX}"
@@ -79,5 +83,5 @@ async def sample(mapped: Mapped, size: int, decode: Callable[[list[Item]], Seque
     else:
         positions = random.choices(everything, k=-size)
     distinct = list(set(positions))  # repeated members share their memory
-    found = dict(zip(distinct, decode(await mapped.map.pick(distinct)), strict=True))
+    found = dict(zip(distinct, decode(await collection.map.items_at(distinct)), strict=True))
     return [found[position] for position in positions]

@@ -7,16 +7,16 @@ from functools import partial
 from typing import Final
 
 from kvstore.redis.collections.access import create, load, save
-from kvstore.redis.core.command import Flag, Group
-from kvstore.redis.core.layout import Kind
+from kvstore.redis.core.command import CommandFlag, CommandGroup
+from kvstore.redis.core.layout import ValueType
 from kvstore.redis.core.numbers import parse_float, parse_int
 from kvstore.redis.core.replies import RedisError, Reply, syntax_error
-from kvstore.redis.core.transaction import Transaction
-from kvstore.redis.structures.maps import Hash, Set
+from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.structures.maps import RedisHash, RedisSet
 from kvstore.redis.structures.sorted_set import SortedSet
-from kvstore.redis.structures.structure import List
+from kvstore.redis.structures.structure import RedisList
 
-group: Final = Group[Transaction]("generic")
+group: Final = CommandGroup[RedisTransaction]("generic")
 
 LOOKUPS_MAX: Final = 100_000
 _DIFFERENCE: Final = (
@@ -59,20 +59,22 @@ def _parse(words: list[bytes], *, may_store: bool) -> _Options:
     return options
 
 
-async def _members(txn: Transaction, key: bytes, options: _Options) -> list[bytes]:
+async def _members(txn: RedisTransaction, key: bytes, options: _Options) -> list[bytes]:
     value = await txn.lookup(key)
-    if value is not None and value.kind is Kind.SET:
-        members = await (await load(txn, key, Set)).members()
+    if value is not None and value.kind is ValueType.SET:
+        members = await (await load(txn, key, RedisSet)).members()
         members.sort()  # as Redis does in scripts, so that they are deterministic
-    elif value is not None and value.kind is Kind.ZSET:
+    elif value is not None and value.kind is ValueType.ZSET:
         scored = await load(txn, key, SortedSet)
         members = [member for member, _ in await scored.slice(0, len(scored))]
     else:
-        members = await (await load(txn, key, List)).tree.all()
+        members = await (await load(txn, key, RedisList)).tree.all()
     return members[::-1] if options.is_descending and not options.sorts else members
 
 
-async def _look_up(txn: Transaction, pattern: bytes, members: list[bytes]) -> list[bytes | None]:
+async def _look_up(
+    txn: RedisTransaction, pattern: bytes, members: list[bytes]
+) -> list[bytes | None]:
     """Returns for each member the value that `pattern` names: `#`, `key*` or `key*->field`."""
     if pattern == b"#":
         return [*members]
@@ -85,10 +87,10 @@ async def _look_up(txn: Transaction, pattern: bytes, members: list[bytes]) -> li
     found: list[bytes | None] = []
     for key in keys:
         value = await txn.lookup(key)
-        if value is None or value.kind is not (Kind.HASH if hash_field else Kind.STRING):
+        if value is None or value.kind is not (ValueType.HASH if hash_field else ValueType.STRING):
             found.append(None)
         elif hash_field:
-            found.append(await (await load(txn, key, Hash)).get(hash_field))
+            found.append(await (await load(txn, key, RedisHash)).get(hash_field))
         else:
             found.append(value.payload)
     return found
@@ -99,7 +101,7 @@ def _check_lookups(patterns: list[bytes], members: list[bytes]) -> None:
         raise RedisError(f"ERR SORT would look up more than {LOOKUPS_MAX} values")
 
 
-async def _sorted(txn: Transaction, members: list[bytes], options: _Options) -> list[bytes]:
+async def _sorted(txn: RedisTransaction, members: list[bytes], options: _Options) -> list[bytes]:
     _check_lookups([options.by], members)
     weighted = list(zip(await _look_up(txn, options.by, members), members, strict=True))
     error = "ERR One or more scores can't be converted into double"
@@ -114,7 +116,7 @@ async def _sorted(txn: Transaction, members: list[bytes], options: _Options) -> 
     return [member for _, member in weighted]
 
 
-async def _sort(txn: Transaction, arguments: list[bytes], *, may_store: bool) -> Reply:
+async def _sort(txn: RedisTransaction, arguments: list[bytes], *, may_store: bool) -> Reply:
     options = _parse(arguments[1:], may_store=may_store)
     members = await _members(txn, arguments[0], options)
     if options.sorts:
@@ -126,11 +128,13 @@ async def _sort(txn: Transaction, arguments: list[bytes], *, may_store: bool) ->
     values = [value for row in zip(*columns, strict=True) for value in row]
     if options.destination is None:
         return values
-    stored = create(txn, options.destination, List)
+    stored = create(txn, options.destination, RedisList)
     await stored.tree.splice(0, 0, [value or b"" for value in values])
     await save(txn, stored)
     return len(values)
 
 
-group.command("SORT", -2, Flag.WRITE, difference=_DIFFERENCE)(partial(_sort, may_store=True))
-group.command("SORT_RO", -2, Flag.READONLY, difference=_DIFFERENCE)(partial(_sort, may_store=False))
+group.command("SORT", -2, CommandFlag.WRITE, difference=_DIFFERENCE)(partial(_sort, may_store=True))
+group.command("SORT_RO", -2, CommandFlag.READONLY, difference=_DIFFERENCE)(
+    partial(_sort, may_store=False)
+)

@@ -10,18 +10,18 @@ from functools import partial
 from typing import Final
 
 from kvstore.redis.collections.access import load
-from kvstore.redis.collections.arguments import counted_keys
-from kvstore.redis.collections.sorted_ranges import store
-from kvstore.redis.collections.sorted_sets import by_score, scored_reply
-from kvstore.redis.core.command import Flag, Group
-from kvstore.redis.core.layout import Kind
+from kvstore.redis.collections.arguments import numkeys_spec
+from kvstore.redis.collections.sorted_ranges import store_sorted_set
+from kvstore.redis.collections.sorted_sets import scored_reply, sort_by_score
+from kvstore.redis.core.command import CommandFlag, CommandGroup
+from kvstore.redis.core.layout import ValueType
 from kvstore.redis.core.numbers import parse_count, parse_float, parse_int
 from kvstore.redis.core.replies import RedisError, Reply, syntax_error
-from kvstore.redis.core.transaction import Transaction
-from kvstore.redis.structures.maps import Set
+from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.structures.maps import RedisSet
 from kvstore.redis.structures.sorted_set import SortedSet
 
-group: Final = Group[Transaction]("sorted-set")
+group: Final = CommandGroup[RedisTransaction]("sorted-set")
 
 Scores = dict[bytes, float]
 Aggregate = Callable[[float, float], float]
@@ -31,65 +31,65 @@ _WEIGHTED: Final = (b"WEIGHTS", b"AGGREGATE")
 
 
 @dataclass(slots=True)
-class _Input:
+class _WeightedInput:
     """A source set of a command such as ZUNION, and the factor for its scores."""
 
-    members: Set | SortedSet
+    members: RedisSet | SortedSet
     weight: float = 1.0
 
     async def scores(self, among: Collection[bytes] | None = None) -> Scores:
         """Returns the weighted scores of all members, or only of the members in `among`."""
         stored = self.members.map
         items = await (stored.items() if among is None else stored.find_all(among))
-        if isinstance(self.members, Set):
+        if isinstance(self.members, RedisSet):
             return {member: self.weight for member, _ in items}
-        return {member: score * self.weight for member, score in SortedSet.decoded(items)}
+        return {member: score * self.weight for member, score in SortedSet.decode_items(items)}
 
 
 @dataclass(slots=True)
-class _Request:
+class _CombineRequest:
     """The parsed arguments of a union, intersection or difference of sorted sets."""
 
-    inputs: list[_Input]
+    inputs: list[_WeightedInput]
     aggregate: Aggregate = operator.add
     with_scores: bool = False
     limit: int = 0
 
     def combine(self, total: float, score: float) -> float:
-        return _or_zero(self.aggregate(total, score))
+        return _nan_to_zero(self.aggregate(total, score))
 
     @property
-    def smallest_first(self) -> list[_Input]:
+    def smallest_first(self) -> list[_WeightedInput]:
         """The inputs by ascending size. Redis adds scores in this order, which affects rounding."""
         return sorted(self.inputs, key=lambda each: len(each.members))
 
 
-Operation = Callable[[_Request], Awaitable[Scores]]
+SortedSetOperation = Callable[[_CombineRequest], Awaitable[Scores]]
 
 
-def _or_zero(score: float) -> float:
+def _nan_to_zero(score: float) -> float:
     return 0.0 if math.isnan(score) else score
 
 
-async def _union(request: _Request) -> Scores:
+async def _union(request: _CombineRequest) -> Scores:
     totals: Scores = {}
     for each in request.smallest_first:
         for member, weighted in (await each.scores()).items():
-            score = _or_zero(weighted)
+            score = _nan_to_zero(weighted)
             totals[member] = request.combine(totals[member], score) if member in totals else score
     return totals
 
 
-async def _intersection(request: _Request) -> Scores:
+async def _intersection(request: _CombineRequest) -> Scores:
     smallest, *others = request.smallest_first
-    totals = {member: _or_zero(score) for member, score in (await smallest.scores()).items()}
+    totals = {member: _nan_to_zero(score) for member, score in (await smallest.scores()).items()}
     for other in others:
         scores = await other.scores(totals)
         totals = {member: request.combine(totals[member], scores[member]) for member in scores}
     return totals
 
 
-async def _difference(request: _Request) -> Scores:
+async def _difference(request: _CombineRequest) -> Scores:
     totals = await request.inputs[0].scores()
     for other in request.inputs[1:]:
         for member in await other.scores(totals):
@@ -97,23 +97,23 @@ async def _difference(request: _Request) -> Scores:
     return totals
 
 
-async def _open(txn: Transaction, key: bytes) -> _Input:
+async def _open(txn: RedisTransaction, key: bytes) -> _WeightedInput:
     value = await txn.lookup(key)
-    if value is not None and value.kind is Kind.SET:
-        return _Input(await load(txn, key, Set))
-    return _Input(await load(txn, key, SortedSet))
+    if value is not None and value.kind is ValueType.SET:
+        return _WeightedInput(await load(txn, key, RedisSet))
+    return _WeightedInput(await load(txn, key, SortedSet))
 
 
 async def _parse(
-    txn: Transaction, command: str, arguments: list[bytes], options: tuple[bytes, ...]
-) -> _Request:
+    txn: RedisTransaction, command: str, arguments: list[bytes], options: tuple[bytes, ...]
+) -> _CombineRequest:
     """Parses `numkeys key...` and the `options` that the command accepts, and opens the keys."""
     count = parse_int(arguments[0])
     if count < 1:
         raise RedisError(f"ERR at least 1 input key is needed for '{command.lower()}' command")
     if count >= len(arguments):
         raise syntax_error()
-    request = _Request([await _open(txn, key) for key in arguments[1 : 1 + count]])
+    request = _CombineRequest([await _open(txn, key) for key in arguments[1 : 1 + count]])
     index = 1 + count
     while index < len(arguments):
         option = arguments[index].upper()
@@ -138,44 +138,46 @@ async def _parse(
 
 async def _reply(
     command: str,
-    operation: Operation,
+    operation: SortedSetOperation,
     options: tuple[bytes, ...],
-    txn: Transaction,
+    txn: RedisTransaction,
     arguments: list[bytes],
 ) -> Reply:
     request = await _parse(txn, command, arguments, (*options, b"WITHSCORES"))
-    members = by_score(list((await operation(request)).items()))
+    members = sort_by_score(list((await operation(request)).items()))
     return scored_reply(members, with_scores=request.with_scores)
 
 
 async def _store(
     command: str,
-    operation: Operation,
+    operation: SortedSetOperation,
     options: tuple[bytes, ...],
-    txn: Transaction,
+    txn: RedisTransaction,
     arguments: list[bytes],
 ) -> Reply:
     request = await _parse(txn, command, arguments[1:], options)
-    return await store(txn, arguments[0], await operation(request))
+    return await store_sorted_set(txn, arguments[0], await operation(request))
 
 
-def _declare(name: str, operation: Operation, options: tuple[bytes, ...]) -> None:
+def _register_commands(
+    name: str, operation: SortedSetOperation, options: tuple[bytes, ...]
+) -> None:
     """Adds the command `name`, and its variant that stores the result."""
-    group.command(name, -3, Flag.READONLY, counted_keys(0))(
+    group.command(name, -3, CommandFlag.READONLY, numkeys_spec(0))(
         partial(_reply, name, operation, options)
     )
-    group.command(f"{name}STORE", -4, Flag.WRITE, counted_keys(1, with_first=True))(
+    group.command(f"{name}STORE", -4, CommandFlag.WRITE, numkeys_spec(1, with_first=True))(
         partial(_store, f"{name}STORE", operation, options)
     )
 
 
-_declare("ZUNION", _union, _WEIGHTED)
-_declare("ZINTER", _intersection, _WEIGHTED)
-_declare("ZDIFF", _difference, ())
+_register_commands("ZUNION", _union, _WEIGHTED)
+_register_commands("ZINTER", _intersection, _WEIGHTED)
+_register_commands("ZDIFF", _difference, ())
 
 
-@group.command("ZINTERCARD", -3, Flag.READONLY, counted_keys(0))
-async def _zintercard(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("ZINTERCARD", -3, CommandFlag.READONLY, numkeys_spec(0))
+async def _zintercard(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     request = await _parse(txn, "ZINTERCARD", arguments, (b"LIMIT",))
     count = len(await _intersection(request))
     return min(count, request.limit or count)

@@ -8,46 +8,46 @@ from functools import partial
 from typing import Final
 
 from kvstore.redis.collections.access import create, load, save
-from kvstore.redis.collections.arguments import span
+from kvstore.redis.collections.arguments import slice_bounds
 from kvstore.redis.collections.sorted_sets import scored_reply
-from kvstore.redis.core.command import TWO_KEYS, Flag, Group
+from kvstore.redis.core.command import TWO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_float, parse_int
 from kvstore.redis.core.replies import RedisError, Reply, syntax_error
-from kvstore.redis.core.transaction import Transaction
-from kvstore.redis.structures.sorted_set import Scored, SortedSet
+from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.structures.sorted_set import ScoredMember, SortedSet
 
-group: Final = Group[Transaction]("sorted-set")
+group: Final = CommandGroup[RedisTransaction]("sorted-set")
 
-Range = Callable[[SortedSet], Awaitable[tuple[int, int]]]
+RangeFinder = Callable[[SortedSet], Awaitable[tuple[int, int]]]
 """A function that returns the start and stop positions of a range. Stop may be below start."""
-ParseRange = Callable[[bytes, bytes], Range]
+ParseRange = Callable[[bytes, bytes], RangeFinder]
 
 
-def _by_rank(low: bytes, high: bytes) -> Range:
+def _by_rank(low: bytes, high: bytes) -> RangeFinder:
     start, end = parse_int(low), parse_int(high)
 
     async def find(members: SortedSet) -> tuple[int, int]:
-        return span(start, end, len(members))
+        return slice_bounds(start, end, len(members))
 
     return find
 
 
-def _by_score(low: bytes, high: bytes) -> Range:
-    least, most = (
+def _by_score(low: bytes, high: bytes) -> RangeFinder:
+    score_min, score_max = (
         parse_float(bound.removeprefix(b"(") or b"0", "ERR min or max is not a float")
         for bound in (low, high)
     )
 
     async def find(members: SortedSet) -> tuple[int, int]:
         return (
-            await members.count_below(least, or_equal=low.startswith(b"(")),
-            await members.count_below(most, or_equal=not high.startswith(b"(")),
+            await members.count_below(score_min, or_equal=low.startswith(b"(")),
+            await members.count_below(score_max, or_equal=not high.startswith(b"(")),
         )
 
     return find
 
 
-def _by_member(low: bytes, high: bytes) -> Range:
+def _by_member(low: bytes, high: bytes) -> RangeFinder:
     if not all(bound in (b"-", b"+") or bound.startswith((b"(", b"[")) for bound in (low, high)):
         raise RedisError("ERR min or max not valid string range item")
 
@@ -66,7 +66,7 @@ _RANGE_OPTIONS: Final[dict[bytes, ParseRange]] = {b"BYSCORE": _by_score, b"BYLEX
 
 
 @dataclass(slots=True)
-class _Query:
+class _RangeQuery:
     """The options of ZRANGE. Commands such as ZREVRANGEBYSCORE preset `by` and `is_reversed`."""
 
     by: ParseRange | None
@@ -99,7 +99,9 @@ class _Query:
         if self.with_scores and self.by is _by_member:
             raise RedisError("ERR syntax error, WITHSCORES not supported in combination with BYLEX")
 
-    async def run(self, txn: Transaction, key: bytes, first: bytes, last: bytes) -> list[Scored]:
+    async def run(
+        self, txn: RedisTransaction, key: bytes, first: bytes, last: bytes
+    ) -> list[ScoredMember]:
         by = self.by or _by_rank
         find = by(last, first) if self.is_reversed and by is not _by_rank else by(first, last)
         members = await load(txn, key, SortedSet)
@@ -116,47 +118,47 @@ class _Query:
 
 
 async def _range(
-    by: ParseRange | None, is_reversed: bool | None, txn: Transaction, arguments: list[bytes]
+    by: ParseRange | None, is_reversed: bool | None, txn: RedisTransaction, arguments: list[bytes]
 ) -> Reply:
-    query = _Query(by, is_reversed)
+    query = _RangeQuery(by, is_reversed)
     query.parse(arguments[3:])
     return scored_reply(await query.run(txn, *arguments[:3]), with_scores=query.with_scores)
 
 
-group.command("ZRANGE", -4, Flag.READONLY)(partial(_range, None, None))
-group.command("ZREVRANGE", -4, Flag.READONLY)(partial(_range, _by_rank, True))
-group.command("ZRANGEBYSCORE", -4, Flag.READONLY)(partial(_range, _by_score, False))
-group.command("ZREVRANGEBYSCORE", -4, Flag.READONLY)(partial(_range, _by_score, True))
-group.command("ZRANGEBYLEX", -4, Flag.READONLY)(partial(_range, _by_member, False))
-group.command("ZREVRANGEBYLEX", -4, Flag.READONLY)(partial(_range, _by_member, True))
+group.command("ZRANGE", -4, CommandFlag.READONLY)(partial(_range, None, None))
+group.command("ZREVRANGE", -4, CommandFlag.READONLY)(partial(_range, _by_rank, True))
+group.command("ZRANGEBYSCORE", -4, CommandFlag.READONLY)(partial(_range, _by_score, False))
+group.command("ZREVRANGEBYSCORE", -4, CommandFlag.READONLY)(partial(_range, _by_score, True))
+group.command("ZRANGEBYLEX", -4, CommandFlag.READONLY)(partial(_range, _by_member, False))
+group.command("ZREVRANGEBYLEX", -4, CommandFlag.READONLY)(partial(_range, _by_member, True))
 
 
-@group.command("ZRANGESTORE", -5, Flag.WRITE, TWO_KEYS)
-async def _zrangestore(txn: Transaction, arguments: list[bytes]) -> Reply:
-    query = _Query(None, None)
+@group.command("ZRANGESTORE", -5, CommandFlag.WRITE, TWO_KEYS)
+async def _zrangestore(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    query = _RangeQuery(None, None)
     query.parse(arguments[4:], is_stored=True)
-    return await store(txn, arguments[0], dict(await query.run(txn, *arguments[1:4])))
+    return await store_sorted_set(txn, arguments[0], dict(await query.run(txn, *arguments[1:4])))
 
 
-async def store(txn: Transaction, key: bytes, scores: dict[bytes, float]) -> int:
+async def store_sorted_set(txn: RedisTransaction, key: bytes, scores: dict[bytes, float]) -> int:
     """Replaces `key` with a sorted set, and returns its size."""
     destination = create(txn, key, SortedSet)
-    await destination.exchange({}, scores)
+    await destination.replace_members({}, scores)
     await save(txn, destination)
     return len(scores)
 
 
-async def _count(by: ParseRange, txn: Transaction, arguments: list[bytes]) -> Reply:
+async def _count(by: ParseRange, txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     find = by(*arguments[1:])
     start, stop = await find(await load(txn, arguments[0], SortedSet))
     return max(stop - start, 0)
 
 
-group.command("ZCOUNT", 4, Flag.READONLY)(partial(_count, _by_score))
-group.command("ZLEXCOUNT", 4, Flag.READONLY)(partial(_count, _by_member))
+group.command("ZCOUNT", 4, CommandFlag.READONLY)(partial(_count, _by_score))
+group.command("ZLEXCOUNT", 4, CommandFlag.READONLY)(partial(_count, _by_member))
 
 
-async def _remove(by: ParseRange, txn: Transaction, arguments: list[bytes]) -> Reply:
+async def _remove(by: ParseRange, txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     find = by(*arguments[1:])
     members = await load(txn, arguments[0], SortedSet)
     if removed := await members.remove_range(*await find(members)):
@@ -164,6 +166,6 @@ async def _remove(by: ParseRange, txn: Transaction, arguments: list[bytes]) -> R
     return len(removed)
 
 
-group.command("ZREMRANGEBYRANK", 4, Flag.WRITE)(partial(_remove, _by_rank))
-group.command("ZREMRANGEBYSCORE", 4, Flag.WRITE)(partial(_remove, _by_score))
-group.command("ZREMRANGEBYLEX", 4, Flag.WRITE)(partial(_remove, _by_member))
+group.command("ZREMRANGEBYRANK", 4, CommandFlag.WRITE)(partial(_remove, _by_rank))
+group.command("ZREMRANGEBYSCORE", 4, CommandFlag.WRITE)(partial(_remove, _by_score))
+group.command("ZREMRANGEBYLEX", 4, CommandFlag.WRITE)(partial(_remove, _by_member))

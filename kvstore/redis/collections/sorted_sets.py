@@ -11,32 +11,32 @@ from kvstore.redis.collections.access import load, save
 from kvstore.redis.collections.arguments import (
     KEYS_BEFORE_TIMEOUT,
     MultiPop,
-    counted_keys,
-    end_span,
+    numkeys_spec,
     parse_multi_pop,
+    pop_bounds,
 )
-from kvstore.redis.core.command import Flag, Group
+from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.cursors import parse_cursor
 from kvstore.redis.core.numbers import parse_count, parse_float, parse_timeout_s
 from kvstore.redis.core.replies import (
     NULL_ARRAY,
-    Pairs,
+    PairsReply,
     RedisError,
     Reply,
     format_double,
     syntax_error,
 )
-from kvstore.redis.core.transaction import Transaction
-from kvstore.redis.structures.sorted_set import Scored, SortedSet
+from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.structures.sorted_set import ScoredMember, SortedSet
 
-group: Final = Group[Transaction]("sorted-set")
+group: Final = CommandGroup[RedisTransaction]("sorted-set")
 
 _ADD_OPTIONS: Final = frozenset([b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"])
 _ENDS: Final = (b"MIN", b"MAX")
-_BLOCKING_WRITE: Final = Flag.WRITE | Flag.BLOCKING
+_BLOCKING_WRITE: Final = CommandFlag.WRITE | CommandFlag.BLOCKING
 
 
-def _parse_add(words: list[bytes]) -> tuple[set[bytes], list[Scored]]:
+def _parse_add(words: list[bytes]) -> tuple[set[bytes], list[ScoredMember]]:
     """Returns the options of ZADD, and its members with their scores."""
     first = next(
         (i for i, word in enumerate(words) if word.upper() not in _ADD_OPTIONS), len(words)
@@ -67,8 +67,8 @@ def _new_score(options: set[bytes], old: float | None, score: float) -> float | 
     return None if is_refused else score
 
 
-@group.command("ZADD", -4, Flag.WRITE, difference="A score of -0 is stored as 0.")
-async def _zadd(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("ZADD", -4, CommandFlag.WRITE, difference="A score of -0 is stored as 0.")
+async def _zadd(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     options, pairs = _parse_add(arguments[1:])
     members = await load(txn, arguments[0], SortedSet)
     old = await members.scores([member for member, _ in pairs])
@@ -81,112 +81,116 @@ async def _zadd(txn: Transaction, arguments: list[bytes]) -> Reply:
             updated[member] = new
             changed += 1
     if updated:
-        await members.exchange({member: old[member] for member in updated.keys() & old}, updated)
+        await members.replace_members(
+            {member: old[member] for member in updated.keys() & old}, updated
+        )
         await save(txn, members)
     if b"INCR" in options:
         return new
     return changed if b"CH" in options else len(members) - before
 
 
-@group.command("ZINCRBY", 4, Flag.WRITE)
-async def _zincrby(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("ZINCRBY", 4, CommandFlag.WRITE)
+async def _zincrby(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await _zadd(txn, [arguments[0], b"INCR", *arguments[1:]])
 
 
-@group.command("ZREM", -3, Flag.WRITE)
-async def _zrem(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("ZREM", -3, CommandFlag.WRITE)
+async def _zrem(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     members = await load(txn, arguments[0], SortedSet)
     if removed := await members.scores(arguments[1:]):
-        await members.exchange(removed, {})
+        await members.replace_members(removed, {})
         await save(txn, members)
     return len(removed)
 
 
-@group.command("ZCARD", 2, Flag.READONLY)
-async def _zcard(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("ZCARD", 2, CommandFlag.READONLY)
+async def _zcard(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return len(await load(txn, arguments[0], SortedSet))
 
 
-@group.command("ZSCORE", 3, Flag.READONLY)
-async def _zscore(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("ZSCORE", 3, CommandFlag.READONLY)
+async def _zscore(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     members = await load(txn, arguments[0], SortedSet)
     return (await members.scores(arguments[1:])).get(arguments[1])
 
 
-@group.command("ZMSCORE", -3, Flag.READONLY)
-async def _zmscore(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("ZMSCORE", -3, CommandFlag.READONLY)
+async def _zmscore(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     members = await load(txn, arguments[0], SortedSet)
     found = await members.scores(arguments[1:])
     return [found.get(member) for member in arguments[1:]]
 
 
-@group.command("ZRANK", 3, Flag.READONLY)
-async def _zrank(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("ZRANK", 3, CommandFlag.READONLY)
+async def _zrank(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await (await load(txn, arguments[0], SortedSet)).rank(arguments[1])
 
 
-@group.command("ZREVRANK", 3, Flag.READONLY)
-async def _zrevrank(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("ZREVRANK", 3, CommandFlag.READONLY)
+async def _zrevrank(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     members = await load(txn, arguments[0], SortedSet)
     rank = await members.rank(arguments[1])
     return None if rank is None else len(members) - 1 - rank
 
 
-@group.command("ZRANDMEMBER", -2, Flag.READONLY, difference=sampling.SAMPLE_DIFFERENCE)
-async def _zrandmember(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("ZRANDMEMBER", -2, CommandFlag.READONLY, difference=sampling.SAMPLE_DIFFERENCE)
+async def _zrandmember(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, *options = arguments
     size, with_scores = sampling.parse_sample(options or [b"1"], b"WITHSCORES")
-    drawn = await sampling.sample(await load(txn, key, SortedSet), size, SortedSet.decoded)
+    drawn = await sampling.sample(await load(txn, key, SortedSet), size, SortedSet.decode_items)
     if not options:
         return drawn[0][0] if drawn else None
     return scored_reply(drawn, with_scores=with_scores)
 
 
-@group.command("ZSCAN", -3, Flag.READONLY, difference=sampling.SCAN_DIFFERENCE)
-async def _zscan(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("ZSCAN", -3, CommandFlag.READONLY, difference=sampling.SCAN_DIFFERENCE)
+async def _zscan(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     start = parse_cursor(arguments[1])
     members = await load(txn, arguments[0], SortedSet)
     cursor, items = await sampling.scan(members, start, arguments[2:])
-    found = by_score(SortedSet.decoded(items))
+    found = sort_by_score(SortedSet.decode_items(items))
     return [cursor, [each for member, score in found for each in (member, format_double(score))]]
 
 
-def by_score(members: list[Scored]) -> list[Scored]:
+def sort_by_score(members: list[ScoredMember]) -> list[ScoredMember]:
     """Returns `members` sorted by score, and by member where scores are equal."""
     return sorted(members, key=lambda scored: scored[::-1])
 
 
-def scored_reply(members: list[Scored], *, with_scores: bool) -> Reply:
+def scored_reply(members: list[ScoredMember], *, with_scores: bool) -> Reply:
     """Returns the reply that lists `members`, each with its score if `with_scores` is set."""
-    return Pairs(members) if with_scores else [member for member, _ in members]
+    return PairsReply(members) if with_scores else [member for member, _ in members]
 
 
-async def _pop_first(txn: Transaction, pop: MultiPop) -> tuple[bytes, list[Scored]] | None:
+async def _pop_first(
+    txn: RedisTransaction, pop: MultiPop
+) -> tuple[bytes, list[ScoredMember]] | None:
     """Pops from the first sorted set that exists, and returns its key and the members."""
     for key in pop.keys:
         if members := await load(txn, key, SortedSet):
-            start, stop = end_span(len(members), pop.amount, from_end=pop.from_end)
+            start, stop = pop_bounds(len(members), pop.amount, from_end=pop.from_end)
             if popped := await members.remove_range(start, stop):
                 await save(txn, members)
             return key, popped[::-1] if pop.from_end else popped
     return None
 
 
-async def _pop(txn: Transaction, arguments: list[bytes], *, from_end: bool) -> Reply:
+async def _pop(txn: RedisTransaction, arguments: list[bytes], *, from_end: bool) -> Reply:
     key, *count = arguments
     if len(count) > 1:
         raise syntax_error()
     found = await _pop_first(txn, MultiPop([key], from_end, parse_count(count[0]) if count else 1))
     if not found:
         return []
-    return Pairs(found[1]) if count else [*found[1][0]]
+    return PairsReply(found[1]) if count else [*found[1][0]]
 
 
-group.command("ZPOPMIN", -2, Flag.WRITE)(partial(_pop, from_end=False))
-group.command("ZPOPMAX", -2, Flag.WRITE)(partial(_pop, from_end=True))
+group.command("ZPOPMIN", -2, CommandFlag.WRITE)(partial(_pop, from_end=False))
+group.command("ZPOPMAX", -2, CommandFlag.WRITE)(partial(_pop, from_end=True))
 
 
-async def _blocking_pop(txn: Transaction, arguments: list[bytes], *, from_end: bool) -> Reply:
+async def _blocking_pop(txn: RedisTransaction, arguments: list[bytes], *, from_end: bool) -> Reply:
     keys, timeout_s = arguments[:-1], parse_timeout_s(arguments[-1])
     found = await _pop_first(txn, MultiPop(keys, from_end, 1))
     return [found[0], *found[1][0]] if found else txn.block(keys, timeout_s)
@@ -200,14 +204,14 @@ group.command("BZPOPMAX", -3, _BLOCKING_WRITE, KEYS_BEFORE_TIMEOUT)(
 )
 
 
-@group.command("ZMPOP", -4, Flag.WRITE, counted_keys(0))
-async def _zmpop(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("ZMPOP", -4, CommandFlag.WRITE, numkeys_spec(0))
+async def _zmpop(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     found = await _pop_first(txn, parse_multi_pop(arguments, _ENDS))
     return [found[0], [[*each] for each in found[1]]] if found else NULL_ARRAY
 
 
-@group.command("BZMPOP", -5, _BLOCKING_WRITE, counted_keys(1))
-async def _bzmpop(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("BZMPOP", -5, _BLOCKING_WRITE, numkeys_spec(1))
+async def _bzmpop(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     keys = parse_multi_pop(arguments[1:], _ENDS).keys
     timeout_s = parse_timeout_s(arguments[0])
     reply = await _zmpop(txn, arguments[1:])

@@ -7,13 +7,13 @@ from typing import Final, NamedTuple
 
 from kvstore.redis.collections.access import load
 from kvstore.redis.collections.stream_ids import format_id, parse_bound, parse_id
-from kvstore.redis.core.command import NO_KEYS, Flag, Group
+from kvstore.redis.core.command import NO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_int
-from kvstore.redis.core.replies import NULL_ARRAY, RedisError, Reply, syntax_error, text
-from kvstore.redis.core.transaction import Transaction
-from kvstore.redis.structures.stream import BLOCK_ENTRIES, Stream
+from kvstore.redis.core.replies import NULL_ARRAY, RedisError, Reply, decode_text, syntax_error
+from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.structures.stream import BLOCK_ENTRIES, RedisStream
 
-group: Final = Group[Transaction]("stream", Flag.READONLY)
+group: Final = CommandGroup[RedisTransaction]("stream", CommandFlag.READONLY)
 
 _FULL_COUNT_DEFAULT: Final = 10
 _NO_RADIX_TREE: Final = (
@@ -21,16 +21,16 @@ _NO_RADIX_TREE: Final = (
 )
 
 
-async def _entries(stream: Stream, start: int, stop: int) -> list[Reply]:
+async def _entries(stream: RedisStream, start: int, stop: int) -> list[Reply]:
     return [[format_id(entry.id), entry.fields] for entry in await stream.slice(start, stop)]
 
 
 @group.command("XLEN", 2)
-async def _xlen(txn: Transaction, arguments: list[bytes]) -> Reply:
-    return len(await load(txn, arguments[0], Stream))
+async def _xlen(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    return len(await load(txn, arguments[0], RedisStream))
 
 
-async def _range(txn: Transaction, arguments: list[bytes], *, is_reversed: bool) -> Reply:
+async def _range(txn: RedisTransaction, arguments: list[bytes], *, is_reversed: bool) -> Reply:
     low, high = arguments[2:0:-1] if is_reversed else arguments[1:3]
     first_id, last_id = parse_bound(low, is_end=False), parse_bound(high, is_end=True)
     count = None
@@ -38,7 +38,7 @@ async def _range(txn: Transaction, arguments: list[bytes], *, is_reversed: bool)
         if arguments[index].upper() != b"COUNT" or index + 1 == len(arguments):
             raise syntax_error()
         count = max(parse_int(arguments[index + 1]), 0)
-    stream = await load(txn, arguments[0], Stream)
+    stream = await load(txn, arguments[0], RedisStream)
     if count == 0 and stream.collection.exists:
         return NULL_ARRAY
     start, stop = await stream.count_below(first_id), await stream.count_below(last_id + 1)
@@ -52,7 +52,7 @@ group.command("XRANGE", -4)(partial(_range, is_reversed=False))
 group.command("XREVRANGE", -4)(partial(_range, is_reversed=True))
 
 
-class _Read(NamedTuple):
+class _XreadArguments(NamedTuple):
     """The arguments of XREAD."""
 
     limit: int
@@ -62,7 +62,7 @@ class _Read(NamedTuple):
     ids: list[bytes]
 
 
-def _parse_read(arguments: list[bytes]) -> _Read:
+def _parse_read(arguments: list[bytes]) -> _XreadArguments:
     limit, block_ms = 0, None
     for index in range(0, len(arguments), 2):
         match arguments[index].upper(), arguments[index + 1 : index + 3]:
@@ -79,11 +79,13 @@ def _parse_read(arguments: list[bytes]) -> _Read:
                         "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' "
                         "must be specified."
                     )
-                return _Read(limit, block_ms, words[: len(words) // 2], words[len(words) // 2 :])
+                return _XreadArguments(
+                    limit, block_ms, words[: len(words) // 2], words[len(words) // 2 :]
+                )
             case (b"GROUP" as option, [_, _]) | (b"NOACK" as option, _):
                 raise RedisError(
-                    f"ERR The {text(option)} option is only supported by XREADGROUP. You called "
-                    "XREAD instead."
+                    f"ERR The {decode_text(option)} option is only supported by XREADGROUP. You"
+                    " called XREAD instead."
                 )
             case _:
                 break
@@ -97,23 +99,23 @@ def _read_keys(arguments: list[bytes]) -> list[bytes]:
         return []
 
 
-def _last_seen(stream: Stream, word: bytes) -> int:
+def _parse_last_seen_id(stream: RedisStream, word: bytes) -> int:
     if word == b">":
         raise RedisError(
             "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> "
             "<consumer> option."
         )
-    return stream.history.last_id if word == b"$" else parse_id(word)
+    return stream.metadata.last_id if word == b"$" else parse_id(word)
 
 
-@group.command("XREAD", -4, Flag.BLOCKING, _read_keys)
-async def _xread(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("XREAD", -4, CommandFlag.BLOCKING, _read_keys)
+async def _xread(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     read = _parse_read(arguments)
     found: list[tuple[bytes, Reply]] = []
     seen: list[int] = []
     for key, word in zip(read.keys, read.ids, strict=True):
-        stream = await load(txn, key, Stream)
-        seen.append(_last_seen(stream, word))
+        stream = await load(txn, key, RedisStream)
+        seen.append(_parse_last_seen_id(stream, word))
         start = await stream.count_below(seen[-1] + 1)
         if entries := await _entries(stream, start, start + (read.limit or len(stream))):
             found.append((key, entries))
@@ -127,18 +129,18 @@ async def _xread(txn: Transaction, arguments: list[bytes]) -> Reply:
 
 
 @group.command("XINFO STREAM", -3, difference=_NO_RADIX_TREE)
-async def _xinfo_stream(txn: Transaction, arguments: list[bytes]) -> Reply:
-    stream = await _existing(txn, arguments[0])
-    length, history = len(stream), stream.history
+async def _xinfo_stream(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    stream = await _load_existing(txn, arguments[0])
+    length, metadata = len(stream), stream.metadata
     oldest = await stream.slice(0, 1)
     blocks = -(-length // BLOCK_ENTRIES)
     info: dict[bytes, Reply] = {
         b"length": length,
         b"radix-tree-keys": blocks,
         b"radix-tree-nodes": 1 + blocks,
-        b"last-generated-id": format_id(history.last_id),
-        b"max-deleted-entry-id": format_id(history.max_deleted_id),
-        b"entries-added": history.entries_added,
+        b"last-generated-id": format_id(metadata.last_id),
+        b"max-deleted-entry-id": format_id(metadata.max_deleted_id),
+        b"entries-added": metadata.entries_added,
         b"recorded-first-entry-id": format_id(oldest[0].id if oldest else 0),
     }
     if len(arguments) > 1:
@@ -164,21 +166,21 @@ def _parse_full(words: list[bytes]) -> int:
 
 
 @group.command("XINFO GROUPS", 3, difference="The list is always empty.")
-async def _xinfo_groups(txn: Transaction, arguments: list[bytes]) -> Reply:
-    await _existing(txn, arguments[0])
+async def _xinfo_groups(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    await _load_existing(txn, arguments[0])
     return []
 
 
 @group.command("XINFO HELP", 2, keys=NO_KEYS)
-async def _xinfo_help(_txn: Transaction, _arguments: list[bytes]) -> Reply:
+async def _xinfo_help(_txn: RedisTransaction, _arguments: list[bytes]) -> Reply:
     return [
         "XINFO STREAM <key> [FULL [COUNT <count>]]: describes a stream.",
         "XINFO GROUPS <key>: an empty list, because kvstore has no consumer groups.",
     ]
 
 
-async def _existing(txn: Transaction, key: bytes) -> Stream:
-    stream = await load(txn, key, Stream)
+async def _load_existing(txn: RedisTransaction, key: bytes) -> RedisStream:
+    stream = await load(txn, key, RedisStream)
     if not stream.collection.exists:
         raise RedisError("ERR no such key")
     return stream

@@ -7,13 +7,13 @@ from typing import Final
 
 from kvstore.redis.collections.access import load, save
 from kvstore.redis.collections.stream_ids import PART_BITS, PART_MAX, format_id, parse_id
-from kvstore.redis.core.command import Flag, Group
+from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_int
 from kvstore.redis.core.replies import OK, RedisError, Reply, syntax_error, wrong_arity
-from kvstore.redis.core.transaction import Transaction
-from kvstore.redis.structures.stream import BLOCK_ENTRIES, ID_MAX, History, Stream
+from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.structures.stream import BLOCK_ENTRIES, ID_MAX, RedisStream, StreamMetadata
 
-group: Final = Group[Transaction]("stream", Flag.WRITE)
+group: Final = CommandGroup[RedisTransaction]("stream", CommandFlag.WRITE)
 
 _DEFAULT_LIMIT: Final = 100 * BLOCK_ENTRIES
 _TRIM_DIFFERENCE: Final = (
@@ -22,7 +22,7 @@ _TRIM_DIFFERENCE: Final = (
 
 
 @dataclass(slots=True)
-class _Options:
+class _TrimOptions:
     """The options of XADD or XTRIM."""
 
     strategy: bytes = b""
@@ -43,7 +43,7 @@ class _Options:
             if option in (b"MAXLEN", b"MINID") and following:
                 index += self._parse_strategy(option, following)
             elif option == b"LIMIT" and following:
-                self.limit = _parse_not_negative(following[0], "LIMIT")
+                self.limit = _parse_non_negative(following[0], "LIMIT")
                 index += 1
             elif option == b"NOMKSTREAM" and is_add:
                 self.creates_stream = False
@@ -66,7 +66,7 @@ class _Options:
         self.strategy, threshold = strategy, following[has_operator]
         self.is_approximate = has_operator and following[0] == b"~"
         is_id = strategy == b"MINID"
-        self.threshold = parse_id(threshold) if is_id else _parse_not_negative(threshold, "MAXLEN")
+        self.threshold = parse_id(threshold) if is_id else _parse_non_negative(threshold, "MAXLEN")
         return 1 + has_operator
 
     def _check(self, *, is_add: bool) -> None:
@@ -80,7 +80,7 @@ class _Options:
             return
         raise RedisError(f"ERR syntax error, {problem}")
 
-    async def trim(self, stream: Stream) -> int:
+    async def trim(self, stream: RedisStream) -> int:
         """Removes the oldest entries as the options say, and returns their number."""
         if self.strategy == b"MINID":
             count = await stream.count_below(self.threshold)
@@ -89,13 +89,13 @@ class _Options:
         if self.is_approximate:
             count = min(count, _DEFAULT_LIMIT if self.limit is None else self.limit or count)
             if count < len(stream):
-                removed_before = stream.history.entries_added - len(stream)
+                removed_before = stream.metadata.entries_added - len(stream)
                 count = max(count - (removed_before + count) % BLOCK_ENTRIES, 0)
         await stream.tree.splice(0, count)
         return count
 
 
-def _parse_not_negative(data: bytes, option: str) -> int:
+def _parse_non_negative(data: bytes, option: str) -> int:
     number = parse_int(data)
     if number < 0:
         raise RedisError(f"ERR The {option} argument must be >= 0.")
@@ -113,18 +113,18 @@ def _parse_new_id(data: bytes) -> tuple[int, int] | None:
 
 
 @group.command("XADD", -5, difference=f"`*` uses the gateway's clock. {_TRIM_DIFFERENCE}")
-async def _xadd(txn: Transaction, arguments: list[bytes]) -> Reply:
-    options = _Options()
+async def _xadd(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    options = _TrimOptions()
     words = options.parse(arguments[1:], is_add=True)
     if len(words) < 3 or len(words) % 2 == 0:
         raise wrong_arity("XADD")
     lowest, highest = _parse_new_id(words[0]) or (txn.now_ms << PART_BITS, ID_MAX)
     if not highest:
         raise RedisError("ERR The ID specified in XADD must be greater than 0-0")
-    stream = await load(txn, arguments[0], Stream)
+    stream = await load(txn, arguments[0], RedisStream)
     if not stream.collection.exists and not options.creates_stream:
         return None
-    entry_id = max(lowest, stream.history.last_id + 1)
+    entry_id = max(lowest, stream.metadata.last_id + 1)
     if entry_id > ID_MAX:
         raise RedisError(
             "ERR The stream has exhausted the last possible ID, unable to add more items"
@@ -140,18 +140,18 @@ async def _xadd(txn: Transaction, arguments: list[bytes]) -> Reply:
 
 
 @group.command("XTRIM", -4, difference=_TRIM_DIFFERENCE)
-async def _xtrim(txn: Transaction, arguments: list[bytes]) -> Reply:
-    options = _Options()
+async def _xtrim(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    options = _TrimOptions()
     options.parse(arguments[1:], is_add=False)
-    stream = await load(txn, arguments[0], Stream)
+    stream = await load(txn, arguments[0], RedisStream)
     if removed := await options.trim(stream):
         await save(txn, stream)
     return removed
 
 
 @group.command("XDEL", -3)
-async def _xdel(txn: Transaction, arguments: list[bytes]) -> Reply:
-    stream = await load(txn, arguments[0], Stream)
+async def _xdel(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    stream = await load(txn, arguments[0], RedisStream)
     if not stream.collection.exists:
         return 0
     if removed := sum([await stream.remove(parse_id(word)) for word in arguments[1:]]):
@@ -160,13 +160,13 @@ async def _xdel(txn: Transaction, arguments: list[bytes]) -> Reply:
 
 
 @group.command("XSETID", -3)
-async def _xsetid(txn: Transaction, arguments: list[bytes]) -> Reply:
+async def _xsetid(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     last_id = parse_id(arguments[1])
-    added, deleted_id = _parse_history(arguments[2:], last_id)
-    stream = await load(txn, arguments[0], Stream)
+    added, deleted_id = _parse_xsetid_options(arguments[2:], last_id)
+    stream = await load(txn, arguments[0], RedisStream)
     if not stream.collection.exists:
         raise RedisError("ERR no such key")
-    old = stream.history
+    old = stream.metadata
     if await stream.count_below(last_id + 1) < len(stream):
         raise _too_small("the target stream top item")
     if added is not None and added < len(stream):
@@ -174,12 +174,12 @@ async def _xsetid(txn: Transaction, arguments: list[bytes]) -> Reply:
             "ERR The entries_added specified in XSETID is smaller than the target stream length"
         )
     added = old.entries_added if added is None else added
-    stream.history = History(last_id, deleted_id or old.max_deleted_id, added)
+    stream.metadata = StreamMetadata(last_id, deleted_id or old.max_deleted_id, added)
     await save(txn, stream)
     return OK
 
 
-def _parse_history(words: list[bytes], last_id: int) -> tuple[int | None, int]:
+def _parse_xsetid_options(words: list[bytes], last_id: int) -> tuple[int | None, int]:
     """Returns the ENTRIESADDED and the MAXDELETEDID of XSETID."""
     added, deleted_id = None, 0
     for index in range(0, len(words), 2):

@@ -13,8 +13,8 @@ from typing import Final
 import structlog
 
 from kvstore import AsyncClient, AsyncTransaction, KVStoreError, PermissionDenied
-from kvstore.redis.core.layout import DATABASES, Kind, unpack
-from kvstore.redis.core.store import Store
+from kvstore.redis.core.layout import DATABASES, ValueType, unpack_value
+from kvstore.redis.core.store import UserStore
 from kvstore.redis.tree import layout
 from kvstore.redis.tree.errors import UnreadableCollection
 from kvstore.redis.tree.root import decode_root
@@ -31,7 +31,7 @@ _DELETES_PER_STEP: Final = 256
 _log: Final = structlog.get_logger("kvstore.redis")
 
 
-async def sweep_forever(store: Store) -> None:
+async def sweep_forever(store: UserStore) -> None:
     """Keeps deleting unused pages of collections, in all databases that the user may write.
 
     Runs until it is cancelled.
@@ -67,7 +67,7 @@ async def sweep(kv: AsyncClient, database: bytes) -> bool:
                 return False
             may_delete = True
             if record.startswith(database + layout.GARBAGE):
-                await _sweep_list(kv, database, record)
+                await _sweep_garbage_list(kv, database, record)
             else:
                 await _sweep_collection(kv, database, record)
     return has_pages
@@ -79,10 +79,10 @@ async def _may_be_garbage(kv: AsyncClient, database: bytes, record: bytes, value
     That is so for a list of discarded pages, and for the registry entry of a collection whose key
     no longer seems to hold it.
     """
-    if not record.startswith(database + layout.OWNERS):
+    if not record.startswith(database + layout.REGISTRY):
         return record.startswith(database + layout.GARBAGE)
-    collection_id = record.removeprefix(database + layout.OWNERS)
-    return not _is_root(await kv.get(database + value), collection_id)
+    collection_id = record.removeprefix(database + layout.REGISTRY)
+    return not _holds_collection(await kv.get(database + value), collection_id)
 
 
 async def _mirror_state_key(kv: AsyncClient, database: bytes) -> bytes | None:
@@ -104,28 +104,30 @@ async def _sweep_collection(kv: AsyncClient, database: bytes, record: bytes) -> 
 
     `record` is the collection's registry entry, which names the key that should hold it.
     """
-    collection_id = record.removeprefix(database + layout.OWNERS)
+    collection_id = record.removeprefix(database + layout.REGISTRY)
 
     async def is_abandoned(txn: AsyncTransaction) -> bool:
         # RENAME changes the root and its registry entry atomically, so read both in one
         # transaction.
         owner = await txn.get(record)
-        return owner is not None and not _is_root(await txn.get(database + owner), collection_id)
+        return owner is not None and not _holds_collection(
+            await txn.get(database + owner), collection_id
+        )
 
     if await kv.run(is_abandoned):
         await kv.delete_range(prefix=database + layout.PAGES + collection_id)
         await kv.delete(record)
 
 
-def _is_root(stored: bytes | None, collection_id: bytes) -> bool:
-    kind, payload = unpack(stored or b"")
+def _holds_collection(stored: bytes | None, collection_id: bytes) -> bool:
+    kind, payload = unpack_value(stored or b"")
     try:
-        return kind is not Kind.STRING and decode_root(payload).id == collection_id
+        return kind is not ValueType.STRING and decode_root(payload).id == collection_id
     except UnreadableCollection:
         return True  # leave the decision to a newer gateway
 
 
-async def _sweep_list(kv: AsyncClient, database: bytes, record: bytes) -> None:
+async def _sweep_garbage_list(kv: AsyncClient, database: bytes, record: bytes) -> None:
     """Deletes the pages that the garbage list `record` names, and then the list.
 
     Does nothing while the list has a lease: a transaction may then still put these pages to use.
@@ -141,8 +143,10 @@ async def _sweep_list(kv: AsyncClient, database: bytes, record: bytes) -> None:
     pages = await kv.run(unleased_pages)
     if pages is None:
         return
-    collection_id = layout.id_of_list(name)
-    keys = [layout.page_key(database, collection_id, page) for page in layout.decode_list(pages)]
+    collection_id = layout.garbage_list_owner(name)
+    keys = [
+        layout.page_key(database, collection_id, page) for page in layout.decode_garbage_list(pages)
+    ]
     for start in range(0, len(keys), _DELETES_PER_STEP):
         await asyncio.gather(*map(kv.delete, keys[start : start + _DELETES_PER_STEP]))
     await kv.delete(record)

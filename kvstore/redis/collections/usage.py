@@ -5,29 +5,29 @@ from __future__ import annotations
 from typing import Final
 
 from kvstore.redis.collections.access import load
-from kvstore.redis.core.command import Flag, Group
-from kvstore.redis.core.layout import Kind
+from kvstore.redis.core.command import CommandFlag, CommandGroup
+from kvstore.redis.core.layout import ValueType
 from kvstore.redis.core.numbers import parse_int
 from kvstore.redis.core.replies import Reply, syntax_error
-from kvstore.redis.core.transaction import Transaction
-from kvstore.redis.structures.maps import Hash, Set
+from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.structures.maps import RedisHash, RedisSet
 from kvstore.redis.structures.sorted_set import SortedSet
-from kvstore.redis.structures.stream import Stream
-from kvstore.redis.structures.structure import List, Structure
-from kvstore.redis.tree.node import Node
-from kvstore.redis.tree.tree import Tree
+from kvstore.redis.structures.stream import RedisStream
+from kvstore.redis.structures.structure import RedisCollection, RedisList
+from kvstore.redis.tree.node import TreeNode
+from kvstore.redis.tree.tree import CountedTree
 
-group: Final = Group[Transaction]("server")
+group: Final = CommandGroup[RedisTransaction]("server")
 
 _SAMPLES_DEFAULT: Final = 5
-_STRUCTURES: Final[dict[Kind, type[Structure]]] = {
-    each.KIND: each for each in (Hash, List, Set, SortedSet, Stream)
+_STRUCTURES: Final[dict[ValueType, type[RedisCollection]]] = {
+    each.KIND: each for each in (RedisHash, RedisList, RedisSet, SortedSet, RedisStream)
 }
 _DIFFERENCE: Final = "Estimates the bytes that one replica stores, before compression."
 
 
-@group.command("MEMORY USAGE", -3, Flag.READONLY, difference=_DIFFERENCE)
-async def _memory_usage(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("MEMORY USAGE", -3, CommandFlag.READONLY, difference=_DIFFERENCE)
+async def _memory_usage(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, samples = arguments[0], _SAMPLES_DEFAULT
     for index in range(1, len(arguments), 2):
         if arguments[index].upper() != b"SAMPLES" or index + 1 == len(arguments):
@@ -38,17 +38,17 @@ async def _memory_usage(txn: Transaction, arguments: list[bytes]) -> Reply:
     if value is None:
         return None
     size = len(txn.stored_key(key)) + len(value.payload)
-    if value.kind is not Kind.STRING:
+    if value.kind is not ValueType.STRING:
         trees = (await load(txn, key, _STRUCTURES[value.kind])).collection.trees
-        size += sum([await _estimate(tree, samples) for tree in trees if tree.has_pages])
+        size += sum([await _estimate_bytes(tree, samples) for tree in trees if tree.has_pages])
     return size
 
 
-async def _estimate(tree: Tree, samples: int) -> int:
+async def _estimate_bytes(tree: CountedTree, samples: int) -> int:
     """Estimates the size of `tree` from `samples` evenly spaced entries, or from all if it is 0."""
     length = len(tree)
     if 0 < samples < length:
-        entries = await tree.pick([index * length // samples for index in range(samples)])
+        entries = await tree.entries_at([index * length // samples for index in range(samples)])
     else:
         entries = await tree.all()
-    return Node(0, entries).weight * length // len(entries)
+    return TreeNode(0, entries).weight * length // len(entries)

@@ -9,13 +9,13 @@ from functools import reduce
 from typing import Final, NamedTuple
 
 from kvstore.redis.commands.strings import index_range
-from kvstore.redis.core.command import Flag, Group
-from kvstore.redis.core.layout import Kind
+from kvstore.redis.core.command import CommandFlag, CommandGroup
+from kvstore.redis.core.layout import ValueType
 from kvstore.redis.core.numbers import parse_count, parse_int
 from kvstore.redis.core.replies import RedisError, Reply, syntax_error
-from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.core.transaction import RedisTransaction
 
-group: Final = Group[Transaction]("bitmap")
+group: Final = CommandGroup[RedisTransaction]("bitmap")
 
 _BITS_MAX: Final = 1 << 32
 _BAD_OFFSET: Final = "ERR bit offset is not an integer or out of range"
@@ -32,43 +32,43 @@ def _parse_offset(data: bytes, unit: int = 1) -> int:
     return offset
 
 
-def _read(value: bytes | bytearray, offset: int, width: int) -> int:
+def _read_bits(value: bytes | bytearray, offset: int, width: int) -> int:
     """Returns `width` bits from `offset` on, as an unsigned number. Missing bits are 0."""
     first, end = offset // 8, (offset + width + 7) // 8
     number = int.from_bytes(value[first:end].ljust(end - first, b"\0"))
     return number >> (8 * end - offset - width) & ((1 << width) - 1)
 
 
-def _write(value: bytearray, offset: int, width: int, number: int) -> None:
+def _write_bits(value: bytearray, offset: int, width: int, number: int) -> None:
     """Overwrites `width` existing bits of `value` with the lowest bits of `number`."""
     first, end = offset // 8, (offset + width + 7) // 8
-    flipped = (_read(value, offset, width) ^ number) & ((1 << width) - 1)
+    flipped = (_read_bits(value, offset, width) ^ number) & ((1 << width) - 1)
     changed = int.from_bytes(value[first:end]) ^ flipped << (8 * end - offset - width)
     value[first:end] = changed.to_bytes(end - first)
 
 
-def _grown(txn: Transaction, value: bytes | None, bits: int) -> bytearray:
+def _zero_padded(txn: RedisTransaction, value: bytes | None, bits: int) -> bytearray:
     txn.store.check_size((bits + 7) // 8)
     return bytearray((value or b"").ljust((bits + 7) // 8, b"\0"))
 
 
-@group.command("GETBIT", 3, Flag.READONLY)
-async def _getbit(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("GETBIT", 3, CommandFlag.READONLY)
+async def _getbit(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     offset = _parse_offset(arguments[1])
-    return _read(await txn.get(arguments[0], Kind.STRING) or b"", offset, 1)
+    return _read_bits(await txn.get(arguments[0], ValueType.STRING) or b"", offset, 1)
 
 
-@group.command("SETBIT", 4, Flag.WRITE, difference=_REWRITES)
-async def _setbit(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("SETBIT", 4, CommandFlag.WRITE, difference=_REWRITES)
+async def _setbit(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, offset, bit = arguments[0], _parse_offset(arguments[1]), arguments[2]
     if bit not in (b"0", b"1"):
         raise RedisError(_BAD_BIT)
-    old = await txn.get(key, Kind.STRING)
-    value = _grown(txn, old, offset + 1)
-    previous = _read(value, offset, 1)
-    _write(value, offset, 1, int(bit))
+    old = await txn.get(key, ValueType.STRING)
+    value = _zero_padded(txn, old, offset + 1)
+    previous = _read_bits(value, offset, 1)
+    _write_bits(value, offset, 1, int(bit))
     if bytes(value) != old:
-        txn.put(key, Kind.STRING, bytes(value))
+        txn.put(key, ValueType.STRING, bytes(value))
     return previous
 
 
@@ -80,10 +80,10 @@ def _parse_unit(words: list[bytes]) -> int:
     return unit
 
 
-@group.command("BITCOUNT", -2, Flag.READONLY)
-async def _bitcount(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("BITCOUNT", -2, CommandFlag.READONLY)
+async def _bitcount(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, *words = arguments
-    value = await txn.get(key, Kind.STRING)
+    value = await txn.get(key, ValueType.STRING)
     if value is None:
         return 0
     if len(words) not in (0, 2, 3):
@@ -93,15 +93,15 @@ async def _bitcount(txn: Transaction, arguments: list[bytes]) -> Reply:
         return 0
     unit = _parse_unit(words[2:])
     wanted = index_range(start, end, 8 * len(value) // unit)
-    return _read(value, wanted.start * unit, len(wanted) * unit).bit_count() if wanted else 0
+    return _read_bits(value, wanted.start * unit, len(wanted) * unit).bit_count() if wanted else 0
 
 
-@group.command("BITPOS", -3, Flag.READONLY)
-async def _bitpos(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("BITPOS", -3, CommandFlag.READONLY)
+async def _bitpos(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, bit, words = arguments[0], parse_int(arguments[1]), arguments[2:]
     if bit not in (0, 1):
         raise RedisError("ERR The bit argument must be 1 or 0.")
-    value = await txn.get(key, Kind.STRING)
+    value = await txn.get(key, ValueType.STRING)
     if value is None:
         return -bit
     if len(words) > 3:
@@ -113,22 +113,22 @@ async def _bitpos(txn: Transaction, arguments: list[bytes]) -> Reply:
     if not wanted:
         return -1
     width = len(wanted) * unit
-    bits = _read(value, wanted.start * unit, width)
+    bits = _read_bits(value, wanted.start * unit, width)
     matching = bits if bit else bits ^ ((1 << width) - 1)
     if not matching and (bit or len(words) > 1):  # without an end, zeros follow the string
         return -1
     return wanted.stop * unit - matching.bit_length()
 
 
-@group.command("BITOP", -4, Flag.WRITE, slice(1, None))
-async def _bitop(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("BITOP", -4, CommandFlag.WRITE, slice(1, None))
+async def _bitop(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     operation, target, *keys = arguments
     operation = operation.upper()
     if operation != b"NOT" and operation not in _OPERATORS:
         raise syntax_error()
     if operation == b"NOT" and len(keys) > 1:
         raise RedisError("ERR BITOP NOT must be called with a single source key.")
-    values = [await txn.get(key, Kind.STRING) or b"" for key in keys]
+    values = [await txn.get(key, ValueType.STRING) or b"" for key in keys]
     length = max(map(len, values))
     numbers = (int.from_bytes(value, "little") for value in values)
     if operation == b"NOT":
@@ -136,13 +136,13 @@ async def _bitop(txn: Transaction, arguments: list[bytes]) -> Reply:
     else:
         result = reduce(_OPERATORS[operation], numbers)
     if length:
-        txn.put(target, Kind.STRING, result.to_bytes(length, "little"), None)
+        txn.put(target, ValueType.STRING, result.to_bytes(length, "little"), None)
     else:
         txn.delete(target)
     return length
 
 
-class _Field(NamedTuple):
+class _BitfieldOp(NamedTuple):
     """One operation of BITFIELD."""
 
     action: bytes
@@ -154,9 +154,9 @@ class _Field(NamedTuple):
 
     def run(self, value: bytearray) -> int | None:
         """Applies the operation to `value`, and returns its reply."""
-        least = -(1 << (self.width - 1)) if self.is_signed else 0
+        minimum = -(1 << (self.width - 1)) if self.is_signed else 0
         count = 1 << self.width
-        old = (_read(value, self.offset, self.width) - least) % count + least
+        old = (_read_bits(value, self.offset, self.width) - minimum) % count + minimum
         if self.action == b"GET":
             return old
         if self.action == b"INCRBY":
@@ -164,14 +164,14 @@ class _Field(NamedTuple):
         else:
             new = self.operand if self.is_signed else self.operand % (1 << 64)
         if self.overflow == b"SAT":
-            new = min(max(new, least), least + count - 1)
-        elif self.overflow == b"FAIL" and not least <= new < least + count:
+            new = min(max(new, minimum), minimum + count - 1)
+        elif self.overflow == b"FAIL" and not minimum <= new < minimum + count:
             return None
-        _write(value, self.offset, self.width, new)
-        return old if self.action == b"SET" else (new - least) % count + least
+        _write_bits(value, self.offset, self.width, new)
+        return old if self.action == b"SET" else (new - minimum) % count + minimum
 
 
-def _parse_fields(words: list[bytes]) -> Iterator[_Field]:
+def _parse_fields(words: list[bytes]) -> Iterator[_BitfieldOp]:
     position, overflow = 0, b"WRAP"
     while position < len(words):
         action = words[position].upper()
@@ -194,23 +194,23 @@ def _parse_fields(words: list[bytes]) -> Iterator[_Field]:
         unit = width if rest[0].startswith(b"#") else 1
         offset = _parse_offset(rest[0].removeprefix(b"#"), unit)
         operand = 0 if action == b"GET" else parse_int(rest[1])
-        yield _Field(action, parsed[1] == b"i", width, offset, operand, overflow)
+        yield _BitfieldOp(action, parsed[1] == b"i", width, offset, operand, overflow)
 
 
-@group.command("BITFIELD", -2, Flag.WRITE, difference=_REWRITES)
-async def _bitfield(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("BITFIELD", -2, CommandFlag.WRITE, difference=_REWRITES)
+async def _bitfield(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, fields = arguments[0], list(_parse_fields(arguments[1:]))
-    old = await txn.get(key, Kind.STRING)
+    old = await txn.get(key, ValueType.STRING)
     ends = [each.offset + each.width for each in fields if each.action != b"GET"]
-    value = _grown(txn, old, max(ends, default=0))
+    value = _zero_padded(txn, old, max(ends, default=0))
     replies = [each.run(value) for each in fields]
     if ends and bytes(value) != old:
-        txn.put(key, Kind.STRING, bytes(value))
+        txn.put(key, ValueType.STRING, bytes(value))
     return replies
 
 
-@group.command("BITFIELD_RO", -2, Flag.READONLY)
-async def _bitfield_ro(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("BITFIELD_RO", -2, CommandFlag.READONLY)
+async def _bitfield_ro(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     if {each.action for each in _parse_fields(arguments[1:])} - {b"GET"}:
         raise RedisError("ERR BITFIELD_RO only supports the GET subcommand")
     return await _bitfield(txn, arguments)

@@ -9,15 +9,15 @@ import random
 from contextlib import aclosing
 from typing import Final
 
-from kvstore.redis.core.command import NO_KEYS, Flag, Group
+from kvstore.redis.core.command import NO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.cursors import parse_cursor
-from kvstore.redis.core.glob import literal_prefix, matcher
-from kvstore.redis.core.layout import DATABASES, unpack
+from kvstore.redis.core.glob import compile_glob, literal_prefix
+from kvstore.redis.core.layout import DATABASES, unpack_value
 from kvstore.redis.core.numbers import parse_database, parse_int
 from kvstore.redis.core.replies import OK, RedisError, Reply, syntax_error
-from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.core.transaction import RedisTransaction
 
-group: Final = Group[Transaction]("database")
+group: Final = CommandGroup[RedisTransaction]("database")
 
 KEYS_MAX: Final = 1_000_000
 """The most keys that KEYS may return."""
@@ -25,12 +25,12 @@ _PAGE_KEYS_MIN: Final = 100
 """Each page of SCAN costs a write for its cursor, so pages are not smaller than this."""
 _PAGE_KEYS_MAX: Final = 10_000
 _SAMPLE_KEYS: Final = 100
-_READS: Final = Flag.READONLY | Flag.ALONE
+_READS: Final = CommandFlag.READONLY | CommandFlag.ALONE
 _NOT_ATOMIC: Final = "Not atomic: may or may not see the keys that others write meanwhile."
 
 
-async def _page(
-    txn: Transaction, limit: int, prefix: bytes = b"", first: bytes = b""
+async def _scan_page(
+    txn: RedisTransaction, limit: int, prefix: bytes = b"", first: bytes = b""
 ) -> tuple[list[bytes], bytes | None]:
     """Returns about `limit` keys with `prefix`, starting at `first`, and the key after them."""
     layout = txn.store.layout
@@ -50,12 +50,12 @@ async def _page(
     return names, None if following is None else layout.name(txn.database, following)
 
 
-async def _matching(txn: Transaction, pattern: bytes) -> list[bytes]:
-    matches, prefix = matcher(pattern), literal_prefix(pattern)
+async def _matching_keys(txn: RedisTransaction, pattern: bytes) -> list[bytes]:
+    matches, prefix = compile_glob(pattern), literal_prefix(pattern)
     found: list[bytes] = []
     first: bytes | None = b""
     while first is not None:
-        names, first = await _page(txn, _PAGE_KEYS_MAX, prefix, first)
+        names, first = await _scan_page(txn, _PAGE_KEYS_MAX, prefix, first)
         found += filter(matches, names)
         if len(found) > KEYS_MAX:
             raise RedisError(f"ERR more than {KEYS_MAX} keys match; use SCAN")
@@ -63,8 +63,8 @@ async def _matching(txn: Transaction, pattern: bytes) -> list[bytes]:
 
 
 @group.command("KEYS", 2, _READS, NO_KEYS, _NOT_ATOMIC)
-async def _keys(txn: Transaction, arguments: list[bytes]) -> Reply:
-    return await _matching(txn, arguments[0])
+async def _keys(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    return await _matching_keys(txn, arguments[0])
 
 
 @group.command(
@@ -74,7 +74,7 @@ async def _keys(txn: Transaction, arguments: list[bytes]) -> Reply:
     NO_KEYS,
     f"A page covers at least {_PAGE_KEYS_MIN} keys, in byte order. A cursor is valid for an hour.",
 )
-async def _scan(txn: Transaction, arguments: list[bytes]) -> Reply:
+async def _scan(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     cursor, words = parse_cursor(arguments[0]), arguments[1:]
     pattern, count, kind = b"*", 1, None
     for index in range(0, len(words), 2):
@@ -87,37 +87,37 @@ async def _scan(txn: Transaction, arguments: list[bytes]) -> Reply:
                 kind = value.upper()
             case _:
                 raise syntax_error()
-    matches, cursors = matcher(pattern), txn.store.cursors
+    matches, cursors = compile_glob(pattern), txn.store.cursors
     first = await cursors.load(txn.database, cursor) or b""
     limit = min(max(count, _PAGE_KEYS_MIN), _PAGE_KEYS_MAX)
-    names, following = await _page(txn, limit, literal_prefix(pattern), first)
+    names, following = await _scan_page(txn, limit, literal_prefix(pattern), first)
     names = [name for name in names if matches(name)]
     if kind is not None:
-        names = await _of_kind(txn, names, kind)
+        names = await _filter_by_type(txn, names, kind)
     return [b"0" if following is None else await cursors.save(txn.database, following), names]
 
 
-async def _of_kind(txn: Transaction, names: list[bytes], kind: bytes) -> list[bytes]:
+async def _filter_by_type(txn: RedisTransaction, names: list[bytes], kind: bytes) -> list[bytes]:
     keys, writes = [txn.stored_key(name) for name in names], txn.buffer.writes
     stored = await txn.store.client.get_many(keys)
     values = [writes[key].value if key in writes else stored.get(key) for key in keys]
     return [
         name
         for name, value in zip(names, values, strict=True)
-        if value is not None and unpack(value)[0].name.encode() == kind
+        if value is not None and unpack_value(value)[0].name.encode() == kind
     ]
 
 
 @group.command("RANDOMKEY", 1, _READS, NO_KEYS, "Some keys are likelier than others.")
-async def _randomkey(txn: Transaction, _arguments: list[bytes]) -> Reply:
-    names, following = await _page(txn, _SAMPLE_KEYS + len(txn.buffer.writes))
+async def _randomkey(txn: RedisTransaction, _arguments: list[bytes]) -> Reply:
+    names, following = await _scan_page(txn, _SAMPLE_KEYS + len(txn.buffer.writes))
     if following is not None:
         first = await _random_name(txn, min(names, default=following))
-        names = (await _page(txn, _SAMPLE_KEYS, first=first))[0] or names
+        names = (await _scan_page(txn, _SAMPLE_KEYS, first=first))[0] or names
     return random.choice(names) if names else None
 
 
-async def _random_name(txn: Transaction, lowest: bytes) -> bytes:
+async def _random_name(txn: RedisTransaction, lowest: bytes) -> bytes:
     """Returns a key name between `lowest` and the last key of the database."""
     start, end = txn.store.layout.key_range(txn.database)
     last = [
@@ -130,14 +130,14 @@ async def _random_name(txn: Transaction, lowest: bytes) -> bytes:
 
 
 @group.command("DBSIZE", 1, _READS, NO_KEYS, f"Counts the keys, which takes time. {_NOT_ATOMIC}")
-async def _dbsize(txn: Transaction, _arguments: list[bytes]) -> Reply:
+async def _dbsize(txn: RedisTransaction, _arguments: list[bytes]) -> Reply:
     client, (start, end) = txn.store.client, txn.store.layout.key_range(txn.database)
     written = {key: each.value for key, each in txn.buffer.writes.items() if start <= key < end}
     count = await client.count(start=start, end=end) - len(await client.get_many(written))
     return count + sum(value is not None for value in written.values())
 
 
-async def _flush(txn: Transaction, databases: range, arguments: list[bytes]) -> Reply:
+async def _flush(txn: RedisTransaction, databases: range, arguments: list[bytes]) -> Reply:
     if b" ".join(arguments).upper() not in (b"", b"SYNC", b"ASYNC") or b"" in arguments:
         raise syntax_error()
     for database in databases:
@@ -146,7 +146,7 @@ async def _flush(txn: Transaction, databases: range, arguments: list[bytes]) -> 
             await txn.store.client.delete_range(start=start, end=end)
         else:
             view = txn.in_database(database)
-            for name in await _matching(view, b"*"):
+            for name in await _matching_keys(view, b"*"):
                 view.delete(name)
     return OK
 
@@ -157,17 +157,17 @@ _FLUSHES: Final = (
 )
 
 
-@group.command("FLUSHDB", -1, Flag.WRITE | Flag.ALONE, NO_KEYS, _FLUSHES)
-async def _flushdb(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("FLUSHDB", -1, CommandFlag.WRITE | CommandFlag.ALONE, NO_KEYS, _FLUSHES)
+async def _flushdb(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await _flush(txn, range(txn.database, txn.database + 1), arguments)
 
 
-@group.command("FLUSHALL", -1, Flag.WRITE | Flag.ALONE, NO_KEYS, "As FLUSHDB.")
-async def _flushall(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("FLUSHALL", -1, CommandFlag.WRITE | CommandFlag.ALONE, NO_KEYS, "As FLUSHDB.")
+async def _flushall(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await _flush(txn, range(DATABASES), arguments)
 
 
-@group.command("SELECT", 2, Flag.ALONE, NO_KEYS)
-async def _select(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("SELECT", 2, CommandFlag.ALONE, NO_KEYS)
+async def _select(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     txn.database = parse_database(arguments[0])
     return OK

@@ -5,12 +5,12 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from kvstore.redis.core.command import Flag, Group
+from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import INT_MAX, INT_MIN, parse_int
-from kvstore.redis.core.replies import RedisError, Reply, text
-from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.core.replies import RedisError, Reply, decode_text
+from kvstore.redis.core.transaction import RedisTransaction
 
-group: Final = Group[Transaction]("expiry")
+group: Final = CommandGroup[RedisTransaction]("expiry")
 
 TTL_OPTIONS: Final = (b"EX", b"PX", b"EXAT", b"PXAT")
 """The ways to give an expiry: in seconds or milliseconds, from now or as a Unix time."""
@@ -32,7 +32,7 @@ def parse_ttl_ms(
 def _parse_conditions(words: list[bytes]) -> set[bytes]:
     for word in words:
         if word.upper() not in (b"NX", b"XX", b"GT", b"LT"):
-            raise RedisError(f"ERR Unsupported option {text(word)}")
+            raise RedisError(f"ERR Unsupported option {decode_text(word)}")
     conditions = {word.upper() for word in words}
     if b"NX" in conditions and len(conditions) > 1:
         raise RedisError("ERR NX and XX, GT or LT options at the same time are not compatible")
@@ -41,7 +41,9 @@ def _parse_conditions(words: list[bytes]) -> set[bytes]:
     return conditions
 
 
-async def _expire(command: str, unit: bytes, txn: Transaction, arguments: list[bytes]) -> Reply:
+async def _expire(
+    command: str, unit: bytes, txn: RedisTransaction, arguments: list[bytes]
+) -> Reply:
     key, time, *words = arguments
     conditions = _parse_conditions(words)
     ttl_ms = parse_ttl_ms(command, unit, time, txn.now_ms)
@@ -49,19 +51,19 @@ async def _expire(command: str, unit: bytes, txn: Transaction, arguments: list[b
         return 0
     if conditions:
         current_ms = await txn.ttl_ms(key)
-        holds = {
+        is_met = {
             b"NX": current_ms is None,
             b"XX": current_ms is not None,
             b"GT": current_ms is not None and ttl_ms > current_ms,
             b"LT": current_ms is None or ttl_ms < current_ms,
         }
-        if not all(holds[each] for each in conditions):
+        if not all(is_met[each] for each in conditions):
             return 0
     await txn.set_ttl(key, ttl_ms)
     return 1
 
 
-async def _report(unit: bytes, txn: Transaction, arguments: list[bytes]) -> Reply:
+async def _report_ttl(unit: bytes, txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     if await txn.lookup(arguments[0]) is None:
         return -2
     time_ms = await txn.ttl_ms(arguments[0])
@@ -72,18 +74,22 @@ async def _report(unit: bytes, txn: Transaction, arguments: list[bytes]) -> Repl
     return time_ms if unit.startswith(b"P") else (time_ms + 500) // 1000
 
 
-group.command("EXPIRE", -3, Flag.WRITE)(partial(_expire, "expire", b"EX"))
-group.command("PEXPIRE", -3, Flag.WRITE)(partial(_expire, "pexpire", b"PX"))
-group.command("EXPIREAT", -3, Flag.WRITE)(partial(_expire, "expireat", b"EXAT"))
-group.command("PEXPIREAT", -3, Flag.WRITE)(partial(_expire, "pexpireat", b"PXAT"))
-group.command("TTL", 2, Flag.READONLY)(partial(_report, b"EX"))
-group.command("PTTL", 2, Flag.READONLY)(partial(_report, b"PX"))
-group.command("EXPIRETIME", 2, Flag.READONLY, difference=_COMPUTED)(partial(_report, b"EXAT"))
-group.command("PEXPIRETIME", 2, Flag.READONLY, difference=_COMPUTED)(partial(_report, b"PXAT"))
+group.command("EXPIRE", -3, CommandFlag.WRITE)(partial(_expire, "expire", b"EX"))
+group.command("PEXPIRE", -3, CommandFlag.WRITE)(partial(_expire, "pexpire", b"PX"))
+group.command("EXPIREAT", -3, CommandFlag.WRITE)(partial(_expire, "expireat", b"EXAT"))
+group.command("PEXPIREAT", -3, CommandFlag.WRITE)(partial(_expire, "pexpireat", b"PXAT"))
+group.command("TTL", 2, CommandFlag.READONLY)(partial(_report_ttl, b"EX"))
+group.command("PTTL", 2, CommandFlag.READONLY)(partial(_report_ttl, b"PX"))
+group.command("EXPIRETIME", 2, CommandFlag.READONLY, difference=_COMPUTED)(
+    partial(_report_ttl, b"EXAT")
+)
+group.command("PEXPIRETIME", 2, CommandFlag.READONLY, difference=_COMPUTED)(
+    partial(_report_ttl, b"PXAT")
+)
 
 
-@group.command("PERSIST", 2, Flag.WRITE)
-async def _persist(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("PERSIST", 2, CommandFlag.WRITE)
+async def _persist(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     (key,) = arguments
     if await txn.lookup(key) is None or await txn.ttl_ms(key) is None:
         return 0

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvstore.redis.core.command import TWO_KEYS, Flag, Group
-from kvstore.redis.core.layout import Kind
+from kvstore.redis.core.command import TWO_KEYS, CommandFlag, CommandGroup
+from kvstore.redis.core.layout import ValueType
 from kvstore.redis.core.numbers import parse_int
 from kvstore.redis.core.replies import RedisError, Reply, syntax_error
-from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.core.transaction import RedisTransaction
 
-group: Final = Group[Transaction]("string")
+group: Final = CommandGroup[RedisTransaction]("string")
 
 LENGTH_MAX: Final = 10_000
 
@@ -58,10 +58,12 @@ def _matches(positions: list[tuple[int, int]], length_min: int, *, with_length: 
     ]
 
 
-@group.command("LCS", -3, Flag.READONLY, TWO_KEYS, f"Each string may have {LENGTH_MAX:,} bytes.")
-async def _lcs(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command(
+    "LCS", -3, CommandFlag.READONLY, TWO_KEYS, f"Each string may have {LENGTH_MAX:,} bytes."
+)
+async def _lcs(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     values = [await txn.lookup(key) for key in arguments[:2]]
-    if any(value and value.kind is not Kind.STRING for value in values):
+    if any(value and value.kind is not ValueType.STRING for value in values):
         raise RedisError("ERR The specified keys must contain string values")
     first, second = (value.payload if value else b"" for value in values)
     options, length_min, words = set(), 0, iter(arguments[2:])

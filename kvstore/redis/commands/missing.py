@@ -24,4 +24,4 @@ TOPICS: Final = {
     "inspecting Redis internals": "DEBUG, LATENCY, LOLWUT, MEMORY, MONITOR, OBJECT, SLOWLOG",
 }
 
-MISSING: Final = {name: topic for topic, names in TOPICS.items() for name in names.split(", ")}
+UNSUPPORTED: Final = {name: topic for topic, names in TOPICS.items() for name in names.split(", ")}

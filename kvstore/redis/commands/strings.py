@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 
 from kvstore.redis.commands.expiry import TTL_OPTIONS, parse_ttl_ms
 from kvstore.redis.core.buffer import KEEP_TTL, TtlMs
-from kvstore.redis.core.command import ALL_KEYS, Flag, Group
-from kvstore.redis.core.layout import Kind
+from kvstore.redis.core.command import ALL_KEYS, CommandFlag, CommandGroup
+from kvstore.redis.core.layout import ValueType
 from kvstore.redis.core.numbers import (
     INT_MIN,
     add_ints,
@@ -17,15 +17,15 @@ from kvstore.redis.core.numbers import (
     parse_long_double,
 )
 from kvstore.redis.core.replies import OK, RedisError, Reply, syntax_error, wrong_arity
-from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.core.transaction import RedisTransaction
 
-group: Final = Group[Transaction]("string")
+group: Final = CommandGroup[RedisTransaction]("string")
 
-_BLIND_WRITE: Final = Flag.WRITE | Flag.NO_PREFETCH
+_BLIND_WRITE: Final = CommandFlag.WRITE | CommandFlag.NO_PREFETCH
 _EVERY_OTHER_KEY: Final = slice(0, None, 2)
 
 
-class Options(NamedTuple):
+class SetOptions(NamedTuple):
     """The options of SET or GETEX."""
 
     condition: bytes = b""
@@ -42,9 +42,9 @@ class Options(NamedTuple):
         return KEEP_TTL if self.expiry == b"KEEPTTL" else None
 
 
-def parse_options(words: list[bytes], flags: tuple[bytes, ...]) -> Options:
+def parse_options(words: list[bytes], flags: tuple[bytes, ...]) -> SetOptions:
     """Parses TTL options, plus NX, XX, GET, KEEPTTL and PERSIST if they are in `flags`."""
-    condition, returns_previous, expiry, time = Options()
+    condition, returns_previous, expiry, time = SetOptions()
     rest = iter(words)
     for word in rest:
         option = word.upper()
@@ -61,20 +61,20 @@ def parse_options(words: list[bytes], flags: tuple[bytes, ...]) -> Options:
             if expiry not in (b"", option) or argument is None:
                 raise syntax_error()
             expiry, time = option, argument
-    return Options(condition, returns_previous, expiry, time)
+    return SetOptions(condition, returns_previous, expiry, time)
 
 
-@group.command("GET", 2, Flag.READONLY)
-async def _get(txn: Transaction, arguments: list[bytes]) -> Reply:
-    return await txn.get(arguments[0], Kind.STRING)
+@group.command("GET", 2, CommandFlag.READONLY)
+async def _get(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    return await txn.get(arguments[0], ValueType.STRING)
 
 
 @group.command("SET", -3, _BLIND_WRITE)
-async def _set(txn: Transaction, arguments: list[bytes]) -> Reply:
+async def _set(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, value, *words = arguments
     options = parse_options(words, (b"NX", b"XX", b"GET", b"KEEPTTL"))
     ttl_ms = options.ttl_ms("set", txn.now_ms)
-    previous = await txn.get(key, Kind.STRING) if options.returns_previous else None
+    previous = await txn.get(key, ValueType.STRING) if options.returns_previous else None
     if options.condition or ttl_ms is KEEP_TTL:
         exists = await txn.lookup(key) is not None
         if options.condition == (b"NX" if exists else b"XX"):
@@ -82,47 +82,57 @@ async def _set(txn: Transaction, arguments: list[bytes]) -> Reply:
     if isinstance(ttl_ms, int) and ttl_ms <= 0:
         txn.delete(key)
     else:
-        txn.put(key, Kind.STRING, value, ttl_ms)
+        txn.put(key, ValueType.STRING, value, ttl_ms)
     return previous if options.returns_previous else OK
 
 
-@group.command("SETNX", 3, Flag.WRITE)
-async def _setnx(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("SETNX", 3, CommandFlag.WRITE)
+async def _setnx(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await _msetnx(txn, arguments)
 
 
 @group.command("SETEX", 4, _BLIND_WRITE)
-async def _setex(txn: Transaction, arguments: list[bytes]) -> Reply:
+async def _setex(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, time, value = arguments
-    txn.put(key, Kind.STRING, value, Options(expiry=b"EX", time=time).ttl_ms("setex", txn.now_ms))
+    txn.put(
+        key,
+        ValueType.STRING,
+        value,
+        SetOptions(expiry=b"EX", time=time).ttl_ms("setex", txn.now_ms),
+    )
     return OK
 
 
 @group.command("PSETEX", 4, _BLIND_WRITE)
-async def _psetex(txn: Transaction, arguments: list[bytes]) -> Reply:
+async def _psetex(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, time, value = arguments
-    txn.put(key, Kind.STRING, value, Options(expiry=b"PX", time=time).ttl_ms("psetex", txn.now_ms))
+    txn.put(
+        key,
+        ValueType.STRING,
+        value,
+        SetOptions(expiry=b"PX", time=time).ttl_ms("psetex", txn.now_ms),
+    )
     return OK
 
 
-@group.command("GETSET", 3, Flag.WRITE)
-async def _getset(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("GETSET", 3, CommandFlag.WRITE)
+async def _getset(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await _set(txn, [*arguments, b"GET"])
 
 
-@group.command("GETDEL", 2, Flag.WRITE)
-async def _getdel(txn: Transaction, arguments: list[bytes]) -> Reply:
-    value = await txn.get(arguments[0], Kind.STRING)
+@group.command("GETDEL", 2, CommandFlag.WRITE)
+async def _getdel(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    value = await txn.get(arguments[0], ValueType.STRING)
     if value is not None:
         txn.delete(arguments[0])
     return value
 
 
-@group.command("GETEX", -2, Flag.WRITE)
-async def _getex(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("GETEX", -2, CommandFlag.WRITE)
+async def _getex(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, *words = arguments
     options = parse_options(words, (b"PERSIST",))
-    value = await txn.get(key, Kind.STRING)
+    value = await txn.get(key, ValueType.STRING)
     if value is not None and options.expiry:
         ttl_ms = options.ttl_ms("getex", txn.now_ms)
         if isinstance(ttl_ms, int):
@@ -132,23 +142,23 @@ async def _getex(txn: Transaction, arguments: list[bytes]) -> Reply:
     return value
 
 
-@group.command("MGET", -2, Flag.READONLY, ALL_KEYS)
-async def _mget(txn: Transaction, keys: list[bytes]) -> Reply:
+@group.command("MGET", -2, CommandFlag.READONLY, ALL_KEYS)
+async def _mget(txn: RedisTransaction, keys: list[bytes]) -> Reply:
     values = [await txn.lookup(key) for key in keys]
-    return [each.payload if each and each.kind is Kind.STRING else None for each in values]
+    return [each.payload if each and each.kind is ValueType.STRING else None for each in values]
 
 
 @group.command("MSET", -3, _BLIND_WRITE, _EVERY_OTHER_KEY)
-async def _mset(txn: Transaction, arguments: list[bytes]) -> Reply:
+async def _mset(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     if len(arguments) % 2:
         raise wrong_arity("mset")
     for key, value in zip(arguments[::2], arguments[1::2], strict=True):
-        txn.put(key, Kind.STRING, value, None)
+        txn.put(key, ValueType.STRING, value, None)
     return OK
 
 
-@group.command("MSETNX", -3, Flag.WRITE, _EVERY_OTHER_KEY)
-async def _msetnx(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("MSETNX", -3, CommandFlag.WRITE, _EVERY_OTHER_KEY)
+async def _msetnx(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     if len(arguments) % 2:
         raise wrong_arity("msetnx")
     for key in arguments[::2]:
@@ -158,16 +168,16 @@ async def _msetnx(txn: Transaction, arguments: list[bytes]) -> Reply:
     return 1
 
 
-@group.command("STRLEN", 2, Flag.READONLY)
-async def _strlen(txn: Transaction, arguments: list[bytes]) -> Reply:
-    return len(await txn.get(arguments[0], Kind.STRING) or b"")
+@group.command("STRLEN", 2, CommandFlag.READONLY)
+async def _strlen(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    return len(await txn.get(arguments[0], ValueType.STRING) or b"")
 
 
-@group.command("APPEND", 3, Flag.WRITE)
-async def _append(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("APPEND", 3, CommandFlag.WRITE)
+async def _append(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, suffix = arguments
-    value = (await txn.get(key, Kind.STRING) or b"") + suffix
-    txn.put(key, Kind.STRING, value)
+    value = (await txn.get(key, ValueType.STRING) or b"") + suffix
+    txn.put(key, ValueType.STRING, value)
     return len(value)
 
 
@@ -179,63 +189,63 @@ def index_range(start: int, end: int, length: int) -> range:
     return range(start, min(end + 1, length))
 
 
-@group.command("SUBSTR", 4, Flag.READONLY)
-@group.command("GETRANGE", 4, Flag.READONLY)
-async def _getrange(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("SUBSTR", 4, CommandFlag.READONLY)
+@group.command("GETRANGE", 4, CommandFlag.READONLY)
+async def _getrange(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     start, end = map(parse_int, arguments[1:])
-    value = await txn.get(arguments[0], Kind.STRING) or b""
+    value = await txn.get(arguments[0], ValueType.STRING) or b""
     wanted = index_range(start, end, len(value))
     return value[wanted.start : wanted.stop]
 
 
-@group.command("SETRANGE", 4, Flag.WRITE)
-async def _setrange(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("SETRANGE", 4, CommandFlag.WRITE)
+async def _setrange(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, offset, piece = arguments[0], parse_int(arguments[1]), arguments[2]
     if offset < 0:
         raise RedisError("ERR offset is out of range")
-    value = await txn.get(key, Kind.STRING) or b""
+    value = await txn.get(key, ValueType.STRING) or b""
     if piece:
         txn.store.check_size(offset + len(piece))
         value = value[:offset].ljust(offset, b"\0") + piece + value[offset + len(piece) :]
-        txn.put(key, Kind.STRING, value)
+        txn.put(key, ValueType.STRING, value)
     return len(value)
 
 
-async def _increment(txn: Transaction, key: bytes, increment: int) -> int:
-    value = await txn.get(key, Kind.STRING)
+async def _increment(txn: RedisTransaction, key: bytes, increment: int) -> int:
+    value = await txn.get(key, ValueType.STRING)
     number = add_ints(0 if value is None else parse_int(value), increment)
-    txn.put(key, Kind.STRING, b"%d" % number)
+    txn.put(key, ValueType.STRING, b"%d" % number)
     return number
 
 
-@group.command("INCR", 2, Flag.WRITE)
-async def _incr(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("INCR", 2, CommandFlag.WRITE)
+async def _incr(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await _increment(txn, arguments[0], 1)
 
 
-@group.command("DECR", 2, Flag.WRITE)
-async def _decr(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("DECR", 2, CommandFlag.WRITE)
+async def _decr(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await _increment(txn, arguments[0], -1)
 
 
-@group.command("INCRBY", 3, Flag.WRITE)
-async def _incrby(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("INCRBY", 3, CommandFlag.WRITE)
+async def _incrby(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await _increment(txn, arguments[0], parse_int(arguments[1]))
 
 
-@group.command("DECRBY", 3, Flag.WRITE)
-async def _decrby(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("DECRBY", 3, CommandFlag.WRITE)
+async def _decrby(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     decrement = parse_int(arguments[1])
     if decrement == INT_MIN:
         raise RedisError("ERR decrement would overflow")
     return await _increment(txn, arguments[0], -decrement)
 
 
-@group.command("INCRBYFLOAT", 3, Flag.WRITE)
-async def _incrbyfloat(txn: Transaction, arguments: list[bytes]) -> Reply:
+@group.command("INCRBYFLOAT", 3, CommandFlag.WRITE)
+async def _incrbyfloat(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, increment = arguments
-    value = await txn.get(key, Kind.STRING)
+    value = await txn.get(key, ValueType.STRING)
     number = Fraction(0) if value is None else parse_long_double(value)
     total = add_long_doubles(number, parse_long_double(increment))
-    txn.put(key, Kind.STRING, total)
+    txn.put(key, ValueType.STRING, total)
     return total

@@ -7,15 +7,15 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeVar
 
-from kvstore.redis.core.replies import RedisError, Reply, text, wrong_arity
-from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.core.replies import RedisError, Reply, decode_text, wrong_arity
+from kvstore.redis.core.transaction import RedisTransaction
 from kvstore.redis.tree.errors import CollectionError
 
 C = TypeVar("C")
 """The context in which a command's function runs: a Transaction, or a connection."""
-Function = Callable[[C, list[bytes]], Awaitable[Reply]]
+CommandHandler = Callable[[C, list[bytes]], Awaitable[Reply]]
 """A command's function. It takes the arguments after the name, and must not modify that list."""
-Keys = slice | Callable[[list[bytes]], Sequence[bytes]]
+KeySpec = slice | Callable[[list[bytes]], Sequence[bytes]]
 """Finds the keys among the arguments. A function returns no keys if the arguments are invalid."""
 
 NO_KEYS: Final = slice(0, 0)
@@ -24,14 +24,14 @@ TWO_KEYS: Final = slice(0, 2)
 ALL_KEYS: Final = slice(0, None)
 
 
-class Flag(enum.Flag):
+class CommandFlag(enum.Flag):
     """The properties of a command."""
 
     NONE = 0
     READONLY = enum.auto()
     WRITE = enum.auto()
     BLOCKING = enum.auto()
-    """The command may call `Transaction.block`."""
+    """The command may call `RedisTransaction.block`."""
     NOSCRIPT = enum.auto()
     """Scripts may not call the command."""
     NO_PREFETCH = enum.auto()
@@ -43,26 +43,26 @@ class Flag(enum.Flag):
 
 
 @dataclass(frozen=True, slots=True)
-class Command:
+class RedisCommand:
     """The definition of a Redis command, or of a subcommand such as "CLIENT SETNAME"."""
 
     name: str
     arity: int
     """The number of words, including the command's name. A negative arity is a minimum."""
-    flags: Flag
-    keys: Keys
-    function: Function[Any]
+    flags: CommandFlag
+    keys: KeySpec
+    function: CommandHandler[Any]
     group: str
     difference: str
     """How the command differs from Redis 7.0, in sentences for docs/redis-commands.md."""
 
 
-class Call:
+class CommandCall:
     """A command with the arguments that follow its name."""
 
     __slots__ = ("arguments", "command")
 
-    def __init__(self, command: Command, arguments: list[bytes]) -> None:
+    def __init__(self, command: RedisCommand, arguments: list[bytes]) -> None:
         self.command = command
         self.arguments = arguments
 
@@ -72,11 +72,11 @@ class Call:
         keys = self.command.keys
         return self.arguments[keys] if isinstance(keys, slice) else keys(self.arguments)
 
-    async def run(self, txn: Transaction) -> Reply:
+    async def run(self, txn: RedisTransaction) -> Reply:
         """Runs the command. If it raises RedisError, undoes its writes and returns the error."""
         savepoint = txn.buffer.savepoint()
         try:
-            if Flag.NO_PREFETCH not in self.command.flags and len(keys := self.keys) > 1:
+            if CommandFlag.NO_PREFETCH not in self.command.flags and len(keys := self.keys) > 1:
                 await txn.prefetch(keys)
             return await self.command.function(txn, self.arguments)
         except (RedisError, CollectionError) as error:
@@ -84,23 +84,23 @@ class Call:
             return error if isinstance(error, RedisError) else RedisError(f"ERR {error}")
 
 
-class Group(Generic[C]):
+class CommandGroup(Generic[C]):
     """The commands of one topic, such as "string"."""
 
-    def __init__(self, name: str, flags: Flag = Flag.NONE) -> None:
+    def __init__(self, name: str, flags: CommandFlag = CommandFlag.NONE) -> None:
         """Creates an empty group, whose commands all get `flags` in addition to their own."""
         self.name = name
-        self.commands: list[Command] = []
+        self.commands: list[RedisCommand] = []
         self._flags = flags
 
     def command(
         self,
         name: str,
         arity: int,
-        flags: Flag = Flag.NONE,
-        keys: Keys = FIRST_KEY,
+        flags: CommandFlag = CommandFlag.NONE,
+        keys: KeySpec = FIRST_KEY,
         difference: str = "",
-    ) -> Callable[[Function[C]], Function[C]]:
+    ) -> Callable[[CommandHandler[C]], CommandHandler[C]]:
         """Returns a decorator that registers a function as the Redis command `name`.
 
         `arity` counts the words of a request, and is a minimum if negative. `keys` finds the keys
@@ -108,56 +108,62 @@ class Group(Generic[C]):
         documentation.
         """
 
-        def add(function: Function[C]) -> Function[C]:
-            row = Command(name, arity, flags | self._flags, keys, function, self.name, difference)
+        def add(function: CommandHandler[C]) -> CommandHandler[C]:
+            row = RedisCommand(
+                name, arity, flags | self._flags, keys, function, self.name, difference
+            )
             self.commands.append(row)
             return function
 
         return add
 
 
-class Table:
+class CommandTable:
     """Looks up Redis commands by name, and checks the arity of requests."""
 
-    def __init__(self, groups: Iterable[Group[Any]], missing: dict[str, str]) -> None:
+    def __init__(self, groups: Iterable[CommandGroup[Any]], unsupported: dict[str, str]) -> None:
         """`unsupported` maps each Redis command that the gateway lacks to its topic."""
         self._commands = {row.name.encode(): row for group in groups for row in group.commands}
-        self._containers = {name.split()[0] for name in self._commands if b" " in name}
-        self._missing = missing
+        self._parent_commands = {name.split()[0] for name in self._commands if b" " in name}
+        self._unsupported = unsupported
 
-    def __iter__(self) -> Iterator[Command]:
+    def __iter__(self) -> Iterator[RedisCommand]:
         return iter(self._commands.values())
 
-    def parse(self, words: list[bytes]) -> Call:
+    def parse(self, words: list[bytes]) -> CommandCall:
         """Parses `words` into a call. Raises RedisError for an unknown command or a wrong arity."""
         name, skipped = words[0].upper(), 1
-        if name in self._containers and len(words) > 1:
+        if name in self._parent_commands and len(words) > 1:
             name, skipped = b"%b %b" % (name, words[1].upper()), 2
         command = self._commands.get(name)
         if command is None or b" " in words[0]:
-            raise self._unknown(name, words)
+            raise self._unknown_command_error(name, words)
         if len(words) != command.arity and not 0 < -command.arity <= len(words):
             raise wrong_arity(command.name)
-        return Call(command, words[skipped:])
+        return CommandCall(command, words[skipped:])
 
-    def _unknown(self, name: bytes, words: list[bytes]) -> RedisError:
+    def _unknown_command_error(self, name: bytes, words: list[bytes]) -> RedisError:
         first = words[0].upper()
-        topic = self._missing.get(text(name)) or self._missing.get(text(first))
+        topic = self._unsupported.get(decode_text(name)) or self._unsupported.get(
+            decode_text(first)
+        )
         if topic is not None:
             return RedisError(
-                f"ERR unknown command '{text(name[:128])}': kvstore does not support {topic}"
+                f"ERR unknown command '{decode_text(name[:128])}': kvstore does not support {topic}"
             )
-        if first not in self._containers:
-            shown = ""
+        if first not in self._parent_commands:
+            quoted_args = ""
             for word in words[1:]:
-                if len(shown) >= 128:
+                if len(quoted_args) >= 128:
                     break
-                shown += f"'{text(word[: 128 - len(shown)])}' "
+                quoted_args += f"'{decode_text(word[: 128 - len(quoted_args)])}' "
             return RedisError(
-                f"ERR unknown command '{text(words[0][:128])}', with args beginning with: {shown}"
+                f"ERR unknown command '{decode_text(words[0][:128])}', with args beginning with:"
+                f" {quoted_args}"
             )
         if len(words) == 1:
-            return wrong_arity(text(first))
+            return wrong_arity(decode_text(first))
         return RedisError(
-            f"ERR unknown subcommand '{text(words[1][:128])}'. Try {text(first)} HELP."
+            f"ERR unknown subcommand '{decode_text(words[1][:128])}'. Try {decode_text(first)}"
+            " HELP."
         )

@@ -11,13 +11,13 @@ from contextlib import suppress
 from typing import Final
 
 from kvstore import AsyncClient, PermissionDenied
-from kvstore.redis.core.layout import Layout
+from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.core.replies import RedisError
 
 CURSOR_TTL_S: Final = 3600
 _CURSOR_BITS: Final = 53
 """The size of a cursor. A JavaScript number holds no more bits exactly."""
-_REMEMBERED_BYTES_MAX: Final = 1 << 20
+_CACHED_BYTES_MAX: Final = 1 << 20
 _ENTRY_BYTES: Final = 200
 
 
@@ -28,15 +28,15 @@ def parse_cursor(data: bytes) -> int:
     return int(data)
 
 
-class Cursors:
+class CursorStore:
     """Maps the numeric cursors of SCAN to the keys at which the scans resume, for one user."""
 
-    def __init__(self, client: AsyncClient, layout: Layout) -> None:
+    def __init__(self, client: AsyncClient, layout: KeyLayout) -> None:
         self._client = client
         self._layout = layout
-        self._remembered: dict[int, bytes] = {}
+        self._cache: dict[int, bytes] = {}
         """Recent cursor positions, oldest first. For a read-only user, this is the only copy."""
-        self._remembered_bytes = 0
+        self._cached_bytes = 0
 
     async def save(self, database: int, position: bytes) -> bytes:
         """Stores `position`, the key at which a scan resumes, and returns its cursor as digits."""
@@ -45,24 +45,24 @@ class Cursors:
         with suppress(PermissionDenied):
             key = self._layout.cursor(database, number)
             await self._client.put(key, position, ttl=CURSOR_TTL_S)
-        self._remember(number, position)
+        self._add_to_cache(number, position)
         return b"%d" % number
 
     async def load(self, database: int, number: int) -> bytes | None:
         """Returns the position of a cursor, or None for cursor 0, which begins an iteration."""
         if not number:
             return None
-        position = self._remembered.get(number)
+        position = self._cache.get(number)
         if position is None:
             position = await self._client.get(self._layout.cursor(database, number))
         if position is None:
             raise RedisError("ERR invalid cursor: it is unknown, or more than an hour old")
         return position
 
-    def _remember(self, number: int, position: bytes) -> None:
-        if number not in self._remembered:
-            self._remembered[number] = position
-            self._remembered_bytes += len(position) + _ENTRY_BYTES
-        while self._remembered_bytes > _REMEMBERED_BYTES_MAX:
-            oldest = self._remembered.pop(next(iter(self._remembered)))
-            self._remembered_bytes -= len(oldest) + _ENTRY_BYTES
+    def _add_to_cache(self, number: int, position: bytes) -> None:
+        if number not in self._cache:
+            self._cache[number] = position
+            self._cached_bytes += len(position) + _ENTRY_BYTES
+        while self._cached_bytes > _CACHED_BYTES_MAX:
+            oldest = self._cache.pop(next(iter(self._cache)))
+            self._cached_bytes -= len(oldest) + _ENTRY_BYTES

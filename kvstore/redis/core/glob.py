@@ -14,7 +14,7 @@ _TOKEN: Final = re.compile(rb"\[(\^?)((?:\\.|[^\]]-.|[^\]])*+)\]?|\\?(.)", re.DO
 _CLASS_ITEM: Final = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
 
 
-def matcher(pattern: bytes) -> Callable[[bytes], object]:
+def compile_glob(pattern: bytes) -> Callable[[bytes], object]:
     """Returns a function whose result is true for the names that match `pattern`.
 
     Matching never backtracks over a `*`, so no pattern takes exponential time.

@@ -27,7 +27,7 @@ _ESCAPED: Final = b"\xff\x00"
 _CURSORS: Final = b"\xff\x01"
 
 
-class Kind(Enum):
+class ValueType(Enum):
     """The type of a value. Its name in lower case is what TYPE replies."""
 
     STRING = b"s"
@@ -38,27 +38,27 @@ class Kind(Enum):
     STREAM = b"x"
 
 
-_KINDS: Final = {MARKER + kind.value: kind for kind in Kind}
+_KINDS: Final = {MARKER + kind.value: kind for kind in ValueType}
 _HEADER_BYTES: Final = len(MARKER) + 1
 
 
-def pack(kind: Kind, payload: bytes) -> bytes:
+def pack_value(kind: ValueType, payload: bytes) -> bytes:
     """Returns the bytes to store for a value of type `kind`. `payload` is a string, or the encoded
     root of a collection.
     """
-    if kind is Kind.STRING and not payload.startswith(MARKER):
+    if kind is ValueType.STRING and not payload.startswith(MARKER):
         return payload
     return MARKER + kind.value + payload
 
 
-def unpack(stored: bytes) -> tuple[Kind, bytes]:
+def unpack_value(stored: bytes) -> tuple[ValueType, bytes]:
     """Returns the type and the payload of a stored value."""
     kind = _KINDS.get(stored[:_HEADER_BYTES])
-    return (Kind.STRING, stored) if kind is None else (kind, stored[_HEADER_BYTES:])
+    return (ValueType.STRING, stored) if kind is None else (kind, stored[_HEADER_BYTES:])
 
 
 @dataclass(frozen=True, slots=True)
-class Layout:
+class KeyLayout:
     """Maps the names that Redis clients use to the keys of the cluster."""
 
     prefix: bytes = PREFIX_DEFAULT

@@ -80,7 +80,7 @@ def parse_long_double(data: bytes, error: str = NOT_A_FLOAT) -> LongDouble:
         number = Fraction(data.decode())
         if abs(number) >= _LONG_DOUBLE_MAX:
             raise RedisError(error)
-        return _rounded(number)
+        return _round_to_long_double(number)
     double = parse_float(data, error)
     return Fraction(double) if math.isfinite(double) else double
 
@@ -93,12 +93,12 @@ def add_long_doubles(number: LongDouble, increment: LongDouble) -> bytes:
         or abs(number + increment) >= _LONG_DOUBLE_MAX
     ):
         raise RedisError("ERR increment would produce NaN or Infinity")
-    scaled = round(_rounded(number + increment) * 10**17)
+    scaled = round(_round_to_long_double(number + increment) * 10**17)
     digits = b"%d.%017d" % divmod(abs(scaled), 10**17)
     return (b"-" if scaled < 0 else b"") + digits.rstrip(b"0").removesuffix(b".")
 
 
-def _rounded(number: Fraction) -> Fraction:
+def _round_to_long_double(number: Fraction) -> Fraction:
     """Rounds to a mantissa of 64 bits."""
     exponent = number.numerator.bit_length() - number.denominator.bit_length()
     if abs(number) >= Fraction(2) ** exponent:

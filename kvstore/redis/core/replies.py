@@ -8,10 +8,10 @@
 | `float` | bulk string | double |
 | `bool` | integer | boolean |
 | `dict` | flat array | map |
-| `Members` | array | set |
-| `Pairs` | flat array | array of two-element arrays |
-| `Push` | array | push |
-| `Verbatim` | bulk string | verbatim string |
+| `SetReply` | array | set |
+| `PairsReply` | flat array | array of two-element arrays |
+| `PushMessage` | array | push |
+| `VerbatimString` | bulk string | verbatim string |
 """
 
 from __future__ import annotations
@@ -35,19 +35,19 @@ class NullArray(Enum):
     NULL_ARRAY = None
 
 
-class Members(list[Any]):
+class SetReply(list[Any]):
     """A reply of distinct items in no particular order: a set in RESP3, an array in RESP2."""
 
 
-class Pairs(list[tuple[Any, Any]]):
+class PairsReply(list[tuple[Any, Any]]):
     """Pairs of replies, such as members with their scores."""
 
 
-class Push(list[Any]):
+class PushMessage(list[Any]):
     """A RESP3 push message, which is not the reply to a request."""
 
 
-class Verbatim(bytes):
+class VerbatimString(bytes):
     """A RESP3 verbatim string: text that clients display unchanged."""
 
 
@@ -74,11 +74,11 @@ def wrong_type() -> RedisError:
 
 def wrong_arity(name: str) -> RedisError:
     """Returns the error for too few or too many arguments of the command `name`."""
-    shown = name.lower().replace(" ", "|")
-    return RedisError(f"ERR wrong number of arguments for '{shown}' command")
+    display_name = name.lower().replace(" ", "|")
+    return RedisError(f"ERR wrong number of arguments for '{display_name}' command")
 
 
-def text(data: bytes) -> str:
+def decode_text(data: bytes) -> str:
     """Decodes a client's bytes for use in a status or error reply. Invalid UTF-8 is escaped, so
     that encoding the reply restores the bytes.
     """
@@ -97,18 +97,18 @@ def encode(reply: Reply, protocol: int) -> bytes:
     if type(reply) is int:
         return b":%d\r\n" % reply
     if isinstance(reply, str):
-        return b"+OK\r\n" if reply == OK else _line(b"+", reply)
+        return b"+OK\r\n" if reply == OK else _encode_line(b"+", reply)
     if isinstance(reply, RedisError):
-        return _line(b"-", str(reply))
+        return _encode_line(b"-", str(reply))
     return _encode_resp3(reply) if protocol == 3 else _encode_resp2(reply)
 
 
-def _line(kind: bytes, line: str) -> bytes:
+def _encode_line(kind: bytes, line: str) -> bytes:
     data = line.encode(errors="surrogateescape")
     return kind + data.replace(b"\r", b" ").replace(b"\n", b" ") + b"\r\n"
 
 
-def _aggregate(kind: bytes, count: int, items: Sequence[Reply], protocol: int) -> bytes:
+def _encode_aggregate(kind: bytes, count: int, items: Sequence[Reply], protocol: int) -> bytes:
     encoded = bytearray(b"%b%d\r\n" % (kind, count))
     for item in items:
         encoded += encode(item, protocol)
@@ -130,10 +130,10 @@ def _encode_resp2(reply: Any) -> bytes:
         return encode(format_double(reply), 2)
     if isinstance(reply, bytes):
         return encode(bytes(reply), 2)
-    if isinstance(reply, Mapping | Pairs):
+    if isinstance(reply, Mapping | PairsReply):
         pairs = reply.items() if isinstance(reply, Mapping) else reply
         reply = [each for pair in pairs for each in pair]
-    return _aggregate(b"*", len(reply), reply, 2)
+    return _encode_aggregate(b"*", len(reply), reply, 2)
 
 
 def _encode_resp3(reply: Any) -> bytes:
@@ -143,9 +143,11 @@ def _encode_resp3(reply: Any) -> bytes:
         return b"#t\r\n" if reply else b"#f\r\n"
     if isinstance(reply, float):
         return b",%b\r\n" % format_double(reply)
-    if isinstance(reply, Verbatim):
+    if isinstance(reply, VerbatimString):
         return b"=%d\r\ntxt:%b\r\n" % (len(reply) + 4, reply)
     if isinstance(reply, Mapping):
-        return _aggregate(b"%", len(reply), [each for pair in reply.items() for each in pair], 3)
-    kind = b"~" if isinstance(reply, Members) else b">" if isinstance(reply, Push) else b"*"
-    return _aggregate(kind, len(reply), reply, 3)
+        return _encode_aggregate(
+            b"%", len(reply), [each for pair in reply.items() for each in pair], 3
+        )
+    kind = b"~" if isinstance(reply, SetReply) else b">" if isinstance(reply, PushMessage) else b"*"
+    return _encode_aggregate(kind, len(reply), reply, 3)

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Final
 
 from kvstore import AsyncClient
-from kvstore.redis.core.cursors import Cursors
-from kvstore.redis.core.layout import Layout
+from kvstore.redis.core.cursors import CursorStore
+from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.core.replies import RedisError
 from kvstore.redis.tree.cache import PageCache
 
@@ -16,7 +16,7 @@ TTL_MS_MAX: Final = 36_500 * 86_400_000
 """The longest TTL: 100 years. Longer TTLs are reduced to this."""
 
 
-class Store:
+class UserStore:
     """One gateway user's access to the cluster: a kvstore client, the key layout, the size limits,
     and the user's caches.
     """
@@ -24,7 +24,7 @@ class Store:
     def __init__(
         self,
         client: AsyncClient,
-        layout: Layout,
+        layout: KeyLayout,
         value_bytes_max: int,
         count_subscribers: Callable[[bytes], int],
     ) -> None:
@@ -33,14 +33,14 @@ class Store:
         self.value_bytes_max = value_bytes_max
         self.count_subscribers = count_subscribers
         """Returns how many of this gateway's subscriptions match a channel."""
-        self.cursors = Cursors(client, layout)
+        self.cursors = CursorStore(client, layout)
         self.page_cache = PageCache()
         self.databases_to_sweep: set[bytes] = set()
         """The prefixes of the databases that are known to have large collections."""
 
     def key(self, database: int, name: bytes) -> bytes:
         """Returns the cluster key for the Redis key `name`. Raises RedisError if it is too long."""
-        return checked_key(self.layout.key(database, name))
+        return check_key_length(self.layout.key(database, name))
 
     def check_size(self, size: int) -> None:
         """Raises RedisError if the cluster would refuse a value of `size` bytes."""
@@ -51,7 +51,7 @@ class Store:
             )
 
 
-def checked_key(key: bytes) -> bytes:
+def check_key_length(key: bytes) -> bytes:
     """Returns the cluster key `key` unchanged. Raises RedisError if it is too long."""
     if len(key) > KEY_BYTES_MAX:
         raise RedisError(

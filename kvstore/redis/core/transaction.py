@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from kvstore.redis.core.buffer import KEEP_TTL, Buffer, TtlMs
-from kvstore.redis.core.layout import Kind, pack, unpack
+from kvstore.redis.core.buffer import KEEP_TTL, TransactionBuffer, TtlMs
+from kvstore.redis.core.layout import ValueType, pack_value, unpack_value
 from kvstore.redis.core.replies import NULL_ARRAY, Reply, wrong_type
 
 
-class Value(NamedTuple):
+class TypedValue(NamedTuple):
     """The value of a Redis key: its type, and the string or the collection's encoded root."""
 
-    kind: Kind
+    kind: ValueType
     payload: bytes
 
 
-class Blocked(Exception):
+class CommandBlocked(Exception):
     """Raised when a blocking command, such as BLPOP, must wait until one of its keys changes."""
 
     def __init__(
@@ -30,7 +30,7 @@ class Blocked(Exception):
         self.arguments = arguments
 
 
-class Transaction:
+class RedisTransaction:
     """Reads and writes the keys of one database by their Redis names.
 
     Reads see earlier writes. After a conflict the command runs again in a new transaction, so it
@@ -39,7 +39,7 @@ class Transaction:
     """
 
     def __init__(
-        self, buffer: Buffer, database: int, protocol: int, *, may_block: bool = False
+        self, buffer: TransactionBuffer, database: int, protocol: int, *, may_block: bool = False
     ) -> None:
         self.buffer = buffer
         self.store = buffer.store
@@ -52,9 +52,9 @@ class Transaction:
         self.may_block = may_block
         """Whether commands may block. False in MULTI and in scripts."""
 
-    def in_database(self, database: int) -> Transaction:
+    def in_database(self, database: int) -> RedisTransaction:
         """Returns the same transaction with `database` selected, and with blocking disabled."""
-        return Transaction(self.buffer, database, self.protocol)
+        return RedisTransaction(self.buffer, database, self.protocol)
 
     def stored_key(self, key: bytes) -> bytes:
         """Returns the cluster key under which the Redis key `key` is stored."""
@@ -64,17 +64,17 @@ class Transaction:
         """Reads `keys` in one round trip. A command's declared keys are already prefetched."""
         await self.buffer.fetch(map(self.stored_key, keys))
 
-    async def lookup(self, key: bytes) -> Value | None:
+    async def lookup(self, key: bytes) -> TypedValue | None:
         """Returns the type and payload of `key`, or None if the key is absent."""
         stored = await self.buffer.read(self.stored_key(key))
-        return None if stored is None else Value(*unpack(stored))
+        return None if stored is None else TypedValue(*unpack_value(stored))
 
-    async def get(self, key: bytes, kind: Kind) -> bytes | None:
+    async def get(self, key: bytes, kind: ValueType) -> bytes | None:
         """Returns the payload of `key`, or None. Raises WRONGTYPE if it is not of that `kind`."""
         stored = await self.buffer.read(self.stored_key(key))
         if stored is None:
             return None
-        found, payload = unpack(stored)
+        found, payload = unpack_value(stored)
         if found is not kind:
             raise wrong_type()
         return payload
@@ -86,11 +86,11 @@ class Transaction:
         """
         return await self.buffer.ttl_ms(self.stored_key(key))
 
-    def put(self, key: bytes, kind: Kind, payload: bytes, ttl_ms: TtlMs = KEEP_TTL) -> None:
+    def put(self, key: bytes, kind: ValueType, payload: bytes, ttl_ms: TtlMs = KEEP_TTL) -> None:
         """Sets `key` to a value of type `kind`. To keep the key's TTL, the transaction must have
         read the key.
         """
-        stored = pack(kind, payload)
+        stored = pack_value(kind, payload)
         self.store.check_size(len(stored))
         self.buffer.write(self.stored_key(key), stored, ttl_ms)
 
@@ -122,4 +122,4 @@ class Transaction:
         """
         if not self.may_block:
             return otherwise
-        raise Blocked([self.stored_key(key) for key in keys], timeout_s, arguments)
+        raise CommandBlocked([self.stored_key(key) for key in keys], timeout_s, arguments)

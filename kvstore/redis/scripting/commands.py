@@ -6,52 +6,58 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from kvstore.redis.core.command import NO_KEYS, Flag, Group, Table
+from kvstore.redis.core.command import NO_KEYS, CommandFlag, CommandGroup, CommandTable
 from kvstore.redis.core.numbers import parse_int
 from kvstore.redis.core.replies import OK, RedisError, Reply
-from kvstore.redis.core.transaction import Transaction
-from kvstore.redis.scripting.library import Library
-from kvstore.redis.scripting.pool import Pool
-from kvstore.redis.scripting.run import Run, check_syntax
-from kvstore.redis.scripting.script import Script
+from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.scripting.library import ScriptLibrary
+from kvstore.redis.scripting.pool import ScriptWorkerPool
+from kvstore.redis.scripting.run import ScriptRun, check_syntax
+from kvstore.redis.scripting.script import LuaScript
 
 _EVAL: Final = "Has limits on time and memory, and blocks no other keys: see redis-scripts.md."
 _FLUSH: Final = "Other gateways notice within a second."
 _KILL: Final = "Stops your scripts on this gateway, even after they have written, and undoes them."
 
 
-class Scripting:
+class ScriptCommands:
     """The scripting commands of one gateway. Call `pool.close_idle()` on shutdown."""
 
-    def __init__(self, groups: Iterable[Group[Any]], missing: dict[str, str]) -> None:
-        self.pool = Pool()
-        self.library = Library()
-        self.table = Table((*groups, self._group()), missing)
+    def __init__(self, groups: Iterable[CommandGroup[Any]], unsupported: dict[str, str]) -> None:
+        self.pool = ScriptWorkerPool()
+        self.library = ScriptLibrary()
+        self.table = CommandTable((*groups, self._group()), unsupported)
         """The command table: `groups`, which scripts may call, plus this module's commands."""
 
-    def _group(self) -> Group[Transaction]:
-        group = Group[Transaction]("scripting", Flag.NOSCRIPT)
+    def _group(self) -> CommandGroup[RedisTransaction]:
+        group = CommandGroup[RedisTransaction]("scripting", CommandFlag.NOSCRIPT)
         for name, function in (("EVAL", self._eval), ("EVALSHA", self._evalsha)):
-            group.command(name, -3, Flag.NONE, _keys, _EVAL)(partial(function, may_write=True))
-            group.command(f"{name}_RO", -3, Flag.READONLY, _keys)(
+            group.command(name, -3, CommandFlag.NONE, _keys, _EVAL)(
+                partial(function, may_write=True)
+            )
+            group.command(f"{name}_RO", -3, CommandFlag.READONLY, _keys)(
                 partial(function, may_write=False)
             )
         group.command("SCRIPT LOAD", 3, keys=NO_KEYS)(self._load)
         group.command("SCRIPT EXISTS", -3, keys=NO_KEYS)(self._exists)
-        group.command("SCRIPT FLUSH", -2, Flag.ALONE, NO_KEYS, _FLUSH)(self._flush)
-        group.command("SCRIPT KILL", 2, Flag.ALONE, NO_KEYS, _KILL)(self._kill)
+        group.command("SCRIPT FLUSH", -2, CommandFlag.ALONE, NO_KEYS, _FLUSH)(self._flush)
+        group.command("SCRIPT KILL", 2, CommandFlag.ALONE, NO_KEYS, _KILL)(self._kill)
         return group
 
-    async def _eval(self, txn: Transaction, arguments: list[bytes], *, may_write: bool) -> Reply:
+    async def _eval(
+        self, txn: RedisTransaction, arguments: list[bytes], *, may_write: bool
+    ) -> Reply:
         txn.store.check_size(len(arguments[0]))
-        keys, rest = _split(arguments)
-        script = Script.parse(arguments[0])
+        keys, rest = _split_keys_and_argv(arguments)
+        script = LuaScript.parse(arguments[0])
         reply = await self._run(txn, script, keys, rest, may_write=may_write)
         await self.library.add_evaluated(txn.store, script)
         return reply
 
-    async def _evalsha(self, txn: Transaction, arguments: list[bytes], *, may_write: bool) -> Reply:
-        keys, rest = _split(arguments)
+    async def _evalsha(
+        self, txn: RedisTransaction, arguments: list[bytes], *, may_write: bool
+    ) -> Reply:
+        keys, rest = _split_keys_and_argv(arguments)
         script = await self.library.find(txn.store, arguments[0])
         if script is None:
             raise RedisError("NOSCRIPT No matching script. Please use EVAL.")
@@ -59,8 +65,8 @@ class Scripting:
 
     async def _run(
         self,
-        txn: Transaction,
-        script: Script,
+        txn: RedisTransaction,
+        script: LuaScript,
         keys: list[bytes],
         arguments: list[bytes],
         *,
@@ -71,34 +77,34 @@ class Scripting:
                 may_write = False
             elif not may_write:
                 raise RedisError("ERR Can not execute a script with write flag using *_ro command.")
-        async with self.pool.worker(txn.store) as worker:
-            run = Run(txn, self.table, script, may_write=may_write)
-            return await run.on(worker, keys, arguments)
+        async with self.pool.borrow_worker(txn.store) as worker:
+            run = ScriptRun(txn, self.table, script, may_write=may_write)
+            return await run.execute(worker, keys, arguments)
 
-    async def _load(self, txn: Transaction, arguments: list[bytes]) -> Reply:
+    async def _load(self, txn: RedisTransaction, arguments: list[bytes]) -> Reply:
         txn.store.check_size(len(arguments[0]))
-        script = Script.parse(arguments[0])
-        async with self.pool.worker(txn.store) as worker:
+        script = LuaScript.parse(arguments[0])
+        async with self.pool.borrow_worker(txn.store) as worker:
             await check_syntax(worker, script)
         await self.library.load(txn.store, script)
         return script.sha1
 
-    async def _exists(self, txn: Transaction, names: list[bytes]) -> Reply:
+    async def _exists(self, txn: RedisTransaction, names: list[bytes]) -> Reply:
         return [int(await self.library.find(txn.store, sha1) is not None) for sha1 in names]
 
-    async def _flush(self, txn: Transaction, arguments: list[bytes]) -> Reply:
+    async def _flush(self, txn: RedisTransaction, arguments: list[bytes]) -> Reply:
         if [each.upper() for each in arguments] not in ([], [b"SYNC"], [b"ASYNC"]):
             raise RedisError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
         await self.library.flush(txn.store)
         return OK
 
-    async def _kill(self, txn: Transaction, _arguments: list[bytes]) -> Reply:
+    async def _kill(self, txn: RedisTransaction, _arguments: list[bytes]) -> Reply:
         if not self.pool.kill_slow(txn.store):
             raise RedisError("NOTBUSY No scripts in execution right now.")
         return OK
 
 
-def _split(arguments: list[bytes]) -> tuple[list[bytes], list[bytes]]:
+def _split_keys_and_argv(arguments: list[bytes]) -> tuple[list[bytes], list[bytes]]:
     """Splits the arguments of EVAL or EVALSHA into the script's KEYS and ARGV."""
     count, rest = parse_int(arguments[1]), arguments[2:]
     if count > len(rest):
@@ -110,6 +116,6 @@ def _split(arguments: list[bytes]) -> tuple[list[bytes], list[bytes]]:
 
 def _keys(arguments: list[bytes]) -> Sequence[bytes]:
     try:
-        return _split(arguments)[0]
+        return _split_keys_and_argv(arguments)[0]
     except RedisError:
         return []

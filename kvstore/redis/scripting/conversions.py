@@ -7,13 +7,13 @@ from typing import Any
 
 from kvstore.redis.core.replies import (
     NULL_ARRAY,
-    Members,
-    Pairs,
+    PairsReply,
     RedisError,
     Reply,
-    Verbatim,
+    SetReply,
+    VerbatimString,
+    decode_text,
     format_double,
-    text,
 )
 
 
@@ -36,7 +36,7 @@ def _from_resp2(reply: Any) -> Any:
         return format_double(reply)
     if isinstance(reply, bytes):
         return bytes(reply)
-    if isinstance(reply, Mapping | Pairs):
+    if isinstance(reply, Mapping | PairsReply):
         pairs = reply.items() if isinstance(reply, Mapping) else reply
         reply = [each for pair in pairs for each in pair]
     return [to_script(each, 2) for each in reply]
@@ -47,11 +47,11 @@ def _from_resp3(reply: Any) -> Any:
         return reply
     if isinstance(reply, float):
         return {b"double": reply}
-    if isinstance(reply, Verbatim):
+    if isinstance(reply, VerbatimString):
         return {b"verbatim_string": {b"format": b"txt", b"string": bytes(reply)}}
     if isinstance(reply, Mapping):
         return {b"map": {key: to_script(value, 3) for key, value in reply.items()}}
-    if isinstance(reply, Members):
+    if isinstance(reply, SetReply):
         return {b"set": dict.fromkeys(reply, True)}
     return [to_script(each, 3) for each in reply]
 
@@ -69,7 +69,7 @@ def from_script(result: Any) -> Reply:
     if kind == b"map":
         return {from_script(key): from_script(value) for key, value in content}
     if kind == b"set":
-        return Members(map(from_script, content))
+        return SetReply(map(from_script, content))
     if kind == b"verbatim_string":
-        return Verbatim(content)
-    return text(content) if kind == b"ok" else RedisError(text(content))
+        return VerbatimString(content)
+    return decode_text(content) if kind == b"ok" else RedisError(decode_text(content))

@@ -12,9 +12,9 @@ from contextlib import suppress
 from typing import Final
 
 from kvstore import ConditionFailed, PermissionDenied
-from kvstore.redis.core.store import Store
+from kvstore.redis.core.store import UserStore
 from kvstore.redis.scripting.limits import CACHED_BYTES_MAX
-from kvstore.redis.scripting.script import Script, sha1_of
+from kvstore.redis.scripting.script import LuaScript, sha1_of
 
 RECHECK_S: Final = 1.0
 """How long a gateway may take to notice a SCRIPT FLUSH on another gateway."""
@@ -24,15 +24,15 @@ _SHA1_DIGITS: Final = 40
 _ENTRY_BYTES: Final = 400
 
 
-class Library:
+class ScriptLibrary:
     """Stores valid Lua scripts by their SHA-1."""
 
     def __init__(self) -> None:
-        self._cache: dict[bytes, tuple[Script, float]] = {}
+        self._cache: dict[bytes, tuple[LuaScript, float]] = {}
         """Cached scripts, oldest first, each with the time when it was last seen in the cluster."""
         self._cached_bytes = 0
 
-    async def find(self, store: Store, sha1: bytes) -> Script | None:
+    async def find(self, store: UserStore, sha1: bytes) -> LuaScript | None:
         """Returns the script, or None if it was never loaded or has been flushed."""
         sha1 = sha1.lower()
         script, checked_s = self._cache.get(sha1, (None, 0.0))
@@ -43,39 +43,39 @@ class Library:
         except PermissionDenied:
             source = script.source if script else None
         if source is None or sha1_of(source) != sha1:
-            self._forget(sha1)
+            self._evict(sha1)
             return None
-        script = Script.parse(source)
-        self._remember(script)
+        script = LuaScript.parse(source)
+        self._add_to_cache(script)
         return script
 
-    async def load(self, store: Store, script: Script) -> None:
+    async def load(self, store: UserStore, script: LuaScript) -> None:
         """Stores `script` in the cluster and the cache until SCRIPT FLUSH, as SCRIPT LOAD does."""
         with suppress(PermissionDenied):
             await store.client.put(store.layout.script(script.sha1), script.source)
-        self._remember(script)
+        self._add_to_cache(script)
 
-    async def add_evaluated(self, store: Store, script: Script) -> None:
+    async def add_evaluated(self, store: UserStore, script: LuaScript) -> None:
         """Keeps the script of an EVAL for `EVAL_TTL_S`, unless it is known already."""
         if await self.find(store, script.sha1) is None:
             key = store.layout.script(script.sha1)
             with suppress(PermissionDenied, ConditionFailed):
                 await store.client.put(key, script.source, ttl=EVAL_TTL_S, if_absent=True)
-            self._remember(script)
+            self._add_to_cache(script)
 
-    async def flush(self, store: Store) -> None:
+    async def flush(self, store: UserStore) -> None:
         """Removes all scripts."""
         await store.client.delete_range(prefix=store.layout.script(b""))
         self._cache.clear()
         self._cached_bytes = 0
 
-    def _remember(self, script: Script) -> None:
-        self._forget(script.sha1)
+    def _add_to_cache(self, script: LuaScript) -> None:
+        self._evict(script.sha1)
         self._cache[script.sha1] = script, time.monotonic()
         self._cached_bytes += _ENTRY_BYTES + len(script.source)
         while self._cached_bytes > CACHED_BYTES_MAX:
-            self._forget(next(iter(self._cache)))
+            self._evict(next(iter(self._cache)))
 
-    def _forget(self, sha1: bytes) -> None:
+    def _evict(self, sha1: bytes) -> None:
         if entry := self._cache.pop(sha1, None):
             self._cached_bytes -= _ENTRY_BYTES + len(entry[0].source)

@@ -1,7 +1,8 @@
 """The messages between the gateway and a worker: a length, then a tuple in `marshal` format.
 
 The gateway sends `(text, keys, arguments)`, where `keys` is None if the script is only to be
-compiled. The worker answers with tuples that begin with a `Kind`. Both ends run the same Python.
+compiled. The worker answers with tuples that begin with a `WorkerMessageKind`. Both ends run the
+same Python.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ OUT_OF_MEMORY_STATUS: Final = 3
 """The exit status of a worker whose script has exceeded a memory limit."""
 
 
-class Kind(IntEnum):
+class WorkerMessageKind(IntEnum):
     """The type of a message from a worker to the gateway."""
 
     CALL = 1

@@ -14,21 +14,21 @@ from weakref import WeakKeyDictionary
 
 from kvstore import AsyncClient
 from kvstore.redis.core.replies import RedisError
-from kvstore.redis.core.store import Store
+from kvstore.redis.core.store import UserStore
 from kvstore.redis.scripting import limits, messages
 
-_REQUIRED: Final = ("lupa", "msgpack")
-_INHERITED: Final = ("LD_LIBRARY_PATH", "PYTHONHOME", "SYSTEMROOT")
+_REQUIRED_PACKAGES: Final = ("lupa", "msgpack")
+_INHERITED_VARIABLES: Final = ("LD_LIBRARY_PATH", "PYTHONHOME", "SYSTEMROOT")
 """The environment variables that Python may need to start. Others may contain tokens."""
 _KILLABLE_AFTER_S: Final = 0.1
 
 
-def stopped(reason: str) -> RedisError:
+def script_stopped_error(reason: str) -> RedisError:
     """Returns the error for a script that was not allowed to finish."""
     return RedisError(f"ERR the script was stopped, and has no effect: {reason}")
 
 
-class Worker:
+class ScriptWorker:
     """The gateway's handle on a child process that runs Lua scripts, one at a time."""
 
     def __init__(self, process: asyncio.subprocess.Process) -> None:
@@ -38,7 +38,7 @@ class Worker:
         """When the worker last started or finished a script."""
         self.is_in_script = False
         self._input, self._output = process.stdin, process.stdout
-        self._verdict: RedisError | None = None
+        self._kill_error: RedisError | None = None
 
     @classmethod
     async def start(cls, cpu_s_max: float) -> Self:
@@ -46,11 +46,13 @@ class Worker:
 
         Raises RedisError if the process cannot be started.
         """
-        if not all(map(find_spec, _REQUIRED)):
+        if not all(map(find_spec, _REQUIRED_PACKAGES)):
             raise RedisError(
                 "ERR scripts need kvstore's extra `redis` on the gateway: pip install lupa msgpack"
             )
-        environment = {name: os.environ[name] for name in _INHERITED if name in os.environ}
+        environment = {
+            name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ
+        }
         try:
             process = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-P", "-m", "kvstore.redis.scripting.worker", str(cpu_s_max)),
@@ -66,7 +68,7 @@ class Worker:
     @property
     def is_usable(self) -> bool:
         """Whether the process can run another script."""
-        return self._verdict is None and self.process.returncode is None
+        return self._kill_error is None and self.process.returncode is None
 
     def send(self, *fields: Any) -> None:
         """Sends a message. If the process has exited, the next `receive` raises the error."""
@@ -81,26 +83,29 @@ class Worker:
             message = messages.parse(await self._output.readexactly(size))
         except asyncio.IncompleteReadError:
             status = await self.process.wait()
-            raise self._verdict or stopped(_explain(status)) from None
-        self.is_in_script = message[0] in (messages.Kind.CALL, messages.Kind.LOG)
+            raise self._kill_error or script_stopped_error(_describe_exit_status(status)) from None
+        self.is_in_script = message[0] in (
+            messages.WorkerMessageKind.CALL,
+            messages.WorkerMessageKind.LOG,
+        )
         return message
 
-    def kill(self, verdict: RedisError) -> None:
+    def kill(self, error: RedisError) -> None:
         """Kills the process. The running script's caller gets `error` as the reply."""
         if self.is_usable:
-            self._verdict = verdict
+            self._kill_error = error
             with suppress(ProcessLookupError):
                 self.process.kill()
 
     async def aclose(self) -> None:
         """Ends the process, and closes its pipes."""
-        self.kill(stopped("the gateway is stopping"))
+        self.kill(script_stopped_error("the gateway is stopping"))
         self._input.close()
         await self._output.read()
         await self.process.wait()
 
 
-def _explain(status: int) -> str:
+def _describe_exit_status(status: int) -> str:
     if status == messages.OUT_OF_MEMORY_STATUS:
         return f"it needs more than {limits.LUA_BYTES_MAX >> 20} MiB of memory"
     if sys.platform != "win32" and status == -signal.SIGPROF:
@@ -108,40 +113,40 @@ def _explain(status: int) -> str:
     return f"its process exited with status {status}"
 
 
-class Pool:
+class ScriptWorkerPool:
     """The processes that run a gateway's Lua scripts. They start on demand, and are reused."""
 
     def __init__(self) -> None:
-        self._idle: list[Worker] = []
-        self._lent: dict[Worker, Store] = {}
+        self._idle: list[ScriptWorker] = []
+        self._busy: dict[ScriptWorker, UserStore] = {}
         self._slots = asyncio.Semaphore(limits.WORKERS_MAX)
         self._slots_of: WeakKeyDictionary[AsyncClient, asyncio.Semaphore] = WeakKeyDictionary()
         """The slots of each user, by client: a compiled Store allows no weak references."""
 
     @asynccontextmanager
-    async def worker(self, user: Store) -> AsyncIterator[Worker]:
+    async def borrow_worker(self, user: UserStore) -> AsyncIterator[ScriptWorker]:
         """Lends a worker for one script. The worker is killed if the block exits mid-script."""
         loop = asyncio.get_running_loop()
         async with self._slot(user):
-            worker = await self._take()
-            self._lent[worker], worker.since_s = user, loop.time()
-            overrun = stopped(f"it has run for {limits.ELAPSED_S_MAX:g} s")
+            worker = await self._take_or_start_worker()
+            self._busy[worker], worker.since_s = user, loop.time()
+            overrun = script_stopped_error(f"it has run for {limits.ELAPSED_S_MAX:g} s")
             timer = loop.call_later(limits.ELAPSED_S_MAX, worker.kill, overrun)
             try:
                 yield worker
             finally:
                 timer.cancel()
-                del self._lent[worker]
+                del self._busy[worker]
                 if worker.is_in_script:
                     await worker.aclose()
                 else:
                     worker.since_s = loop.time()
                     self._idle.append(worker)
 
-    def kill_slow(self, user: Store) -> bool:
+    def kill_slow(self, user: UserStore) -> bool:
         """Stops the user's scripts that have run for a while. Returns whether there were any."""
         before_s = asyncio.get_running_loop().time() - _KILLABLE_AFTER_S
-        slow = [w for w, owner in self._lent.items() if owner is user and w.since_s <= before_s]
+        slow = [w for w, owner in self._busy.items() if owner is user and w.since_s <= before_s]
         for worker in slow:
             worker.kill(RedisError("ERR Script killed by user with SCRIPT KILL..."))
         return bool(slow)
@@ -153,7 +158,7 @@ class Pool:
             await self._idle.pop(0).aclose()
 
     @asynccontextmanager
-    async def _slot(self, user: Store) -> AsyncIterator[None]:
+    async def _slot(self, user: UserStore) -> AsyncIterator[None]:
         """Waits until the user may run another script, and holds that slot during the block.
 
         Each user has a limit, so that one user cannot occupy all workers.
@@ -168,10 +173,10 @@ class Pool:
                 raise
             raise RedisError("TRYAGAIN all of this gateway's script workers are busy") from None
 
-    async def _take(self) -> Worker:
+    async def _take_or_start_worker(self) -> ScriptWorker:
         while self._idle:
             worker = self._idle.pop()
             if worker.is_usable:
                 return worker
             await worker.aclose()
-        return await Worker.start(limits.CPU_S_MAX)
+        return await ScriptWorker.start(limits.CPU_S_MAX)

@@ -7,14 +7,14 @@ from typing import Final
 
 import structlog
 
-from kvstore.redis.core.command import Call, Flag, Table
-from kvstore.redis.core.replies import RedisError, Reply, text
-from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.core.command import CommandCall, CommandFlag, CommandTable
+from kvstore.redis.core.replies import RedisError, Reply, decode_text
+from kvstore.redis.core.transaction import RedisTransaction
 from kvstore.redis.scripting import limits
 from kvstore.redis.scripting.conversions import from_script, to_script
-from kvstore.redis.scripting.messages import Kind
-from kvstore.redis.scripting.pool import Worker, stopped
-from kvstore.redis.scripting.script import Script
+from kvstore.redis.scripting.messages import WorkerMessageKind
+from kvstore.redis.scripting.pool import ScriptWorker, script_stopped_error
+from kvstore.redis.scripting.script import LuaScript
 
 _log: Final = structlog.get_logger("kvstore.redis")
 _NOT_ALLOWED: Final = "ERR This Redis command is not allowed from script"
@@ -22,52 +22,56 @@ _ALLOWED_BLOCKING: Final = frozenset({"BLMPOP", "BZMPOP", "XREAD"})
 """Redis 7.0 lets scripts call these commands, which then return at once."""
 
 
-async def check_syntax(worker: Worker, script: Script) -> None:
+async def check_syntax(worker: ScriptWorker, script: LuaScript) -> None:
     """Raises RedisError if `script` does not compile."""
     worker.send(script.body, None, None)
     kind, result = await worker.receive()
-    if kind == Kind.INVALID:
+    if kind == WorkerMessageKind.INVALID:
         raise _compile_error(result)
 
 
 def _compile_error(message: bytes) -> RedisError:
-    return RedisError(f"ERR Error compiling script (new function): {text(message)}")
+    return RedisError(f"ERR Error compiling script (new function): {decode_text(message)}")
 
 
-class Run:
+class ScriptRun:
     """One execution of a Lua script, whose `redis.call` commands run in the caller's transaction.
 
     The script's SELECT and `redis.setresp` do not affect the caller.
     """
 
-    def __init__(self, txn: Transaction, table: Table, script: Script, *, may_write: bool) -> None:
+    def __init__(
+        self, txn: RedisTransaction, table: CommandTable, script: LuaScript, *, may_write: bool
+    ) -> None:
         self._txn = txn.in_database(txn.database)
         self._table = table
         self._script = script
         self._may_write = may_write
         self._written_bytes = 0
 
-    async def on(self, worker: Worker, keys: list[bytes], arguments: list[bytes]) -> Reply:
+    async def execute(
+        self, worker: ScriptWorker, keys: list[bytes], arguments: list[bytes]
+    ) -> Reply:
         """Runs the script and returns its reply.
 
         A script error becomes the reply, and the script's writes are kept.
 
         Raises RedisError if the script does not compile or is stopped.
         """
-        sha1 = text(self._script.sha1)
+        sha1 = decode_text(self._script.sha1)
         worker.send(self._script.body, keys, arguments)
         while True:
             match await worker.receive():
-                case Kind.CALL, words, protocol:
+                case WorkerMessageKind.CALL, words, protocol:
                     self._txn.protocol = protocol
                     worker.send(to_script(await self._call(words), protocol))
-                case Kind.LOG, level, line:
+                case WorkerMessageKind.LOG, level, line:
                     write = _log.warning if level == 3 else _log.info if level == 2 else _log.debug
                     write("a script says", script=sha1, line=line.decode(errors="replace"))
-                case Kind.FAILED, message, line:
+                case WorkerMessageKind.FAILED, message, line:
                     where = f"script: {sha1}, on @user_script:{line}."
-                    return RedisError(f"{text(message)} {where}")
-                case Kind.INVALID, message:
+                    return RedisError(f"{decode_text(message)} {where}")
+                case WorkerMessageKind.INVALID, message:
                     raise _compile_error(message)
                 case _, result:
                     return from_script(result)
@@ -77,7 +81,7 @@ class Run:
             call = self._table.parse(words)
         except RedisError as error:
             return _as_script_error(str(error))
-        if refusal := self._refusal(call):
+        if refusal := self._refusal_reason(call):
             return RedisError(refusal)
         buffer = self._txn.buffer
         savepoint = buffer.savepoint()
@@ -86,16 +90,16 @@ class Run:
             values = (buffer.writes[key].value for key in buffer.written_since(savepoint))
             self._written_bytes += sum(map(len, [*words, *filter(None, values)]))
             if self._written_bytes > limits.WRITTEN_BYTES_MAX:
-                raise stopped(f"it has written {limits.WRITTEN_BYTES_MAX >> 20} MiB")
+                raise script_stopped_error(f"it has written {limits.WRITTEN_BYTES_MAX >> 20} MiB")
         return reply
 
-    def _refusal(self, call: Call) -> str | None:
+    def _refusal_reason(self, call: CommandCall) -> str | None:
         name, flags = call.command.name, call.command.flags
-        if flags & (Flag.NOSCRIPT | Flag.CONNECTION):
+        if flags & (CommandFlag.NOSCRIPT | CommandFlag.CONNECTION):
             return _NOT_ALLOWED
-        if Flag.BLOCKING in flags and name not in _ALLOWED_BLOCKING:
+        if CommandFlag.BLOCKING in flags and name not in _ALLOWED_BLOCKING:
             return _NOT_ALLOWED
-        if not self._may_write and (Flag.WRITE in flags or name == "PUBLISH"):
+        if not self._may_write and (CommandFlag.WRITE in flags or name == "PUBLISH"):
             return "ERR Write commands are not allowed from read-only scripts."
         if name == "XREAD" and b"BLOCK" in takewhile(
             b"STREAMS".__ne__, map(bytes.upper, call.arguments)

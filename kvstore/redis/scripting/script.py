@@ -5,14 +5,14 @@ from __future__ import annotations
 import hashlib
 from typing import Final, NamedTuple, Self
 
-from kvstore.redis.core.replies import RedisError, text
+from kvstore.redis.core.replies import RedisError, decode_text
 
 _FLAGS: Final = frozenset(
     {b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"}
 )
 
 
-class Script(NamedTuple):
+class LuaScript(NamedTuple):
     """A Lua script's source, its SHA-1, and the flags that its `#!lua` line declares."""
 
     source: bytes
@@ -27,7 +27,9 @@ class Script(NamedTuple):
 
         Raises RedisError if the shebang is invalid.
         """
-        return cls(source, sha1_of(source), _flags(source) if source.startswith(b"#!") else None)
+        return cls(
+            source, sha1_of(source), _parse_shebang(source) if source.startswith(b"#!") else None
+        )
 
     @property
     def body(self) -> bytes:
@@ -40,19 +42,19 @@ def sha1_of(source: bytes) -> bytes:
     return hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
 
 
-def _flags(source: bytes) -> frozenset[bytes]:
+def _parse_shebang(source: bytes) -> frozenset[bytes]:
     line, newline, _ = source.partition(b"\n")
     if not newline:
         raise RedisError("ERR Invalid script shebang")
     engine, *options = line.split()
     if engine != b"#!lua":
-        raise RedisError(f"ERR Unexpected engine in script shebang: {text(engine)}")
+        raise RedisError(f"ERR Unexpected engine in script shebang: {decode_text(engine)}")
     flags: list[bytes] = []
     for option in options:
         if not option.startswith(b"flags="):
-            raise RedisError(f"ERR Unknown lua shebang option: {text(option)}")
+            raise RedisError(f"ERR Unknown lua shebang option: {decode_text(option)}")
         flags += filter(None, option.removeprefix(b"flags=").split(b","))
     for flag in flags:
         if flag not in _FLAGS:
-            raise RedisError(f"ERR Unexpected flag in script shebang: {text(flag)}")
+            raise RedisError(f"ERR Unexpected flag in script shebang: {decode_text(flag)}")
     return frozenset(flags)

@@ -14,33 +14,33 @@ from functools import partial
 from typing import Final
 
 from kvstore import AsyncClient, ChangeKind, HistoryGone, KVStoreError
-from kvstore.redis.core.command import Call
+from kvstore.redis.core.command import CommandCall
 from kvstore.redis.core.replies import NULL_ARRAY, RedisError
-from kvstore.redis.core.transaction import Blocked
+from kvstore.redis.core.transaction import CommandBlocked
 from kvstore.redis.server.failures import is_temporary
-from kvstore.redis.server.job import Done, Result, Work
-from kvstore.redis.server.scheduler import Scheduler
+from kvstore.redis.server.job import JobReplies, JobRequest, JobResult
+from kvstore.redis.server.scheduler import JobScheduler
 
 RETRY_S: Final = 0.2
 """The pause after the cluster was unavailable."""
 
 
-class Waiter:
+class BlockedCommand:
     """A blocking command, such as BLPOP, that runs again whenever one of its keys changes."""
 
-    def __init__(self, work: Work, blocked: Blocked, scheduler: Scheduler) -> None:
+    def __init__(self, work: JobRequest, blocked: CommandBlocked, scheduler: JobScheduler) -> None:
         (call,) = work.calls
         if blocked.arguments is not None:
-            call = Call(call.command, blocked.arguments)
-        self.result: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+            call = CommandCall(call.command, blocked.arguments)
+        self.result: asyncio.Future[JobResult] = asyncio.get_running_loop().create_future()
         self.keys = dict.fromkeys(blocked.keys)
         self.timeout_s = blocked.timeout_s
         self._work = work._replace(calls=[call])
         self._has_destination = len(call.keys) > len(blocked.keys)
         self._scheduler = scheduler
-        self.attempt: asyncio.Future[Result] | None = None
+        self.attempt: asyncio.Future[JobResult] | None = None
         self._has_missed_a_change = False
-        self._ending: Result | None = None
+        self._fallback_result: JobResult | None = None
 
     def wake(self) -> None:
         """Tries the command again."""
@@ -49,16 +49,16 @@ class Waiter:
         elif not self.result.done():
             self._has_missed_a_change = False
             self.attempt = self._scheduler.submit(self._work)
-            self.attempt.add_done_callback(self._attempted)
+            self.attempt.add_done_callback(self._on_attempt_done)
 
     def end(self, problem: Exception | None = None) -> None:
         """Ends the wait with `problem`, or else as if it had timed out.
 
         An attempt in progress may have popped an element, so its result takes precedence.
         """
-        self._ending = problem or Done([NULL_ARRAY], self._work.database)
+        self._fallback_result = problem or JobReplies([NULL_ARRAY], self._work.database)
         if self.attempt is None:
-            self._finish(self._ending)
+            self._finish(self._fallback_result)
 
     def abandon(self) -> None:
         """Ends the wait of a disconnected client, and cancels any attempt that has not started."""
@@ -66,28 +66,28 @@ class Waiter:
         if self.attempt is not None:
             self.attempt.cancel()
 
-    def _attempted(self, attempt: asyncio.Future[Result]) -> None:
+    def _on_attempt_done(self, attempt: asyncio.Future[JobResult]) -> None:
         self.attempt = None
         result = None if attempt.cancelled() else attempt.result()
-        if result is not None and not self._is_in_vain(result):
+        if result is not None and not self._should_keep_waiting(result):
             self._finish(result)
-        elif self._ending is not None:
-            self._finish(self._ending)
+        elif self._fallback_result is not None:
+            self._finish(self._fallback_result)
         elif self._has_missed_a_change:
             self.wake()
         elif isinstance(result, KVStoreError):
             asyncio.get_running_loop().call_later(RETRY_S, self.wake)
 
-    def _is_in_vain(self, result: Result) -> bool:
+    def _should_keep_waiting(self, result: JobResult) -> bool:
         """Returns whether the command stays blocked after an attempt with this `result`."""
         if isinstance(result, Exception):
-            return isinstance(result, Blocked) or is_temporary(result)
+            return isinstance(result, CommandBlocked) or is_temporary(result)
         # A value of another type under a key does not end the wait.
         (reply,) = result.replies
         is_wrong_type = isinstance(reply, RedisError) and str(reply).startswith("WRONGTYPE")
         return is_wrong_type and not self._has_destination
 
-    def _finish(self, result: Result) -> None:
+    def _finish(self, result: JobResult) -> None:
         if not self.result.done():
             self.result.set_result(result)
 
@@ -97,16 +97,16 @@ class _WatchedKey:
     """The task that watches one key for changes, and the blocked commands that wait for it."""
 
     task: asyncio.Task[None]
-    waiters: dict[Waiter, None] = field(default_factory=dict)
-    will_wake: bool = False
+    waiters: dict[BlockedCommand, None] = field(default_factory=dict)
+    is_wake_scheduled: bool = False
 
     def wake(self, _attempts: object = None) -> None:
-        self.will_wake = False
+        self.is_wake_scheduled = False
         for waiter in self.waiters:
             waiter.wake()
 
 
-class Waiters:
+class BlockedCommands:
     """The blocked commands of one user. Commands that wait for the same key share one watch."""
 
     def __init__(self, client: AsyncClient) -> None:
@@ -114,7 +114,7 @@ class Waiters:
         self._keys: dict[bytes, _WatchedKey] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def wait(self, waiter: Waiter) -> Result:
+    async def wait(self, waiter: BlockedCommand) -> JobResult:
         """Waits until `waiter` has a result, and returns that result."""
         already_watched = [key for key in waiter.keys if key in self._keys]
         for key in waiter.keys:
@@ -122,7 +122,7 @@ class Waiters:
                 task = asyncio.create_task(self._watch(key))
                 self._keys[key] = _WatchedKey(task)
                 self._tasks.add(task)
-                task.add_done_callback(partial(self._watch_ended, key))
+                task.add_done_callback(partial(self._on_watch_done, key))
             self._keys[key].waiters[waiter] = None
         self.wake(already_watched)  # they may have changed since the command's first attempt
         timer = None
@@ -145,11 +145,11 @@ class Waiters:
             return
         for key in keys:
             watched = self._keys.get(key)
-            if watched is None or watched.will_wake:
+            if watched is None or watched.is_wake_scheduled:
                 continue
             attempts = [each.attempt for each in watched.waiters if each.attempt is not None]
             if attempts:
-                watched.will_wake = True
+                watched.is_wake_scheduled = True
                 asyncio.gather(*attempts, return_exceptions=True).add_done_callback(watched.wake)
             else:
                 watched.wake()
@@ -158,7 +158,7 @@ class Waiters:
         """Waits for the watches to close. All waiters must have ended."""
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def _remove(self, waiter: Waiter) -> None:
+    def _remove(self, waiter: BlockedCommand) -> None:
         for key in waiter.keys:
             watched = self._keys.get(key)
             if watched is not None:
@@ -179,7 +179,7 @@ class Waiters:
                     raise
             await asyncio.sleep(RETRY_S)
 
-    def _watch_ended(self, key: bytes, task: asyncio.Task[None]) -> None:
+    def _on_watch_done(self, key: bytes, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         problem = None if task.cancelled() else task.exception()
         if isinstance(problem, Exception) and key in self._keys and self._keys[key].task is task:

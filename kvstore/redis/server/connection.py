@@ -8,14 +8,14 @@ from contextlib import suppress
 from typing import Final, cast
 
 from kvstore import KVStoreError
-from kvstore.redis.core.command import Call, Flag
-from kvstore.redis.core.replies import Push, RedisError, Reply
+from kvstore.redis.core.command import CommandCall, CommandFlag
+from kvstore.redis.core.replies import PushMessage, RedisError, Reply
 from kvstore.redis.server import limits
-from kvstore.redis.server.execution import can_share, run_one, run_together
-from kvstore.redis.server.parser import Parser, ProtocolError
-from kvstore.redis.server.session import Session, Shared
+from kvstore.redis.server.execution import can_share_transaction, run_command, run_pipelined
+from kvstore.redis.server.parser import ProtocolError, RequestParser
+from kvstore.redis.server.session import GatewayState, RedisSession
 
-_HTTP: Final = (b"POST", b"HOST:")
+_HTTP_WORDS: Final = (b"POST", b"HOST:")
 """Words that reveal an HTTP request.
 
 A web page can make a browser send commands to a local port in the body of such a request.
@@ -23,19 +23,19 @@ A web page can make a browser send commands to a local port in the body of such 
 _REQUESTS_PER_TURN: Final = 256
 
 
-class Connection(asyncio.Protocol):
+class RedisConnection(asyncio.Protocol):
     """Serves a connection in a task, until the client or the gateway ends it."""
 
-    def __init__(self, shared: Shared, connections: set[Connection]) -> None:
+    def __init__(self, shared: GatewayState, connections: set[RedisConnection]) -> None:
         """Creates a connection, which keeps itself in `connections` while its task runs."""
         self.task: asyncio.Task[None]
         self._shared = shared
         self._connections = connections
-        self._session: Session
-        self._parser = Parser()
+        self._session: RedisSession
+        self._parser = RequestParser()
         self._counted_bytes = 0
-        """This connection's share of `Shared.input_bytes`."""
-        self._held: Call | RedisError | None = None
+        """This connection's share of `GatewayState.input_bytes`."""
+        self._deferred_request: CommandCall | RedisError | None = None
         """A parsed request that could not share the transaction of the previous requests."""
         self._loop = asyncio.get_running_loop()
         self._input: asyncio.Future[None] = self._loop.create_future()
@@ -47,7 +47,7 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Starts serving, unless the gateway has too many connections."""
         shared = self._shared
-        session = self._session = Session(shared, cast("asyncio.Transport", transport))
+        session = self._session = RedisSession(shared, cast("asyncio.Transport", transport))
         if len(shared.sessions) >= shared.connections_max:
             shared.statistics.rejected_connections += 1
             session.transport.write(b"-ERR max number of clients reached\r\n")
@@ -61,7 +61,7 @@ class Connection(asyncio.Protocol):
         """Buffers requests. Pauses reading if this connection has buffered too much, and closes it
         if all connections together have."""
         session = self._session
-        if session.is_ending:
+        if session.is_closing:
             return
         self._parser.feed(data)
         self._wake()
@@ -95,7 +95,7 @@ class Connection(asyncio.Protocol):
 
     def stop(self) -> None:
         """Closes the connection after the current reply. A blocked command times out."""
-        self._session.is_ending = True
+        self._session.is_closing = True
         self._wake()
         if self._session.waiter is not None:
             self._session.waiter.end()
@@ -111,7 +111,7 @@ class Connection(asyncio.Protocol):
 
     def _end_input(self) -> None:
         self._wake()
-        self._session.has_left = True
+        self._session.has_input_ended = True
         if self._session.waiter is not None:
             self._session.waiter.abandon()
 
@@ -123,12 +123,12 @@ class Connection(asyncio.Protocol):
         session = self._session
         try:
             with suppress(KVStoreError, RedisError):  # the first command will report it
-                session.become(await self._shared.users.anonymous())
+                session.set_user(await self._shared.users.log_in_anonymously())
             served = 0
-            while not session.is_ending:
-                request = self._next()
+            while not session.is_closing:
+                request = self._next_request()
                 if request is None:
-                    if session.has_left:
+                    if session.has_input_ended:
                         break
                     self._input = self._loop.create_future()
                     await self._input
@@ -139,8 +139,8 @@ class Connection(asyncio.Protocol):
                 if not served % _REQUESTS_PER_TURN:
                     await asyncio.sleep(0)
         finally:
-            session.is_ending = True
-            session.become(None)
+            session.is_closing = True
+            session.set_user(None)
             session.flush()
             if session.transport.get_write_buffer_size():  # closing waits for the client to read
                 self._loop.call_later(limits.STALL_S_MAX, session.transport.abort)
@@ -149,10 +149,10 @@ class Connection(asyncio.Protocol):
             del self._shared.sessions[session.id]
             self._connections.discard(self)
 
-    def _next(self) -> Call | RedisError | None:
+    def _next_request(self) -> CommandCall | RedisError | None:
         """Returns the next request, the error if it is invalid, or None if it has not arrived."""
-        if self._held is not None:
-            request, self._held = self._held, None
+        if self._deferred_request is not None:
+            request, self._deferred_request = self._deferred_request, None
             return request
         parser, session = self._parser, self._session
         parser.request_bytes_max = (
@@ -171,48 +171,50 @@ class Connection(asyncio.Protocol):
         except RedisError as error:
             return error
 
-    def _parse(self, words: list[bytes]) -> Call:
+    def _parse(self, words: list[bytes]) -> CommandCall:
         try:
             return self._shared.table.parse(words)
         except RedisError:
-            if words[0].upper() in _HTTP:
+            if words[0].upper() in _HTTP_WORDS:
                 raise ProtocolError("this is not an HTTP server") from None
             raise
 
-    async def _run(self, request: Call | RedisError) -> list[Reply]:
+    async def _run(self, request: CommandCall | RedisError) -> list[Reply]:
         session, statistics = self._session, self._shared.statistics
         if isinstance(request, RedisError):
             if isinstance(request, ProtocolError):
                 statistics.dropped_connections += 1
-                session.is_ending = True
+                session.is_closing = True
             elif session.queued is not None:
                 session.queued.has_failed = True
             return [request]
-        is_blocking = Flag.BLOCKING in request.command.flags
-        if is_blocking and session.has_left and session.queued is None:
-            session.is_ending = True  # the client is gone, so a popped element would be lost
+        is_blocking = CommandFlag.BLOCKING in request.command.flags
+        if is_blocking and session.has_input_ended and session.queued is None:
+            session.is_closing = True  # the client is gone, so a popped element would be lost
             return []
-        calls = self._with_followers(request) if self._parser else [request]
+        calls = self._batch_pipelined(request) if self._parser else [request]
         for call in calls:
             statistics.calls[call.command.name] += 1
         session.last_command = calls[-1].command.name
         session.active_s = time.monotonic()
         if len(calls) == 1:
-            replies = [await run_one(session, request)]
+            replies = [await run_command(session, request)]
         else:
-            replies = await run_together(session, calls)
+            replies = await run_pipelined(session, calls)
         if not is_blocking:
             statistics.observe(time.monotonic() - session.active_s, len(calls))
         return replies
 
-    def _with_followers(self, first: Call) -> list[Call]:
+    def _batch_pipelined(self, first: CommandCall) -> list[CommandCall]:
         """Returns `first` and the pipelined commands after it that can share its transaction."""
         calls, size = [first], self._parser.request_bytes
-        if can_share(self._session, first):
+        if can_share_transaction(self._session, first):
             while len(calls) < limits.SHARED_CALLS_MAX and size < limits.SHARED_BYTES_MAX:
-                request = self._next()
-                if not isinstance(request, Call) or not can_share(self._session, request):
-                    self._held = request
+                request = self._next_request()
+                if not isinstance(request, CommandCall) or not can_share_transaction(
+                    self._session, request
+                ):
+                    self._deferred_request = request
                     break
                 calls.append(request)
                 size += self._parser.request_bytes
@@ -221,7 +223,7 @@ class Connection(asyncio.Protocol):
     async def _send(self, replies: list[Reply]) -> None:
         session = self._session
         for reply in replies:
-            if not session.replies_to_skip or isinstance(reply, Push):
+            if not session.replies_to_skip or isinstance(reply, PushMessage):
                 session.write(session.encode(reply))
             if session.replies_to_skip:
                 session.replies_to_skip -= 1

@@ -5,13 +5,13 @@ from __future__ import annotations
 import time
 
 from kvstore.redis.commands.expiry import parse_ttl_ms
-from kvstore.redis.core.command import Call
-from kvstore.redis.core.layout import Kind, pack, unpack
+from kvstore.redis.core.command import CommandCall
+from kvstore.redis.core.layout import ValueType, pack_value, unpack_value
 from kvstore.redis.core.replies import OK, Reply, wrong_type
-from kvstore.redis.core.store import Store, ttl_s
+from kvstore.redis.core.store import UserStore, ttl_s
 
 
-def is_direct(call: Call) -> bool:
+def is_direct(call: CommandCall) -> bool:
     """Returns whether `call` needs no transaction: GET, or SET with at most EX or PX."""
     name, arguments = call.command.name, call.arguments
     if name == "SET":
@@ -21,7 +21,7 @@ def is_direct(call: Call) -> bool:
     return name == "GET"
 
 
-async def run_direct(store: Store, key: bytes, call: Call) -> Reply:
+async def run_direct(store: UserStore, key: bytes, call: CommandCall) -> Reply:
     """Runs a GET or a plain SET as one get or put of the cluster key `key`.
 
     Raises RedisError, or the errors of the kvstore client.
@@ -31,8 +31,8 @@ async def run_direct(store: Store, key: bytes, call: Call) -> Reply:
         stored = await store.client.get(key)
         if stored is None:
             return None
-        kind, payload = unpack(stored)
-        if kind is not Kind.STRING:
+        kind, payload = unpack_value(stored)
+        if kind is not ValueType.STRING:
             raise wrong_type()
         return payload
     ttl_ms = None
@@ -40,7 +40,7 @@ async def run_direct(store: Store, key: bytes, call: Call) -> Reply:
         now_ms = time.time_ns() // 1_000_000
         unit = arguments[2].upper()
         ttl_ms = parse_ttl_ms("set", unit, arguments[3], now_ms, must_be_positive=True)
-    stored = pack(Kind.STRING, arguments[1])
+    stored = pack_value(ValueType.STRING, arguments[1])
     store.check_size(len(stored))
     await store.client.put(key, stored, ttl=ttl_s(ttl_ms))
     return OK

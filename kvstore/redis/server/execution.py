@@ -5,73 +5,73 @@ from __future__ import annotations
 from typing import Final
 
 from kvstore import Unavailable
-from kvstore.redis.core.command import Call, Flag
+from kvstore.redis.core.command import CommandCall, CommandFlag
 from kvstore.redis.core.replies import NULL_ARRAY, RedisError, Reply
-from kvstore.redis.core.transaction import Blocked
-from kvstore.redis.server.blocking import Waiter
+from kvstore.redis.core.transaction import CommandBlocked
+from kvstore.redis.server.blocking import BlockedCommand
 from kvstore.redis.server.direct import is_direct, run_direct
-from kvstore.redis.server.failures import error_reply, is_unknown
-from kvstore.redis.server.job import Done, Result, TooSlowToShare, Work
+from kvstore.redis.server.failures import error_reply, is_outcome_unknown
+from kvstore.redis.server.job import JobReplies, JobRequest, JobResult, TooSlowToShare
 from kvstore.redis.server.limits import QUEUED_MAX, REQUEST_BYTES_MAX
-from kvstore.redis.server.session import Queued, Session
+from kvstore.redis.server.session import MultiQueue, RedisSession
 from kvstore.redis.server.users import login_required
 
-_BEFORE_LOGIN: Final = frozenset({"AUTH", "HELLO", "QUIT", "RESET"})
+_ALLOWED_BEFORE_LOGIN: Final = frozenset({"AUTH", "HELLO", "QUIT", "RESET"})
 _NEVER_QUEUED: Final = frozenset({"EXEC", "DISCARD", "MULTI", "WATCH", "QUIT", "RESET"})
 _SUBSCRIBING: Final = frozenset({"SUBSCRIBE", "PSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE"})
-_WHILE_SUBSCRIBED: Final = _SUBSCRIBING | {"PING", "QUIT", "RESET"}
-_ON_ITS_OWN: Final = Flag.CONNECTION | Flag.BLOCKING | Flag.ALONE
+_ALLOWED_WHILE_SUBSCRIBED: Final = _SUBSCRIBING | {"PING", "QUIT", "RESET"}
+_UNSHARED_FLAGS: Final = CommandFlag.CONNECTION | CommandFlag.BLOCKING | CommandFlag.ALONE
 
 
-def can_share(session: Session, call: Call) -> bool:
+def can_share_transaction(session: RedisSession, call: CommandCall) -> bool:
     """Returns whether `call` may share a transaction with adjacent commands of a pipeline."""
     return (
-        not call.command.flags & _ON_ITS_OWN
+        not call.command.flags & _UNSHARED_FLAGS
         and session.queued is None
         and session.login is not None
         and not session.subscriptions
     )
 
 
-async def run_together(session: Session, calls: list[Call]) -> list[Reply]:
+async def run_pipelined(session: RedisSession, calls: list[CommandCall]) -> list[Reply]:
     """Runs commands of a pipeline in one transaction, which saves round trips.
 
     The client did not ask for a transaction. So if the transaction conflicts or is refused, each
     half of the commands is retried separately.
     """
     if len(calls) == 1:
-        return [await run_one(session, calls[0])]
-    work = Work(calls, session.database, session.protocol, is_pipeline=True)
+        return [await run_command(session, calls[0])]
+    work = JobRequest(calls, session.database, session.protocol, is_pipeline=True)
     result = await session.user.scheduler.submit(work)
-    if isinstance(result, Done):
+    if isinstance(result, JobReplies):
         return result.replies
-    if isinstance(result, Unavailable) or is_unknown(result):
+    if isinstance(result, Unavailable) or is_outcome_unknown(result):
         return [error_reply(result)] * len(calls)
     if isinstance(result, TooSlowToShare):
-        return [await run_one(session, call) for call in calls]
+        return [await run_command(session, call) for call in calls]
     half = len(calls) // 2
-    return await run_together(session, calls[:half]) + await run_together(session, calls[half:])
+    return await run_pipelined(session, calls[:half]) + await run_pipelined(session, calls[half:])
 
 
-async def run_one(session: Session, call: Call) -> Reply:
+async def run_command(session: RedisSession, call: CommandCall) -> Reply:
     """Runs a command and returns its reply, which may be an error. After MULTI, queues it."""
     name = call.command.name
     try:
-        if session.login is None and name not in _BEFORE_LOGIN:
-            session.become(await session.shared.users.anonymous())
+        if session.login is None and name not in _ALLOWED_BEFORE_LOGIN:
+            session.set_user(await session.shared.users.log_in_anonymously())
             if session.login is None:
                 raise login_required()
         if session.queued is not None and name not in _NEVER_QUEUED:
             return _queue(session.queued, call)
         if session.protocol == 2 and (session.channels or session.patterns):
-            if name not in _WHILE_SUBSCRIBED:
+            if name not in _ALLOWED_WHILE_SUBSCRIBED:
                 raise RedisError(
                     f"ERR Can't execute '{name.lower().replace(' ', '|')}': only (P|S)SUBSCRIBE / "
                     "(P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
                 )
             if name == "PING" and len(call.arguments) < 2:
                 return [b"pong", b"".join(call.arguments)]
-        if Flag.CONNECTION in call.command.flags:
+        if CommandFlag.CONNECTION in call.command.flags:
             return await call.command.function(session, call.arguments)
         user = session.user
         if is_direct(call):
@@ -83,7 +83,7 @@ async def run_one(session: Session, call: Call) -> Reply:
         return error_reply(problem)
 
 
-def _queue(queued: Queued, call: Call) -> Reply:
+def _queue(queued: MultiQueue, call: CommandCall) -> Reply:
     queued.size += sum(map(len, call.arguments))
     if call.command.name in _SUBSCRIBING:
         problem = "ERR Command not allowed inside a transaction"
@@ -96,21 +96,23 @@ def _queue(queued: Queued, call: Call) -> Reply:
     raise RedisError(problem)
 
 
-async def _run_in_transaction(session: Session, call: Call) -> Reply:
-    work = Work([call], session.database, session.protocol, may_block=True)
+async def _run_in_transaction(session: RedisSession, call: CommandCall) -> Reply:
+    work = JobRequest([call], session.database, session.protocol, may_block=True)
     result = await session.user.scheduler.submit(work)
-    if isinstance(result, Blocked):
-        if session.is_ending or session.has_left:
+    if isinstance(result, CommandBlocked):
+        if session.is_closing or session.has_input_ended:
             return NULL_ARRAY
-        result = await _wait(session, work, result)
+        result = await _wait_blocked(session, work, result)
     if isinstance(result, Exception):
         return error_reply(result)
     session.database = result.database
     return result.replies[0]
 
 
-async def _wait(session: Session, work: Work, blocked: Blocked) -> Result:
-    session.waiter = Waiter(work, blocked, session.user.scheduler)
+async def _wait_blocked(
+    session: RedisSession, work: JobRequest, blocked: CommandBlocked
+) -> JobResult:
+    session.waiter = BlockedCommand(work, blocked, session.user.scheduler)
     try:
         return await session.user.waiters.wait(session.waiter)
     finally:

@@ -30,7 +30,7 @@ def is_temporary(problem: Exception) -> bool:
     ) and not isinstance(problem, ClusterReplaced)
 
 
-def is_unknown(problem: Exception) -> bool:
+def is_outcome_unknown(problem: Exception) -> bool:
     """Returns whether a request that failed with `problem` may still have applied its writes."""
     return isinstance(problem, KVStoreError) and problem.outcome is Outcome.UNKNOWN
 
@@ -44,7 +44,7 @@ def error_reply(problem: Exception) -> RedisError:
     if not isinstance(problem, KVStoreError):
         _log.error("a command failed unexpectedly", exc_info=problem)
         return RedisError(f"ERR internal error; see the gateway's log: {type(problem).__name__}")
-    if is_unknown(problem):
+    if is_outcome_unknown(problem):
         code = "UNKNOWN the command may or may not have taken effect:"
     elif is_temporary(problem):
         code = "TRYAGAIN"

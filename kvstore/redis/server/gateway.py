@@ -8,19 +8,19 @@ import ssl
 from dataclasses import dataclass
 from typing import Final, Self
 
-from kvstore.redis.commands.missing import MISSING
-from kvstore.redis.core.layout import PREFIX_DEFAULT, Layout
-from kvstore.redis.scripting.commands import Scripting
+from kvstore.redis.commands.missing import UNSUPPORTED
+from kvstore.redis.core.layout import PREFIX_DEFAULT, KeyLayout
+from kvstore.redis.scripting.commands import ScriptCommands
 from kvstore.redis.server.commands import clients, information, multi, pubsub
-from kvstore.redis.server.connection import Connection
+from kvstore.redis.server.connection import RedisConnection
 from kvstore.redis.server.limits import CONNECTIONS_MAX_DEFAULT
-from kvstore.redis.server.session import Shared
-from kvstore.redis.server.statistics import Statistics
-from kvstore.redis.server.users import IDLE_S, Connect, Users
-from kvstore.redis.table import GROUPS
+from kvstore.redis.server.session import GatewayState
+from kvstore.redis.server.statistics import GatewayStatistics
+from kvstore.redis.server.users import IDLE_S, ClientFactory, GatewayUsers
+from kvstore.redis.table import COMMAND_GROUPS
 
-_GROUPS: Final = (*GROUPS, multi.group, pubsub.group, clients.group, information.group)
-SERVED: Final = Scripting(_GROUPS, MISSING).table
+_GROUPS: Final = (*COMMAND_GROUPS, multi.group, pubsub.group, clients.group, information.group)
+ALL_COMMANDS: Final = ScriptCommands(_GROUPS, UNSUPPORTED).table
 """All commands that a connection may send."""
 
 _BACKLOG: Final = 1024
@@ -39,25 +39,27 @@ class GatewaySettings:
     """Whether to serve a cluster that requires no login."""
 
 
-class Gateway:
+class RedisGateway:
     """A server that speaks the Redis protocol, and keeps its data in a kvstore cluster.
 
     Use it with `async with`, and call `listen`.
     """
 
-    def __init__(self, connect: Connect, settings: GatewaySettings) -> None:
-        statistics = Statistics()
-        users = Users(
+    def __init__(self, connect: ClientFactory, settings: GatewaySettings) -> None:
+        statistics = GatewayStatistics()
+        users = GatewayUsers(
             connect,
-            Layout(settings.prefix),
+            KeyLayout(settings.prefix),
             settings.timeout_s,
             statistics,
             allows_anonymous=settings.allows_anonymous,
         )
-        self._scripting = Scripting(_GROUPS, MISSING)
-        self.shared = Shared(self._scripting.table, users, statistics, settings.connections_max)
+        self._scripting = ScriptCommands(_GROUPS, UNSUPPORTED)
+        self.shared = GatewayState(
+            self._scripting.table, users, statistics, settings.connections_max
+        )
         self._timeout_s = settings.timeout_s
-        self._connections: set[Connection] = set()
+        self._connections: set[RedisConnection] = set()
         self._servers: list[asyncio.Server] = []
         self._housekeeping: asyncio.Task[None]
 
@@ -100,7 +102,7 @@ class Gateway:
 
     def new_connection(self) -> asyncio.Protocol:
         """Returns the asyncio protocol that serves a newly accepted connection."""
-        return Connection(self.shared, self._connections)
+        return RedisConnection(self.shared, self._connections)
 
     async def _close_idle_users(self) -> None:
         while True:

@@ -7,20 +7,20 @@ from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
-from kvstore.redis.core.buffer import Buffer
-from kvstore.redis.core.command import Call, Flag
-from kvstore.redis.core.layout import Layout
+from kvstore.redis.core.buffer import TransactionBuffer
+from kvstore.redis.core.command import CommandCall, CommandFlag
+from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.core.replies import Reply
 from kvstore.redis.core.store import KEY_BYTES_MAX
-from kvstore.redis.core.transaction import Blocked, Transaction
+from kvstore.redis.core.transaction import CommandBlocked, RedisTransaction
 
-_LONG_FROM_WORDS: Final = 4096
+_LONG_JOB_ARGUMENTS: Final = 4096
 
 
-class Work(NamedTuple):
+class JobRequest(NamedTuple):
     """Commands that a connection submits to run in one transaction, with the connection's state."""
 
-    calls: Sequence[Call]
+    calls: Sequence[CommandCall]
     database: int
     protocol: int
     may_block: bool = False
@@ -30,7 +30,7 @@ class Work(NamedTuple):
     """Whether the calls are only pipelined, and so may run separately after a failure."""
 
 
-class Done(NamedTuple):
+class JobReplies(NamedTuple):
     """The replies of commands that ran together in one transaction."""
 
     replies: list[Reply]
@@ -50,23 +50,25 @@ class NeedsMoreTime(Exception):
     """A job has spent much of its timeout on a large collection, and must rerun with more time."""
 
 
-Result = Done | Exception
+JobResult = JobReplies | Exception
 """A job's result, including Blocked and WatchedKeyChanged. Other exceptions are failures."""
 
 
-class Job:
+class CommandJob:
     """Commands that must run in one transaction, with the keys, size and attempts that the
     scheduler tracks for them.
     """
 
-    def __init__(self, work: Work, layout: Layout, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self, work: JobRequest, layout: KeyLayout, loop: asyncio.AbstractEventLoop
+    ) -> None:
         self.work = work
-        self.result: asyncio.Future[Result] = loop.create_future()
+        self.result: asyncio.Future[JobResult] = loop.create_future()
         """The job's future. Cancelling it withdraws a job that has not started."""
         self._loop = loop
         self.submitted_s = loop.time()
         self.attempts = 0
-        self.is_alone = False
+        self.runs_alone = False
         self.is_long = False
         """Whether the job changes so many pages that it needs LONG_TIMEOUT_S."""
         self.size = 0
@@ -81,31 +83,33 @@ class Job:
         for call in work.calls:
             if call.command.name == "SELECT":
                 break  # later keys are in a database that is not known yet
-            self._expect(call, layout)
+            self._add_call(call, layout)
 
     @property
     def is_read_only(self) -> bool:
         """Whether the job's commands only read, and no keys are under WATCH."""
         calls = self.work.calls
-        return not self.work.watched and all(Flag.READONLY in each.command.flags for each in calls)
+        return not self.work.watched and all(
+            CommandFlag.READONLY in each.command.flags for each in calls
+        )
 
-    def _expect(self, call: Call, layout: Layout) -> None:
+    def _add_call(self, call: CommandCall, layout: KeyLayout) -> None:
         """Adds the keys and size of `call` to the job's, and decides whether the job must run
         alone.
         """
         flags = call.command.flags
-        is_read = Flag.NO_PREFETCH not in flags
+        is_read = CommandFlag.NO_PREFETCH not in flags
         for name in call.keys:
             key = layout.key(self.work.database, name)
             self.keys.add(key)
             if is_read and len(key) <= KEY_BYTES_MAX:
                 self.reads.append(key)
-        if len(call.arguments) > _LONG_FROM_WORDS and not self.work.is_pipeline:
+        if len(call.arguments) > _LONG_JOB_ARGUMENTS and not self.work.is_pipeline:
             self.is_long = True
-        self.is_alone = self.is_alone or self.is_long or Flag.ALONE in flags
+        self.runs_alone = self.runs_alone or self.is_long or CommandFlag.ALONE in flags
         self.size += sum(map(len, call.arguments))
 
-    async def attempt(self, buffer: Buffer, until_s: float) -> Result:
+    async def attempt(self, buffer: TransactionBuffer, until_s: float) -> JobResult:
         """Runs the job's commands in the transaction of `buffer`, and returns their result.
 
         Raises TooSlowToShare if a command ends after `until_s`.
@@ -114,21 +118,21 @@ class Job:
         self.written, self.has_effects = [], False
         if work.watched and await self._has_watched_changed(buffer):
             return WatchedKeyChanged()
-        txn = Transaction(buffer, work.database, work.protocol, may_block=work.may_block)
+        txn = RedisTransaction(buffer, work.database, work.protocol, may_block=work.may_block)
         replies = []
         try:
             for call in work.calls:
                 replies.append(await call.run(txn))
                 if self._loop.time() > until_s:
                     raise TooSlowToShare
-        except Blocked as blocked:
+        except CommandBlocked as blocked:
             buffer.roll_back(savepoint)
             return blocked.with_traceback(None)
         self.written = buffer.written_since(savepoint)
         self.has_effects = buffer.savepoint() != savepoint
-        return Done(replies, txn.database)
+        return JobReplies(replies, txn.database)
 
-    async def _has_watched_changed(self, buffer: Buffer) -> bool:
+    async def _has_watched_changed(self, buffer: TransactionBuffer) -> bool:
         await buffer.fetch(self.work.watched)
         return any(
             key in buffer.writes or revision != buffer.revision(key)

@@ -28,7 +28,7 @@ class ProtocolError(RedisError):
         super().__init__(f"ERR Protocol error: {problem}")
 
 
-class Parser:
+class RequestParser:
     """Buffers the bytes of one connection, and returns one request at a time.
 
     It allocates memory only for bytes that have arrived, whatever a header announces.
@@ -58,16 +58,16 @@ class Parser:
         while not self._words_missing:
             if not self._buffer:
                 return None
-            if words := self._short_array():
+            if words := self._parse_short_array():
                 return words
             if self._buffer[0] == ord("*"):
                 if not self._begin_array():
                     return None
-            elif (words := self._inline()) != []:
+            elif (words := self._parse_inline()) != []:
                 return words
-        return self._rest_of_array()
+        return self._parse_rest_of_array()
 
-    def _short_array(self) -> list[bytes] | None:
+    def _parse_short_array(self) -> list[bytes] | None:
         """Parses the usual request in one pass: a few short words that contain no CRLF.
 
         Returns None for anything else, and then consumes nothing.
@@ -95,7 +95,7 @@ class Parser:
         del self._buffer[: header.end()]
         return True
 
-    def _rest_of_array(self) -> list[bytes] | None:
+    def _parse_rest_of_array(self) -> list[bytes] | None:
         buffer, words, position = self._buffer, self._words, 0
         while self._words_missing:
             header = _BULK.match(buffer, position)
@@ -130,7 +130,7 @@ class Parser:
         start = self._buffer[position : position + _HEADER_BYTES_MAX]
         return len(start) < _HEADER_BYTES_MAX and b"\n" not in start
 
-    def _inline(self) -> list[bytes] | None:
+    def _parse_inline(self) -> list[bytes] | None:
         end = self._buffer.find(b"\n", 0, LINE_BYTES_MAX)
         if end < 0:
             if len(self._buffer) >= LINE_BYTES_MAX:
@@ -139,10 +139,10 @@ class Parser:
         line = bytes(self._buffer[:end]).strip()
         self.request_bytes = end + 1
         del self._buffer[: end + 1]
-        return _split(line)
+        return _split_inline(line)
 
 
-def _split(line: bytes) -> list[bytes]:
+def _split_inline(line: bytes) -> list[bytes]:
     """Splits an inline command at spaces, except within quotes."""
     words, position = [], 0
     while position < len(line):

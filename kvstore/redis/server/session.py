@@ -9,12 +9,12 @@ from typing import Final
 
 import structlog
 
-from kvstore.redis.core.command import Call, Table
-from kvstore.redis.core.replies import Push, RedisError, Reply, encode
-from kvstore.redis.server.blocking import Waiter
+from kvstore.redis.core.command import CommandCall, CommandTable
+from kvstore.redis.core.replies import PushMessage, RedisError, Reply, encode
+from kvstore.redis.server.blocking import BlockedCommand
 from kvstore.redis.server.limits import SUBSCRIBER_BYTES_MAX
-from kvstore.redis.server.statistics import Statistics
-from kvstore.redis.server.users import User, Users, login_required
+from kvstore.redis.server.statistics import GatewayStatistics
+from kvstore.redis.server.users import GatewayUser, GatewayUsers, login_required
 
 _log: Final = structlog.get_logger("kvstore.redis")
 _ERROR_CODES_MAX: Final = 128
@@ -23,24 +23,24 @@ _WRITE_BYTES: Final = 64 << 10
 
 
 @dataclass(slots=True)
-class Queued:
+class MultiQueue:
     """The commands queued since MULTI."""
 
-    calls: list[Call] = field(default_factory=list)
+    calls: list[CommandCall] = field(default_factory=list)
     size: int = 0
     has_failed: bool = False
     """Whether a command was refused, so that EXEC will run none of the commands."""
 
 
 @dataclass(slots=True)
-class Shared:
+class GatewayState:
     """The state that all connections of a gateway share."""
 
-    table: Table
-    users: Users
-    statistics: Statistics
+    table: CommandTable
+    users: GatewayUsers
+    statistics: GatewayStatistics
     connections_max: int
-    sessions: dict[int, Session] = field(default_factory=dict)
+    sessions: dict[int, RedisSession] = field(default_factory=dict)
     input_bytes: int = 0
     """The bytes that have arrived on all connections, and were not yet run."""
     ignored_settings: dict[bytes, bytes] = field(default_factory=dict)
@@ -52,41 +52,41 @@ class Shared:
         return sum(session.waiter is not None for session in self.sessions.values())
 
 
-class Session:
+class RedisSession:
     """The state of one client connection."""
 
-    def __init__(self, shared: Shared, transport: asyncio.Transport) -> None:
+    def __init__(self, shared: GatewayState, transport: asyncio.Transport) -> None:
         shared.statistics.connections += 1
         self.id = shared.statistics.connections
         self.shared = shared
         self.transport = transport
-        self.address = _address(transport.get_extra_info("peername"))
-        self.local_address = _address(transport.get_extra_info("sockname"))
+        self.address = _format_address(transport.get_extra_info("peername"))
+        self.local_address = _format_address(transport.get_extra_info("sockname"))
         self.opened_s = self.active_s = time.monotonic()
         self.last_command = "NULL"
-        self.login: User | None = None
+        self.login: GatewayUser | None = None
         self.name = b""
         self.database = 0
         self.protocol = 2
-        self.queued: Queued | None = None
+        self.queued: MultiQueue | None = None
         """The commands queued since MULTI; None outside of MULTI."""
         self.watched: dict[bytes, int] = {}
         """The stored keys of WATCH with their revisions, or 0 for an absent key."""
         self.channels: dict[bytes, None] = {}
         self.patterns: dict[bytes, None] = {}
-        self.waiter: Waiter | None = None
+        self.waiter: BlockedCommand | None = None
         """The command that is blocked."""
         self.replies_to_skip = 0.0
         """How many replies to suppress, as set by CLIENT REPLY."""
-        self.is_ending = False
+        self.is_closing = False
         """The connection closes after the current reply."""
-        self.has_left = False
+        self.has_input_ended = False
         """The client will send nothing more. The requests that have arrived still run."""
         self._loop = asyncio.get_running_loop()
         self._output = bytearray()
 
     @property
-    def user(self) -> User:
+    def user(self) -> GatewayUser:
         """The user whose permissions apply to commands. Raises RedisError before login."""
         if self.login is None:
             raise login_required()
@@ -97,7 +97,7 @@ class Session:
         """The number of channels and patterns to which the connection subscribes."""
         return len(self.channels) + len(self.patterns)
 
-    def become(self, user: User | None) -> None:
+    def set_user(self, user: GatewayUser | None) -> None:
         """Logs the connection in as `user`, or out if that is None, and releases the previous user.
 
         If the user changes, subscriptions end: they used the old permissions.
@@ -144,7 +144,7 @@ class Session:
         if output and not self.transport.is_closing():
             self.transport.write(output)
 
-    def push(self, message: Push) -> None:
+    def push(self, message: PushMessage) -> None:
         """Sends a pub/sub message, or closes the connection if too much output is still unread."""
         if self.transport.is_closing():
             return
@@ -155,13 +155,13 @@ class Session:
 
     def drop(self, reason: str) -> None:
         """Closes the connection at once, and logs why."""
-        self.is_ending = True
+        self.is_closing = True
         if not self.transport.is_closing():
             self.shared.statistics.dropped_connections += 1
             _log.warning("a connection was closed", client=self.address, reason=reason)
         self.transport.abort()
 
 
-def _address(name: tuple[str, int] | None) -> str:
+def _format_address(name: tuple[str, int] | None) -> str:
     host, port = name[:2] if name else ("", 0)
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 
 @dataclass(slots=True)
-class Statistics:
+class GatewayStatistics:
     """Totals since the gateway started."""
 
     started_s: float = field(default_factory=time.monotonic)

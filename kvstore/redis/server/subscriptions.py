@@ -12,67 +12,69 @@ from contextlib import asynccontextmanager
 from typing import Protocol
 
 from kvstore import AsyncClient, Change, KVStoreError
-from kvstore.redis.core.glob import matcher
-from kvstore.redis.core.layout import Layout
-from kvstore.redis.core.replies import Push
+from kvstore.redis.core.glob import compile_glob
+from kvstore.redis.core.layout import KeyLayout
+from kvstore.redis.core.replies import PushMessage
 
 
-class Subscriber(Protocol):
+class ChannelSubscriber(Protocol):
     """The interface of a connection that receives published messages."""
 
-    def push(self, message: Push) -> None:
+    def push(self, message: PushMessage) -> None:
         """Sends a published message to the client."""
 
     def drop(self, reason: str) -> None:
         """Closes the connection."""
 
 
-Subscribers = dict[Subscriber, int]
+SubscriberRevisions = dict[ChannelSubscriber, int]
 """Maps each subscriber to the revision at which it subscribed. It gets only later messages."""
 
 
 class Subscriptions:
     """The subscribers of each channel and pattern, for one user."""
 
-    def __init__(self, client: AsyncClient, layout: Layout) -> None:
-        self.channels: dict[bytes, Subscribers] = {}
-        self.patterns: dict[bytes, Subscribers] = {}
+    def __init__(self, client: AsyncClient, layout: KeyLayout) -> None:
+        self.channels: dict[bytes, SubscriberRevisions] = {}
+        self.patterns: dict[bytes, SubscriberRevisions] = {}
         self._matchers: dict[bytes, Callable[[bytes], object]] = {}
         self._client = client
         self._prefix = layout.channel(b"")
-        self._joining = 0
-        self._watching: asyncio.Future[Exception | None] | None = None
+        self._subscribing_count = 0
+        self._watch_started: asyncio.Future[Exception | None] | None = None
         """Completes when the watch has started, or with the reason why it failed to start."""
         self._task: asyncio.Task[None] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
     @asynccontextmanager
-    async def joining(self) -> AsyncIterator[int]:
+    async def subscribing(self) -> AsyncIterator[int]:
         """Returns a context in which to `add` subscriptions, and starts the watch that receives the
         messages of all channels if needed.
 
         The context yields the current revision. A new subscriber gets the messages after it.
         """
-        self._joining += 1
+        self._subscribing_count += 1
         try:
             revision = (await self._client.read(self._prefix)).receipt.revision
-            if self._watching is None:
+            if self._watch_started is None:
                 self._start()
-            if self._watching and (problem := await asyncio.shield(self._watching)):
+            if self._watch_started and (problem := await asyncio.shield(self._watch_started)):
                 raise problem
             yield revision
         finally:
-            self._joining -= 1
+            self._subscribing_count -= 1
             self._stop_if_idle()
 
-    def add(self, subscriber: Subscriber, name: bytes, revision: int, *, is_pattern: bool) -> None:
+    def add(
+        self, subscriber: ChannelSubscriber, name: bytes, revision: int, *, is_pattern: bool
+    ) -> None:
         """Subscribes to a channel or a pattern. Call it within `subscribing`."""
         if is_pattern and name not in self._matchers:
-            self._matchers[name] = matcher(name)
+            self._matchers[name] = compile_glob(name)
         table = self.patterns if is_pattern else self.channels
         table.setdefault(name, {}).setdefault(subscriber, revision)
 
-    def remove(self, subscriber: Subscriber, name: bytes, *, is_pattern: bool) -> None:
+    def remove(self, subscriber: ChannelSubscriber, name: bytes, *, is_pattern: bool) -> None:
         """Ends a subscription that `add` has made."""
         table = self.patterns if is_pattern else self.channels
         del table[name][subscriber]
@@ -95,29 +97,31 @@ class Subscriptions:
         return [pattern for pattern, matches in self._matchers.items() if matches(channel)]
 
     def _start(self) -> None:
-        self._watching = asyncio.get_running_loop().create_future()
-        self._task = asyncio.create_task(self._watch(self._watching))
+        self._watch_started = asyncio.get_running_loop().create_future()
+        self._task = asyncio.create_task(self._watch(self._watch_started))
         self._tasks.add(self._task)
         self._task.add_done_callback(self._tasks.discard)
 
     def _stop_if_idle(self) -> None:
-        if self._task is not None and not (self._joining or self.channels or self.patterns):
+        if self._task is not None and not (
+            self._subscribing_count or self.channels or self.patterns
+        ):
             self._task.cancel()
-            self._task = self._watching = None
+            self._task = self._watch_started = None
 
-    async def _watch(self, watching: asyncio.Future[Exception | None]) -> None:
+    async def _watch(self, started: asyncio.Future[Exception | None]) -> None:
         try:
             async with self._client.watch(prefix=self._prefix) as watch:
-                watching.set_result(None)
+                started.set_result(None)
                 while changes := await watch.take():
                     for change in changes:
                         self._deliver(change)
         except KVStoreError as problem:
-            if self._watching is not watching:
+            if self._watch_started is not started:
                 return
-            self._task = self._watching = None
-            if not watching.done():
-                watching.set_result(problem)
+            self._task = self._watch_started = None
+            if not started.done():
+                started.set_result(problem)
             for subscribers in [*self.channels.values(), *self.patterns.values()]:
                 for subscriber in subscribers:
                     subscriber.drop(f"messages may have been lost: {problem}")
@@ -126,9 +130,9 @@ class Subscriptions:
         if change.value is None:
             return
         channel = change.key.removeprefix(self._prefix)
-        audiences = [(self.channels.get(channel, {}), [b"message"])]
-        audiences += [(self.patterns[p], [b"pmessage", p]) for p in self._patterns_of(channel)]
-        for subscribers, head in audiences:
+        recipients = [(self.channels.get(channel, {}), [b"message"])]
+        recipients += [(self.patterns[p], [b"pmessage", p]) for p in self._patterns_of(channel)]
+        for subscribers, head in recipients:
             for subscriber, revision in subscribers.items():
                 if change.revision > revision:
-                    subscriber.push(Push([*head, channel, change.value]))
+                    subscriber.push(PushMessage([*head, channel, change.value]))

@@ -9,23 +9,23 @@ from typing import Final
 
 from kvstore import AsyncClient, InvalidArgument, PermissionDenied, Unauthenticated
 from kvstore.redis.collections.sweeper import sweep_forever
-from kvstore.redis.core.layout import Layout
+from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.core.replies import RedisError
-from kvstore.redis.core.store import Store
-from kvstore.redis.server.blocking import Waiters
+from kvstore.redis.core.store import UserStore
+from kvstore.redis.server.blocking import BlockedCommands
 from kvstore.redis.server.limits import TOKENS_MAX
-from kvstore.redis.server.scheduler import Scheduler
-from kvstore.redis.server.statistics import Statistics
+from kvstore.redis.server.scheduler import JobScheduler
+from kvstore.redis.server.statistics import GatewayStatistics
 from kvstore.redis.server.subscriptions import Subscriptions
 
-Connect = Callable[[str | None], AsyncClient]
+ClientFactory = Callable[[str | None], AsyncClient]
 """Returns a new client that sends the token, if one is given."""
 
 IDLE_S: Final = 60.0
 """How long a token's client stays open after its last connection."""
 _RECHECK_S: Final = 5.0
 """How long the gateway remembers that the cluster refuses anonymous callers."""
-_REFUSAL_S: Final = 5.0
+_REFUSAL_DELAY_S: Final = 5.0
 """Nodes delay the refusal of a wrong token by up to this long."""
 
 
@@ -39,15 +39,15 @@ def wrong_password() -> RedisError:
     return RedisError("WRONGPASS invalid username-password pair or user is disabled.")
 
 
-class User:
+class GatewayUser:
     """The state that all connections with the same login token share: kvstore client, scheduler,
     blocked commands and subscriptions.
     """
 
-    def __init__(self, store: Store, timeout_s: float, statistics: Statistics) -> None:
+    def __init__(self, store: UserStore, timeout_s: float, statistics: GatewayStatistics) -> None:
         self.store = store
-        self.scheduler = Scheduler(store, timeout_s, statistics)
-        self.waiters = Waiters(store.client)
+        self.scheduler = JobScheduler(store, timeout_s, statistics)
+        self.waiters = BlockedCommands(store.client)
         self.subscriptions = Subscriptions(store.client, store.layout)
         self.scheduler.on_written = self.waiters.wake
         self.connections = 0
@@ -68,15 +68,15 @@ class User:
         await self.subscriptions.aclose()
 
 
-class Users:
+class GatewayUsers:
     """Logs connections in, and keeps one GatewayUser per token (None for anonymous connections)."""
 
     def __init__(
         self,
-        connect: Connect,
-        layout: Layout,
+        connect: ClientFactory,
+        layout: KeyLayout,
         timeout_s: float,
-        statistics: Statistics,
+        statistics: GatewayStatistics,
         *,
         allows_anonymous: bool,
     ) -> None:
@@ -86,13 +86,13 @@ class Users:
         self._statistics = statistics
         self._allows_anonymous = allows_anonymous
         self._anonymous_client = connect(None)
-        self._users: dict[str | None, User] = {}
+        self._users: dict[str | None, GatewayUser] = {}
         self._refuses_anonymous_until_s = 0.0
 
-    def __iter__(self) -> Iterator[User]:
+    def __iter__(self) -> Iterator[GatewayUser]:
         return iter(self._users.values())
 
-    async def is_cluster_open(self) -> bool:
+    async def cluster_allows_anonymous(self) -> bool:
         """Returns whether the cluster accepts callers without a token.
 
         Raises if it is unreachable.
@@ -104,14 +104,14 @@ class Users:
             return False
         return True
 
-    async def anonymous(self) -> User | None:
+    async def log_in_anonymously(self) -> GatewayUser | None:
         """Returns the user for a connection without a token, or None if a token is required.
 
         Call `release` on the user afterwards.
         """
         if None not in self._users:
             now_s = asyncio.get_running_loop().time()
-            if now_s < self._refuses_anonymous_until_s or not await self.is_cluster_open():
+            if now_s < self._refuses_anonymous_until_s or not await self.cluster_allows_anonymous():
                 return None
             if not self._allows_anonymous:
                 raise RedisError(
@@ -123,10 +123,10 @@ class Users:
                 await user.aclose()
         return self._acquire(None)
 
-    async def log_in(self, token: str) -> User:
+    async def log_in(self, token: str) -> GatewayUser:
         """Returns the user of `token`, or raises RedisError. Call `release` on it afterwards."""
         if not self._allows_anonymous:
-            await self.anonymous()  # a cluster without users would accept any token
+            await self.log_in_anonymously()  # a cluster without users would accept any token
         try:
             if token not in self._users:
                 await self._add(token)
@@ -158,7 +158,7 @@ class Users:
             await user.aclose()
         await self._anonymous_client.aclose()
 
-    def _acquire(self, token: str | None) -> User:
+    def _acquire(self, token: str | None) -> GatewayUser:
         user = self._users[token]
         user.connections += 1
         return user
@@ -184,12 +184,12 @@ class Users:
 
     async def _check_token(self, client: AsyncClient) -> None:
         with suppress(PermissionDenied):  # a denial proves that the token is valid
-            await client.get(self._layout.prefix, timeout_s=self._timeout_s + _REFUSAL_S)
+            await client.get(self._layout.prefix, timeout_s=self._timeout_s + _REFUSAL_DELAY_S)
 
-    async def _new_user(self, client: AsyncClient) -> User:
+    async def _new_user(self, client: AsyncClient) -> GatewayUser:
         value_bytes_max = (await client.cluster_map()).settings.value_bytes_max
-        store = Store(client, self._layout, value_bytes_max, self.count_subscribers)
-        return User(store, self._timeout_s, self._statistics)
+        store = UserStore(client, self._layout, value_bytes_max, self.count_subscribers)
+        return GatewayUser(store, self._timeout_s, self._statistics)
 
     def count_subscribers(self, channel: bytes) -> int:
         """Returns how many subscriptions of all users match `channel`."""

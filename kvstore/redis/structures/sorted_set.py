@@ -6,38 +6,38 @@ import struct
 from collections.abc import Collection, Iterable, Mapping
 from typing import ClassVar, Final
 
-from kvstore.redis.core.layout import Kind
-from kvstore.redis.structures.maps import HASH_BYTES, Item, Mapped
-from kvstore.redis.structures.structure import is_bulk
-from kvstore.redis.tree.tree import Tree
+from kvstore.redis.core.layout import ValueType
+from kvstore.redis.structures.maps import HASH_BYTES, Item, MapCollection
+from kvstore.redis.structures.structure import is_full_scan_faster
+from kvstore.redis.tree.tree import CountedTree
 
 _SCORE_BYTES: Final = 8
 _DOUBLE: Final = struct.Struct(">d")
 _SIGN: Final = 1 << 63
 _ALL_BITS: Final = (1 << 64) - 1
 
-Scored = tuple[bytes, float]
+ScoredMember = tuple[bytes, float]
 
 
-class SortedSet(Mapped):
+class SortedSet(MapCollection):
     """A sorted set. The entries of its second tree are a score followed by a member."""
 
-    KIND: ClassVar[Kind] = Kind.ZSET
-    SEPARATORS: ClassVar[tuple[int, ...]] = (HASH_BYTES, _SCORE_BYTES + 24)
+    KIND: ClassVar[ValueType] = ValueType.ZSET
+    SEPARATOR_BYTES: ClassVar[tuple[int, ...]] = (HASH_BYTES, _SCORE_BYTES + 24)
 
     @property
-    def _order(self) -> Tree:
+    def _score_tree(self) -> CountedTree:
         return self.collection.trees[1]
 
     async def rank(self, member: bytes) -> int | None:
         """Returns the position of `member`, or None."""
         stored = await self.map.get(member)
-        return None if stored is None else await self._order.rank(stored + member)
+        return None if stored is None else await self._score_tree.rank(stored + member)
 
     async def count_below(self, score: float, *, or_equal: bool) -> int:
         """Returns how many members have a score below `score`, or up to it with `or_equal`."""
-        bound = int.from_bytes(_encode(score)) + or_equal
-        return await self._order.rank(bound.to_bytes(_SCORE_BYTES))
+        bound = int.from_bytes(_encode_score(score)) + or_equal
+        return await self._score_tree.rank(bound.to_bytes(_SCORE_BYTES))
 
     async def count_before(self, member: bytes, *, or_equal: bool) -> int:
         """Returns the number of members that sort before `member`.
@@ -48,32 +48,32 @@ class SortedSet(Mapped):
         if not self:
             return 0
         low, high = 0, len(self)
-        first, last = await self._order.pick([low, high - 1])
+        first, last = await self._score_tree.entries_at([low, high - 1])
         if first[:_SCORE_BYTES] == last[:_SCORE_BYTES]:
-            return await self._order.rank(first[:_SCORE_BYTES] + bound)
+            return await self._score_tree.rank(first[:_SCORE_BYTES] + bound)
         while low < high:
             middle = (low + high) // 2
-            (entry,) = await self._order.pick([middle])
+            (entry,) = await self._score_tree.entries_at([middle])
             low, high = (middle + 1, high) if entry[_SCORE_BYTES:] < bound else (low, middle)
         return low
 
-    async def slice(self, start: int, stop: int) -> list[Scored]:
+    async def slice(self, start: int, stop: int) -> list[ScoredMember]:
         """Returns the members and scores at the positions from `start` to `stop`."""
-        entries = await self._order.slice(start, stop)
-        return [(entry[_SCORE_BYTES:], _decode(entry[:_SCORE_BYTES])) for entry in entries]
+        entries = await self._score_tree.slice(start, stop)
+        return [(entry[_SCORE_BYTES:], _decode_score(entry[:_SCORE_BYTES])) for entry in entries]
 
     async def scores(self, members: Collection[bytes]) -> dict[bytes, float]:
         """Returns the scores of the `members` that exist."""
-        return dict(self.decoded(await self.map.find_all(members)))
+        return dict(self.decode_items(await self.map.find_all(members)))
 
-    async def exchange(self, old: Mapping[bytes, float], new: Mapping[bytes, float]) -> None:
+    async def replace_members(self, old: Mapping[bytes, float], new: Mapping[bytes, float]) -> None:
         """Removes the members `old`, which exist with these scores, and adds the members `new`."""
-        stored = {member: _encode(score) for member, score in new.items()}
+        stored = {member: _encode_score(score) for member, score in new.items()}
         await self.map.update({**dict.fromkeys(old), **stored})
-        order = self._order
-        removed = {_encode(score) + member for member, score in old.items()}
+        order = self._score_tree
+        removed = {_encode_score(score) + member for member, score in old.items()}
         added = [score + member for member, score in stored.items()]
-        if is_bulk(max(len(removed), len(added)), order):
+        if is_full_scan_faster(max(len(removed), len(added)), order):
             kept = [entry for entry in await order.all() if entry not in removed]
             await order.splice(0, len(order), sorted(kept + added))
             return
@@ -85,27 +85,27 @@ class SortedSet(Mapped):
             position = await order.rank(entry)
             await order.splice(position, position, [entry])
 
-    async def remove_range(self, start: int, stop: int) -> list[Scored]:
+    async def remove_range(self, start: int, stop: int) -> list[ScoredMember]:
         """Removes and returns the members at the positions from `start` to `stop`."""
         removed = await self.slice(start, stop)
         if removed:
-            await self._order.splice(start, start + len(removed))
+            await self._score_tree.splice(start, start + len(removed))
             await self.map.remove_all([member for member, _ in removed])
         return removed
 
     @staticmethod
-    def decoded(items: Iterable[Item]) -> list[Scored]:
+    def decode_items(items: Iterable[Item]) -> list[ScoredMember]:
         """Converts the stored name-value pairs to members and scores."""
-        return [(member, _decode(stored)) for member, stored in items]
+        return [(member, _decode_score(stored)) for member, stored in items]
 
 
-def _encode(score: float) -> bytes:
+def _encode_score(score: float) -> bytes:
     """Returns bytes that sort as the scores do. Adding 0.0 turns -0.0 into 0.0."""
     bits = int.from_bytes(_DOUBLE.pack(score + 0.0))
     return (bits ^ (_ALL_BITS if bits & _SIGN else _SIGN)).to_bytes(_SCORE_BYTES)
 
 
-def _decode(stored: bytes) -> float:
+def _decode_score(stored: bytes) -> float:
     bits = int.from_bytes(stored)
     score: float = _DOUBLE.unpack((bits ^ (_SIGN if bits & _SIGN else _ALL_BITS)).to_bytes(8))[0]
     return score

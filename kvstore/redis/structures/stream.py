@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import ClassVar, Final, NamedTuple
 
-from kvstore.redis.core.layout import Kind
-from kvstore.redis.structures.structure import Structure
-from kvstore.redis.tree.node import Node, decode_node
+from kvstore.redis.core.layout import ValueType
+from kvstore.redis.structures.structure import RedisCollection
+from kvstore.redis.tree.node import TreeNode, decode_node
 
 _ID_BYTES: Final = 16
 ID_MAX: Final = (1 << 8 * _ID_BYTES) - 1
@@ -24,7 +24,7 @@ class StreamEntry(NamedTuple):
     """Names and values, alternating."""
 
 
-class History(NamedTuple):
+class StreamMetadata(NamedTuple):
     """A stream's metadata, which outlives deleted entries."""
 
     last_id: int
@@ -32,31 +32,33 @@ class History(NamedTuple):
     entries_added: int
 
 
-class Stream(Structure):
+class RedisStream(RedisCollection):
     """A Redis stream.
 
     Each tree entry is an id followed by the fields, which use the same encoding as a leaf node.
     """
 
-    KIND: ClassVar[Kind] = Kind.STREAM
-    SEPARATORS: ClassVar[tuple[int, ...]] = (_ID_BYTES,)
+    KIND: ClassVar[ValueType] = ValueType.STREAM
+    SEPARATOR_BYTES: ClassVar[tuple[int, ...]] = (_ID_BYTES,)
 
     @property
-    def history(self) -> History:
+    def metadata(self) -> StreamMetadata:
         """The stream's last id, highest deleted id and count of added entries; zeros if it is
         new.
         """
         stored = self.collection.metadata
-        starts = range(0, len(History._fields) * _ID_BYTES, _ID_BYTES)
-        return History(*[int.from_bytes(stored[start : start + _ID_BYTES]) for start in starts])
+        starts = range(0, len(StreamMetadata._fields) * _ID_BYTES, _ID_BYTES)
+        return StreamMetadata(
+            *[int.from_bytes(stored[start : start + _ID_BYTES]) for start in starts]
+        )
 
-    @history.setter
-    def history(self, history: History) -> None:
-        self.collection.metadata = b"".join([number.to_bytes(_ID_BYTES) for number in history])
+    @metadata.setter
+    def metadata(self, metadata: StreamMetadata) -> None:
+        self.collection.metadata = b"".join([number.to_bytes(_ID_BYTES) for number in metadata])
 
     async def count_below(self, entry_id: int) -> int:
         """Returns the number of entries with a lower id."""
-        if entry_id > self.history.last_id:
+        if entry_id > self.metadata.last_id:
             return len(self)
         return await self.tree.rank(entry_id.to_bytes(_ID_BYTES))
 
@@ -69,10 +71,12 @@ class Stream(Structure):
 
     async def append(self, entry_id: int, fields: Sequence[bytes]) -> None:
         """Adds an entry whose id is greater than the last id."""
-        entry = entry_id.to_bytes(_ID_BYTES) + Node(0, list(fields)).encode()
+        entry = entry_id.to_bytes(_ID_BYTES) + TreeNode(0, list(fields)).encode()
         await self.tree.splice(len(self), len(self), [entry])
-        history = self.history
-        self.history = History(entry_id, history.max_deleted_id, history.entries_added + 1)
+        metadata = self.metadata
+        self.metadata = StreamMetadata(
+            entry_id, metadata.max_deleted_id, metadata.entries_added + 1
+        )
 
     async def remove(self, entry_id: int) -> bool:
         """Removes an entry, and returns whether it existed."""
@@ -81,6 +85,6 @@ class Stream(Structure):
         if entry is None or not entry.startswith(key):
             return False
         await self.tree.splice(position, position + 1)
-        history = self.history
-        self.history = history._replace(max_deleted_id=max(history.max_deleted_id, entry_id))
+        metadata = self.metadata
+        self.metadata = metadata._replace(max_deleted_id=max(metadata.max_deleted_id, entry_id))
         return True

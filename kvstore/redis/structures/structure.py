@@ -4,27 +4,27 @@ from __future__ import annotations
 
 from typing import ClassVar, Final
 
-from kvstore.redis.core.layout import Kind
-from kvstore.redis.tree.collection import Collection
-from kvstore.redis.tree.tree import Tree
+from kvstore.redis.core.layout import ValueType
+from kvstore.redis.tree.collection import StoredCollection
+from kvstore.redis.tree.tree import CountedTree
 
 _ENTRIES_PER_LOOKUP: Final = 24
 """Finding or changing one entry costs about as much as scanning this many entries."""
 
 
-def is_bulk(count: int, tree: Tree) -> bool:
+def is_full_scan_faster(count: int, tree: CountedTree) -> bool:
     """Returns whether scanning all of `tree` is faster than `count` lookups."""
     return count > 1 and count * _ENTRIES_PER_LOOKUP > len(tree)
 
 
-class Structure:
+class RedisCollection:
     """The base of the Redis collection types. Each interprets the B+ trees stored under a key."""
 
-    KIND: ClassVar[Kind]
-    SEPARATORS: ClassVar[tuple[int, ...]]
+    KIND: ClassVar[ValueType]
+    SEPARATOR_BYTES: ClassVar[tuple[int, ...]]
     """For each tree of the type, how many bytes of an entry its branches keep."""
 
-    def __init__(self, key: bytes, collection: Collection) -> None:
+    def __init__(self, key: bytes, collection: StoredCollection) -> None:
         self.key = key
         self.collection = collection
         self.tree = collection.trees[0]
@@ -33,8 +33,8 @@ class Structure:
         return len(self.tree)
 
 
-class List(Structure):
+class RedisList(RedisCollection):
     """A list. The entries of its tree are the elements, in their order."""
 
-    KIND: ClassVar[Kind] = Kind.LIST
-    SEPARATORS: ClassVar[tuple[int, ...]] = (0,)
+    KIND: ClassVar[ValueType] = ValueType.LIST
+    SEPARATOR_BYTES: ClassVar[tuple[int, ...]] = (0,)

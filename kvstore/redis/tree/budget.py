@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
-from kvstore.redis.tree.errors import TooMuchWork
+from kvstore.redis.tree.errors import BudgetExceeded
 
 PAGE_BYTES_MAX: Final = 256 << 20
 """The limit on the pages that a transaction reads and writes, which it keeps in memory."""
@@ -17,7 +17,7 @@ _CALL_BYTES: Final = 256
 _BYTES_PER_TURN: Final = 128 << 10
 
 
-class Budget:
+class WorkBudget:
     """Limits the memory and time that one transaction spends on Redis collections.
 
     Its methods raise BudgetExceeded beyond the limits.
@@ -27,24 +27,24 @@ class Budget:
         self._page_bytes = 0
         self._visited_bytes = 0
 
-    def hold(self, size: int) -> None:
+    def charge_page(self, size: int) -> None:
         """Counts a page of `size` bytes that the transaction keeps in memory against the limit."""
         self._page_bytes += size
         if self._page_bytes > PAGE_BYTES_MAX:
-            raise _exceeded(f"needs more than {PAGE_BYTES_MAX >> 20} MiB of pages")
+            raise _budget_error(f"needs more than {PAGE_BYTES_MAX >> 20} MiB of pages")
 
-    async def visit(self, entries: Sequence[bytes]) -> None:
+    async def charge_entries(self, entries: Sequence[bytes]) -> None:
         """Charges the command for reading `entries`; periodically yields to other connections."""
         turn = self._visited_bytes // _BYTES_PER_TURN
         self._visited_bytes += _CALL_BYTES + _ENTRY_BYTES * len(entries) + sum(map(len, entries))
         if self._visited_bytes > VISITED_BYTES_MAX:
-            raise _exceeded(f"looks at more than {VISITED_BYTES_MAX >> 20} MiB of members")
+            raise _budget_error(f"looks at more than {VISITED_BYTES_MAX >> 20} MiB of members")
         if self._visited_bytes // _BYTES_PER_TURN != turn:
             await asyncio.sleep(0)
 
 
-def _exceeded(problem: str) -> TooMuchWork:
-    return TooMuchWork(
+def _budget_error(problem: str) -> BudgetExceeded:
+    return BudgetExceeded(
         f"the command or transaction {problem}; nothing was applied. Work on smaller ranges, or "
         "use HSCAN, SSCAN or ZSCAN"
     )

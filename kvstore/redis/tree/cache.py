@@ -7,25 +7,25 @@ from typing import Final, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
-from kvstore.redis.tree.node import Node
+from kvstore.redis.tree.node import TreeNode
 
 CACHE_BYTES: Final = 32 << 20
 _OBJECT_BYTES: Final = 64
 """The approximate memory that Python adds to each entry."""
 
 
-class Page(NamedTuple):
+class TreePage(NamedTuple):
     """One version of a B+ tree node, with its stored bytes and their checksum.
 
     The node is shared, and must not be modified.
     """
 
-    node: Node
+    node: TreeNode
     data: bytes
     checksum: int
 
     @classmethod
-    def of(cls, node: Node) -> Page:
+    def from_node(cls, node: TreeNode) -> TreePage:
         """Returns the page that stores `node`."""
         data = node.encode()
         return cls(node, data, xxh3_64_intdigest(data))
@@ -44,10 +44,10 @@ class PageCache:
     """
 
     def __init__(self, bytes_max: int = CACHE_BYTES) -> None:
-        self._pages: OrderedDict[bytes, Page] = OrderedDict()
+        self._pages: OrderedDict[bytes, TreePage] = OrderedDict()
         self._free_bytes = bytes_max
 
-    def get(self, key: bytes, checksum: int) -> Page | None:
+    def get(self, key: bytes, checksum: int) -> TreePage | None:
         """Returns the page under `key` if the cached version has this checksum."""
         page = self._pages.get(key)
         if page is None or page.checksum != checksum:
@@ -55,7 +55,7 @@ class PageCache:
         self._pages.move_to_end(key)
         return page
 
-    def put(self, key: bytes, page: Page) -> None:
+    def put(self, key: bytes, page: TreePage) -> None:
         """Adds `page`, and evicts the least recently used pages if the cache is full."""
         self.discard(key)
         self._pages[key] = page

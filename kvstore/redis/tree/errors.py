@@ -27,5 +27,5 @@ class StalePage(AttemptFailed):
     """
 
 
-class TooMuchWork(AttemptFailed):
+class BudgetExceeded(AttemptFailed):
     """A transaction has exceeded the limit on the collection data that it may load or visit."""

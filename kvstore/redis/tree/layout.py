@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 RESERVED: Final = b"\xff\xff"
 """The bytes after a database's prefix that mark internal keys, which are not Redis keys."""
 PAGES: Final = RESERVED + b"p"
-OWNERS: Final = RESERVED + b"o"
+REGISTRY: Final = RESERVED + b"o"
 """The registry that maps each collection id to the key that holds the collection."""
 GARBAGE: Final = RESERVED + b"g"
 """Lists of pages that the sweeper deletes, unless the list has a lease."""
@@ -20,10 +20,10 @@ LEASES: Final = RESERVED + b"l"
 _TAG_BYTES_MAX: Final = 200
 _RANDOM_BYTES: Final = 12
 _HASH_TAG: Final = re.compile(rb"[^{]*\{([^}]+)\}")
-_SWEPT_RECORD: Final = re.compile(rb"/(?:%b|%b)\{" % (OWNERS, GARBAGE))
+_SWEEPER_KEY: Final = re.compile(rb"/(?:%b|%b)\{" % (REGISTRY, GARBAGE))
 
 
-class Place(NamedTuple):
+class RootLocation(NamedTuple):
     """Where a collection is stored. Its root is the value of the key `database + key`."""
 
     database: bytes
@@ -31,23 +31,23 @@ class Place(NamedTuple):
     key: bytes
 
 
-def guides_sweeper(key: bytes) -> bool:
+def is_sweeper_key(key: bytes) -> bool:
     """Returns whether `key` is a bookkeeping key by which the sweeper finds unused pages.
 
     These are the registry entries and garbage lists, under any prefix. A copy of a database must
     write them last, or a sweeper would act on half of the data.
     """
-    return _SWEPT_RECORD.search(key) is not None
+    return _SWEEPER_KEY.search(key) is not None
 
 
-def new_id(place: Place) -> bytes:
+def new_collection_id(location: RootLocation) -> bytes:
     """Returns a unique id for a new collection, which becomes part of the keys of its pages.
 
     The id has a hash tag that puts the pages in the same partition as the collection's own key. If
     no tag can do that, the pages at least share a partition with each other.
     """
-    unique = _unique()
-    stored = place.database + place.key
+    unique = _random_hex()
+    stored = location.database + location.key
     tagged = _HASH_TAG.match(stored)
     tag = tagged[1] if tagged else stored
     if len(tag) > _TAG_BYTES_MAX or b"}" in tag:
@@ -55,7 +55,7 @@ def new_id(place: Place) -> bytes:
     return b"{%b}%b" % (tag, unique)
 
 
-def new_page() -> int:
+def new_page_number() -> int:
     """Returns a new page number. It is random, so concurrent transactions do not collide."""
     return secrets.randbits(64)
 
@@ -65,25 +65,25 @@ def page_key(database: bytes, collection_id: bytes, page: int) -> bytes:
     return b"%b%b%b%016x" % (database, PAGES, collection_id, page)
 
 
-def new_list_name(collection_id: bytes) -> bytes:
+def new_garbage_list_name(collection_id: bytes) -> bytes:
     """Returns a unique name for a list of pages to delete. The list's lease has the same name."""
-    return collection_id + _unique()
+    return collection_id + _random_hex()
 
 
-def id_of_list(name: bytes) -> bytes:
+def garbage_list_owner(name: bytes) -> bytes:
     """Returns the id of the collection whose pages the garbage list `name` contains."""
     return name[: -2 * _RANDOM_BYTES]
 
 
-def encode_list(pages: Sequence[int]) -> bytes:
+def encode_garbage_list(pages: Sequence[int]) -> bytes:
     """Encodes the numbers of `pages` that the sweeper is to delete, as a garbage list's value."""
     return struct.pack(f">{len(pages)}Q", *pages)
 
 
-def decode_list(value: bytes) -> tuple[int, ...]:
+def decode_garbage_list(value: bytes) -> tuple[int, ...]:
     """Returns the page numbers in a garbage list."""
     return struct.unpack_from(f">{len(value) // 8}Q", value)
 
 
-def _unique() -> bytes:
+def _random_hex() -> bytes:
     return secrets.token_hex(_RANDOM_BYTES).encode()

@@ -16,7 +16,7 @@ _HEADER: Final = struct.Struct(">BI")
 
 
 @dataclass(slots=True)
-class Node:
+class TreeNode:
     """A node of a B+ tree: a leaf with entries, or a branch.
 
     In a branch, each of the parallel lists has one item per child.
@@ -43,26 +43,26 @@ class Node:
             return LINK_WEIGHT * len(self.entries)
         return sum(map(len, self.entries)) + _LENGTH_BYTES * len(self.entries)
 
-    def part(self, start: int = 0, stop: int | None = None) -> Node:
+    def copy_range(self, start: int = 0, stop: int | None = None) -> TreeNode:
         """Returns a new node with the entries or children from `start` to `stop`."""
         cut = slice(start, stop)
-        return Node(
+        return TreeNode(
             self.height, self.entries[cut], self.counts[cut], self.pages[cut], self.checksums[cut]
         )
 
-    def replace(self, start: int, stop: int, other: Node) -> None:
+    def replace(self, start: int, stop: int, other: TreeNode) -> None:
         """Replaces the entries or children from `start` to `stop` with those of `other`."""
         self.entries[start:stop] = other.entries
         self.counts[start:stop] = other.counts
         self.pages[start:stop] = other.pages
         self.checksums[start:stop] = other.checksums
 
-    def extend(self, other: Node) -> None:
+    def extend(self, other: TreeNode) -> None:
         """Appends the entries or children of `other`."""
         end = len(self.entries)
         self.replace(end, end, other)
 
-    def split(self) -> list[Node]:
+    def split(self) -> list[TreeNode]:
         """Splits into nodes of similar size that each fit in a page or hold a single entry."""
         total = self.weight
         if total <= PAGE_BYTES:
@@ -75,7 +75,9 @@ class Node:
                 cuts.append(index)
                 filled = 0
             filled += weight
-        return [self.part(start, stop) for start, stop in pairwise([*cuts, len(self.entries)])]
+        return [
+            self.copy_range(start, stop) for start, stop in pairwise([*cuts, len(self.entries)])
+        ]
 
     def encode(self) -> bytes:
         """Returns the stored form of the node."""
@@ -92,7 +94,7 @@ class Node:
         return numbers + b"".join(self.entries)
 
 
-def decode_node(data: bytes, start: int = 0) -> tuple[Node, int]:
+def decode_node(data: bytes, start: int = 0) -> tuple[TreeNode, int]:
     """Returns the node at offset `start`, and the offset of its end.
 
     Raises struct.error if `data` is too short.
@@ -104,7 +106,7 @@ def decode_node(data: bytes, start: int = 0) -> tuple[Node, int]:
     ends = list(accumulate(numbers[:size], initial=start + struct.calcsize(layout)))
     if ends[-1] > len(data):
         raise struct.error("the entries are truncated")
-    node = Node(height, [data[begin:end] for begin, end in pairwise(ends)])
+    node = TreeNode(height, [data[begin:end] for begin, end in pairwise(ends)])
     if height:
         node.counts = list(numbers[size : 2 * size])
         node.pages = list(numbers[2 * size : 3 * size])

@@ -7,29 +7,29 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.redis.tree.errors import UnreadableCollection
-from kvstore.redis.tree.node import Node, decode_node
+from kvstore.redis.tree.node import TreeNode, decode_node
 
 VERSION: Final = 1
 _HEADER: Final = struct.Struct(">BBBB")
 
 
 @dataclass(slots=True)
-class Root:
+class CollectionRoot:
     """The top nodes of a collection's trees, and the id under which their pages are stored."""
 
     id: bytes
     """Empty while the collection has no pages."""
     metadata: bytes
     """Metadata that the collection's type defines. At most 255 bytes."""
-    nodes: list[Node]
+    nodes: list[TreeNode]
 
     def encode(self) -> bytes:
         """Returns the stored form of the root."""
         header = _HEADER.pack(VERSION, len(self.id), len(self.metadata), len(self.nodes))
-        return b"".join([header, self.id, self.metadata, *map(Node.encode, self.nodes)])
+        return b"".join([header, self.id, self.metadata, *map(TreeNode.encode, self.nodes)])
 
 
-def decode_root(payload: bytes) -> Root:
+def decode_root(payload: bytes) -> CollectionRoot:
     """Returns the root that `payload` encodes, or raises UnreadableCollection."""
     try:
         version, id_bytes, metadata_bytes, trees = _HEADER.unpack_from(payload)
@@ -39,7 +39,7 @@ def decode_root(payload: bytes) -> Root:
             )
         id_end = _HEADER.size + id_bytes
         offset = id_end + metadata_bytes
-        root = Root(payload[_HEADER.size : id_end], payload[id_end:offset], [])
+        root = CollectionRoot(payload[_HEADER.size : id_end], payload[id_end:offset], [])
         for _ in range(trees):
             node, offset = decode_node(payload, offset)
             root.nodes.append(node)

@@ -8,31 +8,33 @@ from itertools import accumulate
 from typing import Final
 
 from kvstore.redis.tree import layout
-from kvstore.redis.tree.budget import Budget
-from kvstore.redis.tree.cache import Page
-from kvstore.redis.tree.node import PAGE_BYTES, Node
-from kvstore.redis.tree.pages import Link, links_below
+from kvstore.redis.tree.budget import WorkBudget
+from kvstore.redis.tree.cache import TreePage
+from kvstore.redis.tree.node import PAGE_BYTES, TreeNode
+from kvstore.redis.tree.pages import PageLink, child_links
 
 ROOT_BYTES: Final = 2 * PAGE_BYTES
 """A tree is stored entirely in its root until its entries exceed this size."""
 _MERGE_BELOW: Final = PAGE_BYTES // 4
 
-ReadPages = Callable[[Sequence[Link]], Awaitable[list[Page]]]
+ReadPages = Callable[[Sequence[PageLink]], Awaitable[list[TreePage]]]
 
 
-class Tree:
+class CountedTree:
     """A B+ tree of byte strings whose branches count their entries, which allows access by
     position. Changes stay private until `finalize`.
 
     Branches store only the first `separator_bytes` of an entry, so entries may be of any length.
     """
 
-    def __init__(self, root: Node, separator_bytes: int, read: ReadPages, budget: Budget) -> None:
+    def __init__(
+        self, root: TreeNode, separator_bytes: int, read: ReadPages, budget: WorkBudget
+    ) -> None:
         self.root = root
         self._separator_bytes = separator_bytes
         self._read = read
         self._budget = budget
-        self._changed: dict[int, Node] = {}
+        self._changed: dict[int, TreeNode] = {}
         """Private copies of pages, by number."""
         self._deleted: list[int] = []
 
@@ -59,8 +61,8 @@ class Tree:
         while level.height:
             first, last, offset = _children_between(level, start, stop)
             start, stop = start - offset, stop - offset
-            level = _joined(await self._load(links_below([level.part(first, last + 1)])))
-        return await self._visited(level.entries[start:stop])
+            level = _concatenate(await self._load(child_links([level.copy_range(first, last + 1)])))
+        return await self._charge(level.entries[start:stop])
 
     async def seek(self, key: bytes) -> tuple[int, bytes | None]:
         """Returns the position of the first entry ≥ `key` in a sorted tree, and that entry."""
@@ -71,7 +73,7 @@ class Tree:
             node = await self._child(node, index)
         index = bisect_left(node.entries, key)
         position += index
-        following = await self._visited(node.entries[index : index + 1])
+        following = await self._charge(node.entries[index : index + 1])
         following = following or await self.slice(position, position + 1)
         return position, following[0] if following else None
 
@@ -88,9 +90,9 @@ class Tree:
             children = await self._load(links)
             if level.height == 1:
                 return
-            level = _joined(children)
+            level = _concatenate(children)
 
-    async def pick(self, positions: Sequence[int]) -> list[bytes]:
+    async def entries_at(self, positions: Sequence[int]) -> list[bytes]:
         """Returns the entries at `positions`, with one round trip for each level."""
         level = self.root
         while level.height and positions:
@@ -100,16 +102,16 @@ class Tree:
             new_starts = accumulate([level.counts[index] for index in needed], initial=0)
             shift = {i: start - starts[i] for i, start in zip(needed, new_starts, strict=False)}
             positions = [at + shift[i] for at, i in zip(positions, indexes, strict=True)]
-            level = _joined(
+            level = _concatenate(
                 await self._load([(level.pages[i], level.checksums[i]) for i in needed])
             )
-        return await self._visited([level.entries[position] for position in positions])
+        return await self._charge([level.entries[position] for position in positions])
 
-    async def _visited(self, entries: list[bytes]) -> list[bytes]:
-        await self._budget.visit(entries)
+    async def _charge(self, entries: list[bytes]) -> list[bytes]:
+        await self._budget.charge_entries(entries)
         return entries
 
-    async def _child_for(self, branch: Node, key: bytes) -> int:
+    async def _child_for(self, branch: TreeNode, key: bytes) -> int:
         """Returns the last child whose first entry is ≤ `key`, or else the first child."""
         cut = key[: self._separator_bytes]
         low, high = bisect_left(branch.entries, cut), bisect_right(branch.entries, cut)
@@ -124,13 +126,13 @@ class Tree:
                 high = middle
         return max(low - 1, 0)
 
-    async def _child(self, branch: Node, index: int) -> Node:
+    async def _child(self, branch: TreeNode, index: int) -> TreeNode:
         number = branch.pages[index]
         if number in self._changed:
             return self._changed[number]
         return (await self._read([(number, branch.checksums[index])]))[0].node
 
-    async def _load(self, links: Sequence[Link]) -> list[Node]:
+    async def _load(self, links: Sequence[PageLink]) -> list[TreeNode]:
         changed = self._changed
         stored = iter(await self._read([link for link in links if link[0] not in changed]))
         return [changed[number] if number in changed else next(stored).node for number, _ in links]
@@ -141,20 +143,22 @@ class Tree:
         """Replaces the entries from `start` to `stop`, where 0 ≤ start ≤ stop ≤ len(self)."""
         if start == stop and not entries:
             return
-        await self._budget.visit(entries)
+        await self._budget.charge_entries(entries)
         root = self.root
         await self._splice(root, start, stop, entries)
         while root.weight > (PAGE_BYTES if root.height else ROOT_BYTES):
-            root = self._adopt(root.split(), root.height + 1, [])
+            root = self._link_children(root.split(), root.height + 1, [])
         while root.height and len(root.pages) == 1:
             child = await self._child(root, 0)
             if child.weight > ROOT_BYTES:
                 break
             self._delete(root.pages)
-            root = child.part()
-        self.root = root if root.entries else Node()
+            root = child.copy_range()
+        self.root = root if root.entries else TreeNode()
 
-    async def _splice(self, node: Node, start: int, stop: int, entries: Sequence[bytes]) -> None:
+    async def _splice(
+        self, node: TreeNode, start: int, stop: int, entries: Sequence[bytes]
+    ) -> None:
         """Replaces the entries from `start` to `stop` in the subtree of `node`.
 
         Children are split or merged as needed. `node` itself may be left empty or too large.
@@ -164,23 +168,25 @@ class Tree:
             return
         shrinks = stop - start > len(entries)
         first, last, offset = _children_between(node, start, stop)
-        rest = Node(node.height - 1)
+        combined = TreeNode(node.height - 1)
         for index in range(first, last + 1):
             count = node.counts[index]
             low, high = max(start - offset, 0), min(stop - offset, count)
             if high - low == count and not entries:
                 await self._delete_below(node, index)
             else:
-                child = (await self._child(node, index)).part()
+                child = (await self._child(node, index)).copy_range()
                 await self._splice(child, low, high, entries)
-                rest.extend(child)
+                combined.extend(child)
             offset, entries = offset + count, ()
-        if shrinks and 0 < rest.weight < _MERGE_BELOW:
-            first, last = await self._merge(rest, node, first, last)
-        parent = self._adopt(rest.split(), node.height, node.pages[first : last + 1])
+        if shrinks and 0 < combined.weight < _MERGE_BELOW:
+            first, last = await self._merge(combined, node, first, last)
+        parent = self._link_children(combined.split(), node.height, node.pages[first : last + 1])
         node.replace(first, last + 1, parent)
 
-    async def _merge(self, rest: Node, branch: Node, first: int, last: int) -> tuple[int, int]:
+    async def _merge(
+        self, combined: TreeNode, branch: TreeNode, first: int, last: int
+    ) -> tuple[int, int]:
         """Merges the small node `combined` with an adjacent child of `branch`, if both fit a page.
 
         `combined` replaces the children `first` to `last`. Returns that range, extended by any
@@ -190,21 +196,23 @@ class Tree:
         if index == len(branch.pages):
             return first, last
         neighbor = await self._child(branch, index)
-        if rest.weight + neighbor.weight > PAGE_BYTES:
+        if combined.weight + neighbor.weight > PAGE_BYTES:
             return first, last
-        end = 0 if first else len(rest.entries)
-        rest.replace(end, end, neighbor)
+        end = 0 if first else len(combined.entries)
+        combined.replace(end, end, neighbor)
         return min(first, index), max(last, index)
 
-    def _adopt(self, children: list[Node], height: int, reusable: list[int]) -> Node:
+    def _link_children(
+        self, children: list[TreeNode], height: int, reusable: list[int]
+    ) -> TreeNode:
         """Stores `children` as pages, and returns a branch that links to them.
 
         The page numbers in `reusable` are used first, and pages that are left over are deleted.
         """
         self._delete(reusable[len(children) :])
-        branch = Node(height)
+        branch = TreeNode(height)
         for index, child in enumerate(children):
-            number = reusable[index] if index < len(reusable) else layout.new_page()
+            number = reusable[index] if index < len(reusable) else layout.new_page_number()
             self._changed[number] = child
             branch.entries.append(child.entries[0][: self._separator_bytes])
             branch.counts.append(child.count)
@@ -212,38 +220,38 @@ class Tree:
             branch.checksums.append(0)  # `finalize` computes it
         return branch
 
-    async def _delete_below(self, branch: Node, index: int) -> None:
+    async def _delete_below(self, branch: TreeNode, index: int) -> None:
         """Deletes the descendants of a child, without reading any leaves."""
-        level = branch.part(index, index + 1)
-        doomed: list[int] = []
+        level = branch.copy_range(index, index + 1)
+        descendants: list[int] = []
         while level.height > 1:
-            level = _joined(await self._load(links_below([level])))
-            doomed += level.pages
-        self._delete(doomed)
+            level = _concatenate(await self._load(child_links([level])))
+            descendants += level.pages
+        self._delete(descendants)
 
     def _delete(self, numbers: list[int]) -> None:
         self._deleted += numbers
         for number in numbers:
             self._changed.pop(number, None)
 
-    def seal(self) -> tuple[dict[int, Page], list[int]]:
+    def finalize(self) -> tuple[dict[int, TreePage], list[int]]:
         """Computes the checksums, and returns the pages to write and the pages to delete."""
-        written: dict[int, Page] = {}
+        written: dict[int, TreePage] = {}
 
-        def seal_children(branch: Node) -> None:
+        def finalize_children(branch: TreeNode) -> None:
             for index, number in enumerate(branch.pages):
                 if number in self._changed:
                     child = self._changed.pop(number)
-                    seal_children(child)
-                    written[number] = Page.of(child)
+                    finalize_children(child)
+                    written[number] = TreePage.from_node(child)
                     branch.checksums[index] = written[number].checksum
 
-        seal_children(self.root)
+        finalize_children(self.root)
         deleted, self._deleted = self._deleted, []
         return written, deleted
 
 
-def _children_between(branch: Node, start: int, stop: int) -> tuple[int, int, int]:
+def _children_between(branch: TreeNode, start: int, stop: int) -> tuple[int, int, int]:
     """Returns the first and last child of `branch` with entries from `start` to `stop`.
 
     The third result is the position of the first of these children's first entry.
@@ -253,11 +261,11 @@ def _children_between(branch: Node, start: int, stop: int) -> tuple[int, int, in
     return first, max(first, bisect_left(ends, stop)), ends[first] - branch.counts[first]
 
 
-def _joined(nodes: list[Node]) -> Node:
+def _concatenate(nodes: list[TreeNode]) -> TreeNode:
     """Returns one node, only for reading, with the contents of `nodes`."""
     if len(nodes) == 1:
         return nodes[0]
-    joined = Node(nodes[0].height)
+    joined = TreeNode(nodes[0].height)
     for node in nodes:
         joined.extend(node)
     return joined

@@ -26,7 +26,7 @@ from kvstore.replica.log.log_records import (
     encode_entries,
     encode_hard_state,
 )
-from kvstore.replica.part import Part
+from kvstore.replica.part import HostPart
 from kvstore.system.environment import Worker
 
 
@@ -41,9 +41,9 @@ class AppendLog(Protocol):
         """
 
 
-RECORD_BYTES_AIM: Final = 4 << 20
+RECORD_BYTES_TARGET: Final = 4 << 20
 """The target size of a record. A larger entry gets a record of its own."""
-WRITE_BYTES_AIM: Final = 32 << 20
+WRITE_BYTES_TARGET: Final = 32 << 20
 """The target size of a write, which its last bundle may exceed."""
 RETRY_TICKS: Final = 10
 """Ticks between retries of a write that the disk has no space for."""
@@ -52,7 +52,7 @@ MESSAGES_MAX: Final = 64
 hang forever."""
 
 
-class Pending:
+class PendingReady:
     """A group's `Ready` that waits to be written to the commit log.
 
     Later `Ready` bundles of the group that have nothing to write are merged into it.
@@ -89,7 +89,7 @@ class PendingRecords:
     positions: Sequence[LogPosition] = ()
 
 
-class LogPipeline(Part):
+class LogPipeline(HostPart):
     """Queues each group's `Ready` bundles, and writes them to the commit log in batches.
 
     `on_persisted` receives the bundles in the order in which they were added.
@@ -99,23 +99,23 @@ class LogPipeline(Part):
         self,
         log: AppendLog,
         worker: Worker,
-        on_persisted: Callable[[Sequence[Pending]], None],
+        on_persisted: Callable[[Sequence[PendingReady]], None],
         on_failure: Callable[[BaseException], None],
     ) -> None:
         self._log = log
         self._worker = worker
         self._on_persisted = on_persisted
         self._on_failure = on_failure
-        self._pending: list[Pending | PendingRecords] = []
-        self._writing: list[Pending | PendingRecords] = []
+        self._pending: list[PendingReady | PendingRecords] = []
+        self._writing: list[PendingReady | PendingRecords] = []
         # The bundles of groups that `hold` has paused.
-        self._held: dict[GroupId, list[Pending | PendingRecords]] = {}
+        self._held: dict[GroupId, list[PendingReady | PendingRecords]] = {}
         # Each group's last unwritten bundle. An empty bundle must not overtake it, and is settled
         # with it.
-        self._last: dict[GroupId, Pending] = {}
+        self._last: dict[GroupId, PendingReady] = {}
         # Ticks since the write at the head of the queue was refused; None if it was not.
         self._refused_ticks: int | None = None
-        self._bytes_aim = WRITE_BYTES_AIM
+        self._bytes_target = WRITE_BYTES_TARGET
         # The term and vote last passed to the log, to detect when only the commit index changed.
         self._votes: dict[GroupId, tuple[Term, MemberId | None]] = {}
         self.syncs = 0
@@ -131,7 +131,7 @@ class LogPipeline(Part):
         return self._refused_ticks is not None
 
     @property
-    def write_under_way(self) -> int | None:
+    def write_in_flight(self) -> int | None:
         """The sequence number of the write in progress, if any."""
         return self.syncs if self._writing else None
 
@@ -141,7 +141,7 @@ class LogPipeline(Part):
         waiting = len(self._pending) + len(self._writing)
         return waiting + sum(map(len, self._held.values())) if self._held else waiting
 
-    def add(self, group: GroupId, ready: Ready) -> Pending | None:
+    def add(self, group: GroupId, ready: Ready) -> PendingReady | None:
         """Queues the entries and hard state of `ready` for the next log write, and returns None.
 
         If `ready` has nothing to write and no earlier write to wait for, returns a `PendingReady`
@@ -151,13 +151,13 @@ class LogPipeline(Part):
         if not ready.must_sync:
             last = self._last.get(group)
             if last is None:
-                return Pending(group, ready.number, ready.messages_after_persist, (), ())
+                return PendingReady(group, ready.number, ready.messages_after_persist, (), ())
             last.number = ready.number
             last.messages = (*last.messages, *ready.messages_after_persist)[-MESSAGES_MAX:]
             return None
         records: list[LogRecord] = []
         runs: list[tuple[Entry, ...] | None] = []
-        pending = Pending(group, ready.number, ready.messages_after_persist, records, runs)
+        pending = PendingReady(group, ready.number, ready.messages_after_persist, records, runs)
         self._last[group] = pending
         self._held.get(group, self._pending).append(pending)
         snapshot = ready.snapshot
@@ -173,7 +173,7 @@ class LogPipeline(Part):
                 payload = encode_hard_state(hard_state)
                 records.append(LogRecord(group, RecordKind.HARD_STATE, payload))
                 runs.append(None)
-        for run in _runs(ready.entries):
+        for run in _split_into_runs(ready.entries):
             records.append(LogRecord(group, RecordKind.ENTRIES, encode_entries(run)))
             runs.append(run)
         return None
@@ -220,10 +220,10 @@ class LogPipeline(Part):
             self._write()
 
     def _write(self) -> None:
-        self._writing = self._take()
+        self._writing = self._take_batch()
         records = [record for pending in self._writing for record in pending.records]
         if not records:
-            self._settle()
+            self._complete_write()
             return
         self.syncs += 1
 
@@ -233,27 +233,27 @@ class LogPipeline(Part):
                 self._writing = []
                 self._refused_ticks = 0
                 # A smaller write, typically a vote, may still fit.
-                self._bytes_aim = sum([len(record.payload) for record in records]) // 2
+                self._bytes_target = sum([len(record.payload) for record in records]) // 2
                 return
             if isinstance(outcome, BaseException):
                 self._on_failure(outcome)
                 return
             self._refused_ticks = None
-            self._bytes_aim = WRITE_BYTES_AIM
-            place = 0
+            self._bytes_target = WRITE_BYTES_TARGET
+            offset = 0
             for pending in self._writing:
-                pending.positions = outcome[place : place + len(pending.records)]
-                place += len(pending.records)
-            self._settle()
+                pending.positions = outcome[offset : offset + len(pending.records)]
+                offset += len(pending.records)
+            self._complete_write()
 
         self._worker.submit(lambda: self._log.append(records), done)
 
-    def _take(self) -> list[Pending | PendingRecords]:
+    def _take_batch(self) -> list[PendingReady | PendingRecords]:
         """Removes and returns the `Ready` bundles for the next write, in order: usually all of
         them."""
         size = 0
         for count, pending in enumerate(self._pending):
-            if size > self._bytes_aim:
+            if size > self._bytes_target:
                 taken, self._pending = self._pending[:count], self._pending[count:]
                 return taken
             for record in pending.records:
@@ -261,9 +261,9 @@ class LogPipeline(Part):
         taken, self._pending = self._pending, []
         return taken
 
-    def _settle(self) -> None:
+    def _complete_write(self) -> None:
         written, self._writing = self._writing, []
-        settled = [pending for pending in written if isinstance(pending, Pending)]
+        settled = [pending for pending in written if isinstance(pending, PendingReady)]
         for pending in settled:
             if self._last[pending.group] is pending:
                 del self._last[pending.group]
@@ -273,14 +273,14 @@ class LogPipeline(Part):
                 other.on_persisted()
 
 
-def _runs(entries: tuple[Entry, ...]) -> list[tuple[Entry, ...]]:
-    """Splits `entries` into runs, one per log record, of up to about RECORD_BYTES_AIM each."""
+def _split_into_runs(entries: tuple[Entry, ...]) -> list[tuple[Entry, ...]]:
+    """Splits `entries` into runs, one per log record, of up to about RECORD_BYTES_TARGET each."""
     runs: list[tuple[Entry, ...]] = []
     first = 0
     size = 0
     for position, entry in enumerate(entries):
         size += len(entry.data)
-        if size > RECORD_BYTES_AIM and position > first:
+        if size > RECORD_BYTES_TARGET and position > first:
             runs.append(entries[first:position])
             first, size = position, len(entry.data)
     if entries:

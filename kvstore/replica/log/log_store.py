@@ -57,19 +57,19 @@ class LogStore:
         """The first segment known to contain an entry of this log."""
         return self._runs.first_segment
 
-    def holds(self, bounds: Bounds) -> bool:
+    def contains(self, bounds: Bounds) -> bool:
         """Whether the log contains an entry with the index and term of `bounds`."""
         held = self._first_index <= bounds.index <= self._last_index
         return held and self.term(bounds.index) == bounds.term
 
-    def last_before(self, segment: int) -> Index:
+    def last_index_before(self, segment: int) -> Index:
         """Returns the index up to which the log must be compacted to free the segments before
         `segment`.
 
         The result is at least the last compacted index. It is the log's last index if no entry is
         known to be in `segment` or later.
         """
-        first = self._runs.first_from(segment)
+        first = self._runs.first_index_from(segment)
         if first is None:
             return self._last_index
         return Index(max(first - 1, self.bounds.index))
@@ -95,7 +95,7 @@ class LogStore:
                 " records between them are missing"
             )
         if first <= self._last_index:
-            self._cut(first)
+            self._truncate_from(first)
         for index in range(first, last + 1):
             from_end = index - last - 1  # skips entries at or below the bounds
             term, kind = terms[from_end], kinds[from_end]
@@ -113,7 +113,7 @@ class LogStore:
             return
         if bounds.index < self._first_index - 1:
             self.bounds = bounds  # later bounds must follow, or the log has a gap
-        elif bounds.index == self._first_index - 1 or self.holds(bounds):
+        elif bounds.index == self._first_index - 1 or self.contains(bounds):
             self._drop_through(bounds)
         else:
             self.install(bounds)
@@ -137,7 +137,7 @@ class LogStore:
                 f"entries appended at {first} to a log of [{self._first_index}, {self._last_index}]"
             )
         if first <= self._last_index:
-            self._cut(first)
+            self._truncate_from(first)
         for entry in entries:
             if not self._terms or self._terms[-1] != entry.term:
                 self._term_firsts.append(entry.index)
@@ -148,7 +148,7 @@ class LogStore:
         self._cache.extend(entries)
         self._last_index = entries[-1].index
 
-    def persisted(self, entries: Sequence[Entry], position: LogPosition) -> None:
+    def on_persisted(self, entries: Sequence[Entry], position: LogPosition) -> None:
         """Records the position of `entries` in the commit log. Must be called in write order.
 
         Ignores a record whose first entry has since been replaced, because the rest was replaced
@@ -164,7 +164,7 @@ class LogStore:
         if self.cached_bytes <= self.cached_bytes_max:
             return
         # Only the entries below the last known record's start are certainly on disk.
-        keep_from = min(applied + 1, self._runs.last_first)
+        keep_from = min(applied + 1, self._runs.last_run_start)
         while cache and self.cached_bytes > self.cached_bytes_max and cache[0].index < keep_from:
             self.cached_bytes -= len(cache.popleft().data)
 
@@ -191,7 +191,7 @@ class LogStore:
         """Returns the index of the last entry, or the last compacted index if the log is empty."""
         return self._last_index
 
-    def glance(self) -> tuple[Index, Term]:
+    def last_index_and_term(self) -> tuple[Index, Term]:
         """Returns the last index and its term in one call, for hot paths."""
         last, bounds = self._last_index, self.bounds
         return last, bounds.term if last == bounds.index else self._terms[-1]
@@ -256,21 +256,21 @@ class LogStore:
             raise CorruptionError(f"the commit log's record for entry {index} holds other entries")
         return found
 
-    def _cut(self, first: int) -> None:
+    def _truncate_from(self, first: int) -> None:
         """Truncates the log from index `first` on."""
         while self._term_firsts and self._term_firsts[-1] >= first:
             self._term_firsts.pop()
             self._terms.pop()
         while self._memberships and self._memberships[-1] >= first:
             self._memberships.pop()
-        self._runs.cut(first)
+        self._runs.truncate_from(first)
         while self._cache and self._cache[-1].index >= first:
             self.cached_bytes -= len(self._cache.pop().data)
         self._last_index = Index(first - 1)
 
     def _begin_at(self, first: Index) -> None:
         """Empties the log, so that the next entry has index `first`."""
-        self._cut(self._first_index)
+        self._truncate_from(self._first_index)
         self._runs.clear()
         self._first_index = first
         self._last_index = Index(first - 1)
@@ -286,6 +286,6 @@ class LogStore:
         runs = bisect_right(self._term_firsts, through + 1) - 1
         del self._term_firsts[:runs], self._terms[:runs]
         del self._memberships[: bisect_right(self._memberships, through)]
-        self._runs.drop(through)
+        self._runs.drop_through(through)
         while self._cache and self._cache[0].index <= through:
             self.cached_bytes -= len(self._cache.popleft().data)

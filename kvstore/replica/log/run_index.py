@@ -17,7 +17,7 @@ class RunIndex:
         self._segments = array("Q")
         self._offsets = array("Q")
         self._lengths = array("Q")
-        self.last_first = 0
+        self.last_run_start = 0
         """The first index of the last run; 0 when there is none."""
 
     @property
@@ -30,38 +30,38 @@ class RunIndex:
 
         It replaces all records that begin at or after `first`.
         """
-        if first <= self.last_first:
-            self.cut(first)
-        self.last_first = first
+        if first <= self.last_run_start:
+            self.truncate_from(first)
+        self.last_run_start = first
         self._firsts.append(first)
         self._segments.append(position.segment)
         self._offsets.append(position.offset)
         self._lengths.append(position.length)
 
-    def cut(self, first: int) -> None:
+    def truncate_from(self, first: int) -> None:
         """Forgets the log records whose entries begin at or after index `first`."""
         while self._firsts and self._firsts[-1] >= first:
             for column in (self._firsts, self._segments, self._offsets, self._lengths):
                 column.pop()
-        self._note_last()
+        self._update_last_run_start()
 
-    def drop(self, through: int) -> None:
+    def drop_through(self, through: int) -> None:
         """Forgets the log records that end at or before index `through`, but keeps the last one."""
         count = max(0, bisect_right(self._firsts, through + 1) - 1)
         for column in (self._firsts, self._segments, self._offsets, self._lengths):
             del column[:count]
-        self._note_last()
+        self._update_last_run_start()
 
     def clear(self) -> None:
         """Forgets all log records."""
         for column in (self._firsts, self._segments, self._offsets, self._lengths):
             del column[:]
-        self._note_last()
+        self._update_last_run_start()
 
-    def _note_last(self) -> None:
-        self.last_first = self._firsts[-1] if self._firsts else 0
+    def _update_last_run_start(self) -> None:
+        self.last_run_start = self._firsts[-1] if self._firsts else 0
 
-    def first_from(self, segment: int) -> int | None:
+    def first_index_from(self, segment: int) -> int | None:
         """Returns the index of the first entry stored in `segment` or a later one, if any."""
         run = bisect_left(self._segments, segment)  # what follows in the log was written later
         return self._firsts[run] if run < len(self._firsts) else None

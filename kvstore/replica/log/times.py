@@ -22,7 +22,7 @@ class TickTimes:
         self.all: Final = Histogram()
         """All ticks since the start."""
 
-    def note(self, time_s: float) -> None:
+    def record(self, time_s: float) -> None:
         """Records the duration measured in one tick. Negative values count as 0."""
         time_s = max(0.0, time_s)
         self._times.append(time_s)
@@ -83,8 +83,8 @@ class TimedLog:
         A write in progress counts with its duration so far.
         """
         began_s = self._began_s
-        under_way_s = 0.0 if began_s is None else self._monotonic_s() - began_s
-        return max(self._before_s, self._slowest_s, under_way_s)
+        in_flight_s = 0.0 if began_s is None else self._monotonic_s() - began_s
+        return max(self._before_s, self._slowest_s, in_flight_s)
 
 
 class TimedApply:

@@ -18,20 +18,20 @@ from typing import Final
 from kvstore.cluster.ids import GroupId, Index, Term
 from kvstore.codec.scan import Scan, encode_page
 from kvstore.errors import ResourceExhausted, SnapshotExpired, Unavailable
-from kvstore.replica.context import Shared
-from kvstore.replica.part import Part
+from kvstore.replica.context import HostContext
+from kvstore.replica.part import HostPart
 from kvstore.replica.reads.pause_budget import PauseBudget
-from kvstore.replica.reads.read_server import encoded, first_records
+from kvstore.replica.reads.read_server import encode_until_full, read_until_full
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, SnapshotRead, Status
 from kvstore.storage.state.partition_view import PartitionView
 
 PAUSE_S_MAX: Final = 0.5
 """A pause ends automatically after this long, so that a dead client or node costs little."""
-USER_REST_FACTOR: Final = 7
+USER_COOLDOWN_FACTOR: Final = 7
 """The break after one user's write pause, as a multiple of the pause. That user's snapshots thus
 pause writes for at most an eighth of the time."""
-REST_FACTOR: Final = 5
+COOLDOWN_FACTOR: Final = 5
 """The break after any write pause, as a multiple of the pause. The snapshots of all users thus
 pause writes for at most a sixth of the time."""
 EARLY_S_MAX: Final = 1.0
@@ -40,7 +40,7 @@ added to a later break. Without this tolerance, concurrent clients would each be
 nodes and refused by others."""
 SNAPSHOTS_MAX: Final = 16
 """A node's limit on open snapshots per user. Without permissions, all callers are one user."""
-SNAPSHOTS_OF_ALL_MAX: Final = 64
+SNAPSHOTS_TOTAL_MAX: Final = 64
 IDLE_S_MAX: Final = 30.0
 AGE_S_MAX: Final = 6 * 3600.0
 KEYS_MAX: Final = 512
@@ -78,14 +78,14 @@ class LocalSnapshot:
         return [replica.core.term for replica in self.replicas] == self.terms
 
 
-class ClusterSnapshots(Part):
+class ClusterSnapshots(HostPart):
     """Manages this node's part of each open cluster-wide snapshot, by user and snapshot id."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: HostContext) -> None:
         self._shared = shared
         self._monotonic_s = shared.monotonic_s
         self._snapshots: dict[tuple[str, int], LocalSnapshot] = {}
-        self._budget = PauseBudget(REST_FACTOR)
+        self._budget = PauseBudget(COOLDOWN_FACTOR)
         self._user_budgets: dict[str, PauseBudget] = {}
 
     def __len__(self) -> int:
@@ -94,21 +94,21 @@ class ClusterSnapshots(Part):
 
     # Taking a snapshot
 
-    def rest_s(self, user: str) -> float:
+    def cooldown_s(self, user: str) -> float:
         """Returns how long `user` should wait before a snapshot pauses writes again."""
         now_s, own = self._monotonic_s(), self._user_budgets.get(user)
-        return max(self._budget.rest_s(now_s), 0.0 if own is None else own.rest_s(now_s))
+        return max(self._budget.cooldown_s(now_s), 0.0 if own is None else own.cooldown_s(now_s))
 
-    def require_room(self, user: str) -> None:
+    def require_capacity(self, user: str) -> None:
         """Raises ResourceExhausted if `user` may not open another snapshot."""
         if sum([owner == user for owner, _id in self._snapshots]) >= SNAPSHOTS_MAX:
             whose = f"user {user} has" if user else "callers have"
             raise ResourceExhausted(
                 f"{whose} {SNAPSHOTS_MAX} snapshots open, which is the limit per user; close some"
             )
-        if len(self._snapshots) >= SNAPSHOTS_OF_ALL_MAX:
+        if len(self._snapshots) >= SNAPSHOTS_TOTAL_MAX:
             raise ResourceExhausted(
-                f"{SNAPSHOTS_OF_ALL_MAX} snapshots are open, which is the limit for all users "
+                f"{SNAPSHOTS_TOTAL_MAX} snapshots are open, which is the limit for all users "
                 "together; try again later"
             )
 
@@ -120,27 +120,27 @@ class ClusterSnapshots(Part):
         `ticket` tells this pause from a duplicate with the same id. Raises Unavailable if this node
         does not lead all groups or the id is in use, and ResourceExhausted if a limit is reached.
         """
-        replicas = [self._led(group) for group in groups]
+        replicas = [self._leader_replica(group) for group in groups]
         if (user, snapshot_id) in self._snapshots:
             raise Unavailable("a snapshot with this id exists; each attempt needs a new id")
-        self.require_room(user)
-        if self.rest_s(user) > EARLY_S_MAX:
+        self.require_capacity(user)
+        if self.cooldown_s(user) > EARLY_S_MAX:
             raise ResourceExhausted("snapshots have used up their share of time; writes come first")
         now_s = self._monotonic_s()
         snapshot = self._snapshots[user, snapshot_id] = LocalSnapshot(user, ticket, replicas, now_s)
         self._budget.begin(now_s)
-        self._user_budgets.setdefault(user, PauseBudget(USER_REST_FACTOR)).begin(now_s)
+        self._user_budgets.setdefault(user, PauseBudget(USER_COOLDOWN_FACTOR)).begin(now_s)
         for replica in replicas:
             replica.snapshot_pauses += 1
         return snapshot
 
-    def _led(self, group: GroupId) -> Replica:
+    def _leader_replica(self, group: GroupId) -> Replica:
         replica = self._shared.replicas.get(group)
-        if replica is None or not replica.is_leader or self._shared.participation.is_over:
+        if replica is None or not replica.is_leader or self._shared.guard.is_stopped:
             raise Unavailable("a leader changed while the snapshot was taken")
         return replica
 
-    def paused(self, user: str, snapshot_id: int, ticket: int) -> LocalSnapshot:
+    def require_paused(self, user: str, snapshot_id: int, ticket: int) -> LocalSnapshot:
         """Returns the snapshot if its write pause was never interrupted; otherwise raises
         Unavailable."""
         snapshot = self._snapshots.get((user, snapshot_id))
@@ -149,7 +149,7 @@ class ClusterSnapshots(Part):
                 f"writes pause for at most {PAUSE_S_MAX:g} s, and the snapshot took longer"
             )
         for replica in snapshot.replicas:
-            if self._led(replica.group) is not replica:
+            if self._leader_replica(replica.group) is not replica:
                 raise Unavailable("a partition moved while the snapshot was taken")
         return snapshot
 
@@ -164,8 +164,8 @@ class ClusterSnapshots(Part):
             request.settle(SectionResult(Status.OK))
             return
         self._shared.admission.expire_in(request, expires_in_ticks)
-        replica.wait_for(index, request)
-        self._shared.scheduler.touch(replica)
+        replica.defer_read(index, request)
+        self._shared.scheduler.mark_dirty(replica)
 
     def open_views(self, snapshot: LocalSnapshot) -> None:
         """Opens a point-in-time view of each partition of `snapshot`, while their writes are
@@ -173,7 +173,7 @@ class ClusterSnapshots(Part):
 
         Views that are already open are kept. Raises Unavailable.
         """
-        with self._shared.participation, contextlib.suppress(ResourceExhausted):
+        with self._shared.guard, contextlib.suppress(ResourceExhausted):
             for replica in snapshot.replicas:
                 if replica.state is not None and replica.group not in snapshot.views:
                     snapshot.views[replica.group] = replica.state.view()
@@ -194,7 +194,7 @@ class ClusterSnapshots(Part):
 
     # Reading
 
-    def keep(self, user: str, snapshot_id: int) -> LocalSnapshot:
+    def keep_alive(self, user: str, snapshot_id: int) -> LocalSnapshot:
         """Restarts the idle timeout of a snapshot, and returns it. Raises SnapshotExpired."""
         snapshot = self._snapshots.get((user, snapshot_id))
         if snapshot is None:
@@ -207,17 +207,19 @@ class ClusterSnapshots(Part):
 
         The view may be closed after this turn of the event loop, so do not keep it.
         """
-        view = self.keep(user, snapshot_id).views.get(group)
+        view = self.keep_alive(user, snapshot_id).views.get(group)
         if view is None:
             raise SnapshotExpired("the partition has moved off this node, and its view is closed")
         return view
 
-    def answer(self, group: GroupId, request: SnapshotRead) -> SectionResult:
+    def read(self, group: GroupId, request: SnapshotRead) -> SectionResult:
         """Serves a get or a page of a scan from the cluster-wide snapshot that `request` names."""
         try:
             view = self.view(request.user, request.snapshot_id, group)
             if request.scan is None:
-                result = encoded(first_records(partial(_records, view), request.keys[:KEYS_MAX]))
+                result = encode_until_full(
+                    read_until_full(partial(_read_records, view), request.keys[:KEYS_MAX])
+                )
             else:
                 result = encode_page(view.scan(request.scan))
         except SnapshotExpired as problem:
@@ -255,10 +257,12 @@ class ClusterSnapshots(Part):
         for (user, snapshot_id), snapshot in list(self._snapshots.items()):
             snapshot.had_space |= has_space
             age_s_max = PAUSE_S_MAX if snapshot.is_pausing else AGE_S_MAX
-            is_over = now_s - snapshot.began_s >= age_s_max or now_s - snapshot.used_s >= IDLE_S_MAX
+            is_expired = (
+                now_s - snapshot.began_s >= age_s_max or now_s - snapshot.used_s >= IDLE_S_MAX
+            )
             # Views opened before the disk filled up may be the cause, so close them. Later views
             # stay open, so that operators can back up a full node.
-            if is_over or (snapshot.had_space and not has_space):
+            if is_expired or (snapshot.had_space and not has_space):
                 self.release(user, snapshot_id)
         budgets = self._user_budgets.items()
         self._user_budgets = {user: each for user, each in budgets if not each.is_idle(now_s)}
@@ -269,6 +273,6 @@ class ClusterSnapshots(Part):
             self.release(user, snapshot_id)
 
 
-def _records(view: PartitionView, keys: Sequence[bytes]) -> list[bytes | None]:
+def _read_records(view: PartitionView, keys: Sequence[bytes]) -> list[bytes | None]:
     pages = [view.scan(Scan(key, key + b"\0", 1, 1)) for key in keys]
     return [page.records[0] if page.records else None for page in pages]

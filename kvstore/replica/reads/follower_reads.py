@@ -27,14 +27,14 @@ from kvstore.codec.peer.host_messages import ReadIndexRequest, ReadIndexResponse
 from kvstore.codec.read_level import with_bound
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.admission import STOPPED
-from kvstore.replica.context import Shared
-from kvstore.replica.part import Part
-from kvstore.replica.reads.intent_reads import met_intents
-from kvstore.replica.reads.read_index import Points, Read, ReadIndexExchange
-from kvstore.replica.reads.read_server import found
+from kvstore.replica.context import HostContext
+from kvstore.replica.part import HostPart
+from kvstore.replica.reads.intent_reads import blocking_intents
+from kvstore.replica.reads.read_index import FreshnessTracker, ReadIndexExchange, SubmitRead
+from kvstore.replica.reads.read_server import read_result
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import (
-    LevelRead,
+    FollowerRead,
     ReadRequest,
     SectionResult,
     SessionRead,
@@ -43,19 +43,19 @@ from kvstore.replica.requests import (
 )
 from kvstore.storage.state.partition_state import PartitionState
 
-WAIT_TICKS_MORE: Final = 1
+EXTRA_WAIT_TICKS: Final = 1
 """A read waits at most one heartbeat interval plus this many ticks."""
 
 _NO_REPLICA: Final = SectionResult(
     Status.UNAVAILABLE, detail="this node has no replica of the partition"
 )
-_LEFT: Final = SectionResult(
+_NOT_A_MEMBER: Final = SectionResult(
     Status.UNAVAILABLE, detail="this node's replica is not a member of the partition's group"
 )
 _INSTALLING: Final = SectionResult(
     Status.UNAVAILABLE, detail="this replica is installing a snapshot"
 )
-_HELD: Final = SectionResult(
+_KEY_LOCKED: Final = SectionResult(
     Status.BEHIND,
     detail="a transaction over several partitions holds a key, and its outcome is not known here",
 )
@@ -64,7 +64,7 @@ _HELD: Final = SectionResult(
 class _AsLinearizable:
     """Serves a session or stale read by running it as a linearizable read."""
 
-    def __init__(self, request: LevelRead) -> None:
+    def __init__(self, request: FollowerRead) -> None:
         self._request = request
 
     def read(self) -> ReadRequest:
@@ -77,44 +77,44 @@ class _AsLinearizable:
         read.is_atomic = False
         return read
 
-    def settle(self, slot: int, answer: SectionResult) -> None:
+    def settle(self, slot: int, result: SectionResult) -> None:
         """Implements `Reply.settle`: passes the response on to the original read."""
-        if answer.status is Status.NOT_LEADER:
-            answer = _HELD
-        elif answer.status is Status.OK and isinstance(self._request, StaleRead):
-            answer = replace(answer, result=with_bound(0, answer.result))
-        self._request.settle(answer)
+        if result.status is Status.NOT_LEADER:
+            result = _KEY_LOCKED
+        elif result.status is Status.OK and isinstance(self._request, StaleRead):
+            result = replace(result, result=with_bound(0, result.result))
+        self._request.settle(result)
 
 
-class _Reader:
+class _ReplicaReader:
     """Serves reads from one replica's state, provided that the state is fresh enough."""
 
     def __init__(self, replica: Replica, state: PartitionState) -> None:
         self.replica = replica
         self.state = state
-        self.points = Points()
+        self.freshness = FreshnessTracker()
 
-    def serve(self, request: LevelRead) -> bool:
+    def serve(self, request: FollowerRead) -> bool:
         """Answers `request`; returns False if the state is too old or a transaction blocks it."""
         state = self.state
-        if not self._is_new_enough(request) or self.meets_intent(request):
+        if not self._is_fresh_enough(request) or self.is_blocked_by_intent(request):
             return False
         try:
-            result = found(state, request)
+            result = read_result(state, request)
         except ResourceExhausted as problem:
             request.settle(SectionResult(Status.OVERLOADED, detail=str(problem)))
             return True
-        told = with_bound(request.age_ms, result) if isinstance(request, StaleRead) else result
+        payload = with_bound(request.age_ms, result) if isinstance(request, StaleRead) else result
         where = state.applied_index, state.term, state.revision
-        request.settle(SectionResult(Status.OK, told, "", None, *where))
+        request.settle(SectionResult(Status.OK, payload, "", None, *where))
         return True
 
-    def meets_intent(self, request: LevelRead) -> bool:
+    def is_blocked_by_intent(self, request: FollowerRead) -> bool:
         """Whether a multi-partition transaction that may have committed has a pending write
         (intent) on a key that `request` reads."""
-        return bool(len(self.state.intents) and met_intents(self.state, request))
+        return bool(len(self.state.intents) and blocking_intents(self.state, request))
 
-    def _is_new_enough(self, request: LevelRead) -> bool:
+    def _is_fresh_enough(self, request: FollowerRead) -> bool:
         if isinstance(request, SessionRead):
             # A replica that has applied nothing would report every key as missing.
             return 0 < self.state.applied_index >= request.min_index
@@ -122,13 +122,13 @@ class _Reader:
             age_s = self._age_s(request)
             if age_s > request.max_staleness_s:
                 return False
-            request.min_index, request.age_ms = self.points.index, math.ceil(age_s * 1000)
+            request.min_index, request.age_ms = self.freshness.index, math.ceil(age_s * 1000)
         return True
 
-    def refuse(self, request: LevelRead, problem: str) -> None:
+    def refuse(self, request: FollowerRead, problem: str) -> None:
         """Fails `request` because this replica is too far behind. `problem` gives the reason."""
-        if self._is_new_enough(request) and self.meets_intent(request):
-            request.settle(_HELD)
+        if self._is_fresh_enough(request) and self.is_blocked_by_intent(request):
+            request.settle(_KEY_LOCKED)
             return
         if isinstance(request, SessionRead):
             applied = self.state.applied_index
@@ -141,15 +141,19 @@ class _Reader:
 
     def _age_s(self, request: StaleRead) -> float:
         """Returns an upper bound on the state's age when `request` arrived."""
-        as_of_s = self.points.as_of_s(Index(self.state.applied_index))
-        return math.inf if as_of_s is None else max(0.0, request.came_s - as_of_s)
+        as_of_s = self.freshness.as_of_s(Index(self.state.applied_index))
+        return math.inf if as_of_s is None else max(0.0, request.arrived_s - as_of_s)
 
 
-class FollowerReads(Part):
+class FollowerReads(HostPart):
     """Serves a node's session and stale reads. Replicas without such reads cost nothing."""
 
     def __init__(
-        self, shared: Shared, random: Random, read: Read, catch_up: Callable[[GroupId], None]
+        self,
+        shared: HostContext,
+        random: Random,
+        read: SubmitRead,
+        catch_up: Callable[[GroupId], None],
     ) -> None:
         """`read` submits a linearizable read, to answer the read index requests of peers.
 
@@ -159,15 +163,17 @@ class FollowerReads(Part):
         self._catch_up = catch_up
         self._replicas = shared.replicas
         self._reaches_majority = shared.admission.reaches_majority
-        self._wait_ticks = shared.config.heartbeat_ticks + WAIT_TICKS_MORE
+        self._wait_ticks = shared.config.heartbeat_ticks + EXTRA_WAIT_TICKS
         self._monotonic_s = shared.monotonic_s
-        self._exchange = ReadIndexExchange(shared, random, read, self._wait_ticks, self._on_answer)
-        self._readers: dict[GroupId, _Reader] = {}
-        self._map_points = Points()
+        self._exchange = ReadIndexExchange(
+            shared, random, read, self._wait_ticks, self._on_response
+        )
+        self._readers: dict[GroupId, _ReplicaReader] = {}
+        self._map_freshness = FreshnessTracker()
         self._ticks = 0
         self._closed = False
 
-    def read(self, group: GroupId, request: LevelRead, expires_in_ticks: int) -> None:
+    def read(self, group: GroupId, request: FollowerRead, expires_in_ticks: int) -> None:
         """Serves or refuses a session or stale read within `expires_in_ticks`, usually sooner."""
         replica = self._replicas.get(group)
         if replica is None or replica.state is None:
@@ -179,34 +185,34 @@ class FollowerReads(Part):
             return
         reader = self._readers.get(group)
         if reader is None:
-            reader = self._readers[group] = _Reader(replica, replica.state)
+            reader = self._readers[group] = _ReplicaReader(replica, replica.state)
         if isinstance(request, StaleRead):
-            request.came_s = self._monotonic_s()
+            request.arrived_s = self._monotonic_s()
         if not self._serve_or_catch_up(reader, request):
-            if replica.is_leader and reader.meets_intent(request):
+            if replica.is_leader and reader.is_blocked_by_intent(request):
                 self._read(group, _AsLinearizable(request).read(), expires_in_ticks)
-            elif self._ask(reader):
+            elif self._request_read_index(reader):
                 within = max(1, min(self._wait_ticks, expires_in_ticks))
-                replica.level_reads.append((self._ticks + within, request))
+                replica.follower_reads.append((self._ticks + within, request))
             else:
                 advice = "" if self._reaches_majority(replica) else f": {NO_MAJORITY_ADVICE}"
                 reader.refuse(request, f"it knows no leader{advice}")
         elif isinstance(request, StaleRead):
-            as_of_s = reader.points.asked_s
-            if as_of_s is not None and request.came_s - as_of_s > request.max_staleness_s / 2:
-                self._ask(reader)  # refresh early, before later reads have to wait
+            as_of_s = reader.freshness.requested_s
+            if as_of_s is not None and request.arrived_s - as_of_s > request.max_staleness_s / 2:
+                self._request_read_index(reader)  # refresh early, before later reads have to wait
 
-    def has_map_of(self, since_s: float) -> bool:
+    def has_map_as_of(self, since_s: float) -> bool:
         """Whether the local cluster map includes every change committed by the time `since_s`.
 
         `since_s` is on this node's clock. If that is not certain yet, returns False and requests a
         read index from the meta group's leader, so that a later call can succeed.
         """
-        replica, points = self._replicas[META_GROUP], self._map_points
-        points.advance(replica.core.applied)
-        if points.asked_s is not None and points.asked_s > since_s:
+        replica, freshness = self._replicas[META_GROUP], self._map_freshness
+        freshness.advance(replica.core.applied)
+        if freshness.requested_s is not None and freshness.requested_s > since_s:
             return True
-        self._exchange.ask(replica, points, self._monotonic_s(), self._ticks)
+        self._exchange.request_index(replica, freshness, self._monotonic_s(), self._ticks)
         return False
 
     def receive(self, group: GroupId, message: ReadIndexRequest | ReadIndexResponse) -> None:
@@ -217,8 +223,8 @@ class FollowerReads(Part):
         """Serves waiting reads after `replica` has applied entries or installed a snapshot."""
         reader = self._readers.get(replica.group)
         if reader is not None:
-            reader.points.advance(Index(reader.state.applied_index))
-            if replica.level_reads:
+            reader.freshness.advance(Index(reader.state.applied_index))
+            if replica.follower_reads:
                 self._serve_waiting(reader)
 
     def drop(self, group: GroupId) -> None:
@@ -230,14 +236,14 @@ class FollowerReads(Part):
         remaining reads."""
         self._ticks += 1
         for reader in self._readers.values():
-            reads, reader.replica.level_reads = reader.replica.level_reads, []
+            reads, reader.replica.follower_reads = reader.replica.follower_reads, []
             for expires, request in reads:
                 if expires > self._ticks:
-                    reader.replica.level_reads.append((expires, request))
+                    reader.replica.follower_reads.append((expires, request))
                 else:
                     reader.refuse(request, "the leader did not answer in time")
-            if reader.replica.level_reads:
-                self._ask(reader)
+            if reader.replica.follower_reads:
+                self._request_read_index(reader)
 
     def close(self) -> None:
         """Refuses all waiting and future reads."""
@@ -250,10 +256,10 @@ class FollowerReads(Part):
         if self._closed:
             return STOPPED
         if replica.me not in replica.members:
-            return _LEFT
+            return _NOT_A_MEMBER
         return _INSTALLING if replica.is_installing else None
 
-    def _serve_or_catch_up(self, reader: _Reader, request: LevelRead) -> bool:
+    def _serve_or_catch_up(self, reader: _ReplicaReader, request: FollowerRead) -> bool:
         """Tries to answer `request`, applying delayed committed entries first if necessary."""
         if reader.serve(request):
             return True
@@ -261,46 +267,51 @@ class FollowerReads(Part):
         self._catch_up(reader.state.group)
         return reader.state.applied_index > before and reader.serve(request)
 
-    def _serve_waiting(self, reader: _Reader) -> None:
+    def _serve_waiting(self, reader: _ReplicaReader) -> None:
         refusal = self._refusal(reader.replica)
-        reads, reader.replica.level_reads = reader.replica.level_reads, []
+        reads, reader.replica.follower_reads = reader.replica.follower_reads, []
         for expires, request in reads:
             if request.is_settled:
                 continue
             if refusal is not None:
                 request.settle(refusal)
             elif not reader.serve(request):
-                reader.replica.level_reads.append((expires, request))
+                reader.replica.follower_reads.append((expires, request))
 
-    def _ask(self, reader: _Reader) -> bool:
+    def _request_read_index(self, reader: _ReplicaReader) -> bool:
         """Requests a read index; returns False if no leader is reachable."""
-        return self._exchange.ask(reader.replica, reader.points, self._monotonic_s(), self._ticks)
+        return self._exchange.request_index(
+            reader.replica, reader.freshness, self._monotonic_s(), self._ticks
+        )
 
-    def _on_answer(self, group: GroupId, answer: ReadIndexResponse) -> None:
+    def _on_response(self, group: GroupId, response: ReadIndexResponse) -> None:
         if group == META_GROUP:
-            self._map_points.answered(answer.number, answer.index)
+            self._map_freshness.record_response(response.number, response.index)
             return
         reader = self._readers.get(group)
-        if reader is None or not reader.points.answered(answer.number, answer.index):
+        if reader is None or not reader.freshness.record_response(response.number, response.index):
             return
         self._catch_up(group)
-        if answer.index is None:
-            reads, reader.replica.level_reads = reader.replica.level_reads, []
+        if response.index is None:
+            reads, reader.replica.follower_reads = reader.replica.follower_reads, []
             for _, request in reads:
                 reader.refuse(request, "it has lost its leader")
             return
-        reader.points.advance(Index(reader.state.applied_index))
+        reader.freshness.advance(Index(reader.state.applied_index))
         self._serve_waiting(reader)
-        newest_s = reader.points.newest_s
-        if any(_needs_later(request, newest_s) for _, request in reader.replica.level_reads):
-            self._ask(reader)
+        newest_s = reader.freshness.newest_s
+        if any(
+            _needs_newer_read_index(request, newest_s)
+            for _, request in reader.replica.follower_reads
+        ):
+            self._request_read_index(reader)
 
 
-def _needs_later(request: LevelRead, answered_s: float) -> bool:
+def _needs_newer_read_index(request: FollowerRead, requested_s: float) -> bool:
     """Returns whether `request` has a staleness bound that the latest read index is too old for.
 
-    `answered_s` is the time at which this replica requested that read index.
+    `requested_s` is the time at which this replica requested that read index.
     """
     return isinstance(request, StaleRead) and (
-        request.came_s - answered_s > request.max_staleness_s
+        request.arrived_s - requested_s > request.max_staleness_s
     )

@@ -26,24 +26,24 @@ from kvstore.cluster.ids import (
     member_of,
     replica_of,
 )
-from kvstore.codec.peer.host_messages import ROW, LeadershipRequest, LeadershipResponse
-from kvstore.replica.context import Shared
-from kvstore.replica.reads.prompt_peers import PromptPeers
+from kvstore.codec.peer.host_messages import ROW_LENGTH, LeadershipRequest, LeadershipResponse
+from kvstore.replica.context import HostContext
+from kvstore.replica.reads.prompt_peers import FastestPeers
 from kvstore.replica.replica import Replica
 
 
 class LeadershipChecks:
     """Sends and answers the batched leadership checks that linearizable reads wait for."""
 
-    def __init__(self, shared: Shared, serve: Callable[[Replica], None]) -> None:
+    def __init__(self, shared: HostContext, serve: Callable[[Replica], None]) -> None:
         """`serve` answers the reads that have been confirmed."""
         self._serve = serve
-        self._prompt = PromptPeers(shared.me, shared.contacts, shared.monotonic_s)
+        self._fastest = FastestPeers(shared.me, shared.contacts, shared.monotonic_s)
         self._me = member_of(shared.me, 0)
         self._replicas = shared.replicas
         self._outbox = shared.outbox
         self._scheduler = shared.scheduler
-        self._open: dict[ReplicaId, LeadershipRequest] = {}
+        self._unsent: dict[ReplicaId, LeadershipRequest] = {}
         """The requests to send at the end of this round, by node."""
 
     def begin(self, replica: Replica) -> None:
@@ -52,65 +52,65 @@ class LeadershipChecks:
         read_round = core.begin_read_round()
         if read_round:
             group, term = replica.group, core.term
-            for peer in self._prompt.of(core.configuration, core.peers):
-                row = (group, term, read_round, core.commit_known_to(peer))
+            for peer in self._fastest.choose(core.configuration, core.peers):
+                row = (group, term, read_round, core.commit_index_for(peer))
                 node = replica_of(peer)
-                query = self._open.get(node)
-                if query is None:
-                    query = LeadershipRequest(self._me, member_of(node, 0), [])
-                    self._open[node] = query
+                request = self._unsent.get(node)
+                if request is None:
+                    request = LeadershipRequest(self._me, member_of(node, 0), [])
+                    self._unsent[node] = request
                 if me | peer > REPLICA_MAX:
-                    query.member_epochs[len(query.numbers)] = me, peer
-                query.numbers.extend(row)
-        replica.take_confirmed()  # a sole voter confirms its reads at once
+                    request.member_epochs[len(request.numbers)] = me, peer
+                request.numbers.extend(row)
+        replica.collect_confirmed_reads()  # a sole voter confirms its reads at once
 
     def send(self) -> None:
         """Queues the collected leadership check requests in the outbox."""
-        if not self._open:
+        if not self._unsent:
             return
-        self._prompt.on_asked(list(self._open))
-        for query in self._open.values():
-            self._outbox.add(META_GROUP, query)
-        self._open = {}
+        self._fastest.on_requests_sent(list(self._unsent))
+        for request in self._unsent.values():
+            self._outbox.add(META_GROUP, request)
+        self._unsent = {}
 
     def receive(self, message: LeadershipRequest | LeadershipResponse) -> None:
         """Answers a peer's leadership check, or counts its response and serves confirmed reads."""
         if isinstance(message, LeadershipResponse):
-            self._take(message)
+            self._on_response(message)
             return
-        answer = self._answer(message)
-        if answer.numbers:
-            self._outbox.reply(META_GROUP, answer)
+        response = self._confirm(message)
+        if response.numbers:
+            self._outbox.reply(META_GROUP, response)
 
-    def _answer(self, query: LeadershipRequest) -> LeadershipResponse:
-        numbers = query.numbers
-        answer = LeadershipResponse(query.to, query.sender, [])
-        plain = query.sender, query.to
-        for at in range(0, len(numbers), ROW):
+    def _confirm(self, request: LeadershipRequest) -> LeadershipResponse:
+        numbers = request.numbers
+        response = LeadershipResponse(request.to, request.sender, [])
+        default_members = request.sender, request.to
+        for at in range(0, len(numbers), ROW_LENGTH):
             replica = self._replicas.get(GroupId(numbers[at]))
-            leader, to = query.member_epochs.get(at, plain)
+            leader, to = request.member_epochs.get(at, default_members)
             if replica is None or replica.me != to:
                 continue
             core = replica.core
-            if core.confirm(leader, Term(numbers[at + 1]), Index(numbers[at + 3])):
-                if at in query.member_epochs:
-                    answer.member_epochs[len(answer.numbers)] = to, leader
-                answer.numbers.extend(numbers[at : at + ROW])
+            if core.confirm_leader(leader, Term(numbers[at + 1]), Index(numbers[at + 3])):
+                if at in request.member_epochs:
+                    response.member_epochs[len(response.numbers)] = to, leader
+                response.numbers.extend(numbers[at : at + ROW_LENGTH])
                 if core.has_ready:
-                    self._scheduler.touch(replica)
-        return answer
+                    self._scheduler.mark_dirty(replica)
+        return response
 
-    def _take(self, answer: LeadershipResponse) -> None:
-        self._prompt.on_answer(replica_of(answer.sender))
-        numbers = answer.numbers
-        plain = answer.sender, answer.to
-        for at in range(0, len(numbers), ROW):
+    def _on_response(self, response: LeadershipResponse) -> None:
+        self._fastest.on_response(replica_of(response.sender))
+        numbers = response.numbers
+        default_members = response.sender, response.to
+        for at in range(0, len(numbers), ROW_LENGTH):
             replica = self._replicas.get(GroupId(numbers[at]))
-            peer, to = answer.member_epochs.get(at, plain)
+            peer, to = response.member_epochs.get(at, default_members)
             if replica is not None and replica.me == to:
                 replica.core.on_confirmed(peer, Term(numbers[at + 1]), numbers[at + 2])
-                replica.take_confirmed()
-                if replica.has_readable and not self._scheduler.is_due:
+                replica.collect_confirmed_reads()
+                if replica.has_ready_reads and not self._scheduler.is_scheduled:
                     self._serve(replica)
                 if replica.confirmed_reads:
-                    self._scheduler.touch(replica)
+                    self._scheduler.mark_dirty(replica)

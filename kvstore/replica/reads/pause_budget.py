@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-REST_S_MAX: Final = 6.0
+COOLDOWN_S_MAX: Final = 6.0
 """The longest required break between pauses. Reached only after a process suspension or a clock
 jump."""
 OVERHEAD_S: Final = 0.01
@@ -17,33 +17,33 @@ class PauseBudget:
     Pauses that overlap count once, so concurrent snapshots share their cost.
     """
 
-    def __init__(self, rest_factor: int) -> None:
-        """Each second of a pause requires `rest_factor` seconds without a pause."""
-        self._rest_factor = rest_factor
+    def __init__(self, cooldown_factor: int) -> None:
+        """Each second of a pause requires `cooldown_factor` seconds without a pause."""
+        self._cooldown_factor = cooldown_factor
         self._pauses = 0
-        self._rest_s = 0.0
+        self._cooldown_s = 0.0
         self._as_of_s = 0.0
 
-    def rest_s(self, now_s: float) -> float:
+    def cooldown_s(self, now_s: float) -> float:
         """Returns how long after `now_s` writes must still run freely, counting any
         current pause."""
         passed_s = now_s - self._as_of_s
         if self._pauses:
-            return min(REST_S_MAX, self._rest_s + passed_s * self._rest_factor)
-        return max(0.0, self._rest_s - passed_s)
+            return min(COOLDOWN_S_MAX, self._cooldown_s + passed_s * self._cooldown_factor)
+        return max(0.0, self._cooldown_s - passed_s)
 
     def is_idle(self, now_s: float) -> bool:
         """Whether no pause is in progress, and the break that earlier pauses require is over."""
-        return not self._pauses and not self.rest_s(now_s)
+        return not self._pauses and not self.cooldown_s(now_s)
 
     def begin(self, now_s: float) -> None:
         """Records the start of a pause."""
-        self._rest_s, self._as_of_s = self.rest_s(now_s), now_s
+        self._cooldown_s, self._as_of_s = self.cooldown_s(now_s), now_s
         if not self._pauses:
-            self._rest_s += OVERHEAD_S * self._rest_factor
+            self._cooldown_s += OVERHEAD_S * self._cooldown_factor
         self._pauses += 1
 
     def end(self, now_s: float) -> None:
         """Records the end of a pause."""
-        self._rest_s, self._as_of_s = self.rest_s(now_s), now_s
+        self._cooldown_s, self._as_of_s = self.cooldown_s(now_s), now_s
         self._pauses -= 1

@@ -23,7 +23,7 @@ _WEIGHT: Final = 0.25
 """The weight of the newest response in a peer's average latency."""
 
 
-class PromptPeers:
+class FastestPeers:
     """Tracks the latency of each peer, and picks the fastest for leadership checks."""
 
     def __init__(
@@ -32,13 +32,13 @@ class PromptPeers:
         self._me = me
         self._contacts = contacts
         self._monotonic_s = monotonic_s
-        self._usual_s: dict[ReplicaId, float] = {}
-        self._asked_s: dict[ReplicaId, float] = {}
+        self._latency_s: dict[ReplicaId, float] = {}
+        self._requested_s: dict[ReplicaId, float] = {}
         """The time of each peer's oldest unanswered request."""
         self._rounds = 0
         self._asks_all = True
 
-    def of(self, configuration: Configuration, peers: Sequence[MemberId]) -> Sequence[MemberId]:
+    def choose(self, configuration: Configuration, peers: Sequence[MemberId]) -> Sequence[MemberId]:
         """Returns the `peers` to send a leadership check to: usually the fastest voters that form a
         majority with this node, and sometimes all of them."""
         if self._asks_all or configuration.outgoing:
@@ -46,7 +46,7 @@ class PromptPeers:
         voters = [
             peer
             for peer in peers
-            if peer in configuration.voters and self._contacts.is_heard(replica_of(peer))
+            if peer in configuration.voters and self._contacts.is_alive(replica_of(peer))
         ]
         enough = len(configuration.voters) // 2
         if len(voters) < enough:
@@ -54,22 +54,22 @@ class PromptPeers:
         voters.sort(key=self._rank)
         return voters[:enough]
 
-    def on_asked(self, nodes: Sequence[ReplicaId]) -> None:
+    def on_requests_sent(self, nodes: Sequence[ReplicaId]) -> None:
         """Records that leadership checks are being sent to `nodes`, to measure their latency."""
         now_s = self._monotonic_s()
         self._rounds += 1
         self._asks_all = self._rounds % _ALL_EVERY == 0
         for node in nodes:
-            if now_s - self._asked_s.setdefault(node, now_s) > _LATE_S:
+            if now_s - self._requested_s.setdefault(node, now_s) > _LATE_S:
                 self._asks_all = True
 
-    def on_answer(self, node: ReplicaId) -> None:
+    def on_response(self, node: ReplicaId) -> None:
         """Updates the average latency of `node`, which has just responded."""
-        asked_s = self._asked_s.pop(node, None)
-        if asked_s is not None:
-            took_s = self._monotonic_s() - asked_s
-            usual_s = self._usual_s.get(node, took_s)
-            self._usual_s[node] = usual_s + _WEIGHT * (took_s - usual_s)
+        requested_s = self._requested_s.pop(node, None)
+        if requested_s is not None:
+            took_s = self._monotonic_s() - requested_s
+            latency_s = self._latency_s.get(node, took_s)
+            self._latency_s[node] = latency_s + _WEIGHT * (took_s - latency_s)
 
     def _rank(self, peer: MemberId) -> tuple[int, int]:
         """Returns a sort key that orders peers by log2 of their latency.
@@ -77,5 +77,5 @@ class PromptPeers:
         Each node breaks ties differently, to spread the load.
         """
         node = replica_of(peer)
-        usual_us = int(1e6 * self._usual_s.get(node, 0.0))
-        return usual_us.bit_length(), (node - self._me) & 0xFFFF
+        latency_us = int(1e6 * self._latency_s.get(node, 0.0))
+        return latency_us.bit_length(), (node - self._me) & 0xFFFF

@@ -23,7 +23,7 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId, Index
 from kvstore.codec.peer.host_messages import ReadIndexRequest, ReadIndexResponse
-from kvstore.replica.context import Shared
+from kvstore.replica.context import HostContext
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, Status
 
@@ -34,51 +34,51 @@ REQUESTS_MAX: Final = 8
 requests, and the leader keeps the oldest."""
 
 Say = Callable[[GroupId, ReadIndexRequest | ReadIndexResponse], None]
-Read = Callable[[GroupId, ReadRequest, int], None]
+SubmitRead = Callable[[GroupId, ReadRequest, int], None]
 """Submits a linearizable read on the leader, which answers within the given number of ticks."""
 
 
-class Points:
+class FreshnessTracker:
     """Tracks how up to date a replica is, to bound the staleness of its reads.
 
     A replica that has applied a read index has everything committed before it requested that index.
     """
 
     def __init__(self) -> None:
-        self._asked: dict[int, float] = {}
-        self._asked_tick = 0
-        self._answered: deque[tuple[float, Index]] = deque()
-        self.asked_s: float | None = None
+        self._pending: dict[int, float] = {}
+        self._requested_tick = 0
+        self._unapplied: deque[tuple[float, Index]] = deque()
+        self.requested_s: float | None = None
         """When the latest applied read index was requested; None if there is none yet."""
         self.index = Index(0)
-        """The read index that was requested at `asked_s`."""
+        """The read index that was requested at `requested_s`."""
 
-    def is_asking(self, tick: int) -> bool:
+    def has_pending_request(self, tick: int) -> bool:
         """Whether a read index request sent shortly before `tick` still awaits its response."""
-        return bool(self._asked) and tick - self._asked_tick < RESEND_TICKS
+        return bool(self._pending) and tick - self._requested_tick < RESEND_TICKS
 
-    def ask(self, number: int, now_s: float, tick: int) -> None:
+    def record_request(self, number: int, now_s: float, tick: int) -> None:
         """Records read index request `number`, which must be sent after `now_s`."""
-        self._asked[number] = now_s
-        self._asked_tick = tick
-        if len(self._asked) > REQUESTS_MAX:
-            del self._asked[next(iter(self._asked))]
+        self._pending[number] = now_s
+        self._requested_tick = tick
+        if len(self._pending) > REQUESTS_MAX:
+            del self._pending[next(iter(self._pending))]
 
-    def answered(self, number: int, index: Index | None) -> bool:
+    def record_response(self, number: int, index: Index | None) -> bool:
         """Records the read index that the leader returned for request `number`; None if it failed.
 
         Returns False if the request is unknown or was superseded.
         """
-        asked_s = self._asked.get(number)
-        if asked_s is None:
+        requested_s = self._pending.get(number)
+        if requested_s is None:
             return False
         # This response supersedes those to earlier requests.
-        for earlier in [each for each in self._asked if self._asked[each] <= asked_s]:
-            del self._asked[earlier]
+        for earlier in [each for each in self._pending if self._pending[each] <= requested_s]:
+            del self._pending[earlier]
         if index is not None:
-            self._answered.append((asked_s, index))
-            if len(self._answered) > REQUESTS_MAX:
-                self._answered.popleft()
+            self._unapplied.append((requested_s, index))
+            if len(self._unapplied) > REQUESTS_MAX:
+                self._unapplied.popleft()
         return True
 
     def advance(self, applied: Index) -> None:
@@ -87,23 +87,23 @@ class Points:
         Of the read indexes at or below `applied`, the most recently requested one counts.
         """
         waiting: deque[tuple[float, Index]] = deque()
-        for asked_s, index in self._answered:
+        for requested_s, index in self._unapplied:
             if index > applied:
-                waiting.append((asked_s, index))
-            elif self.asked_s is None or asked_s > self.asked_s:
-                self.asked_s, self.index = asked_s, index
-        self._answered = waiting
+                waiting.append((requested_s, index))
+            elif self.requested_s is None or requested_s > self.requested_s:
+                self.requested_s, self.index = requested_s, index
+        self._unapplied = waiting
 
     @property
     def newest_s(self) -> float:
         """The time at which the latest answered read index request was sent, even if the replica
         has not applied that index yet."""
-        asked = [asked_s for asked_s, _ in self._answered]
-        return max(asked, default=-math.inf if self.asked_s is None else self.asked_s)
+        asked = [requested_s for requested_s, _ in self._unapplied]
+        return max(asked, default=-math.inf if self.requested_s is None else self.requested_s)
 
     def as_of_s(self, applied: Index) -> float | None:
         """Returns a time as of which a state at index `applied` is up to date; None if unknown."""
-        return self.asked_s if applied >= self.index else None
+        return self.requested_s if applied >= self.index else None
 
 
 class ReadIndexExchange:
@@ -111,37 +111,39 @@ class ReadIndexExchange:
 
     def __init__(
         self,
-        shared: Shared,
+        shared: HostContext,
         random: Random,
-        read: Read,
-        answer_ticks: int,
-        on_answer: Callable[[GroupId, ReadIndexResponse], None],
+        read: SubmitRead,
+        response_ticks: int,
+        on_response: Callable[[GroupId, ReadIndexResponse], None],
     ) -> None:
-        """`answer_ticks` is how long a leader tries to confirm its leadership."""
+        """`response_ticks` is how long a leader tries to confirm its leadership."""
         self._admission = shared.admission
         self._replicas = shared.replicas
         self._random = random
         self._read = read
-        self._answer_ticks = answer_ticks
-        self._say = shared.outbox.say
-        self._on_answer = on_answer
+        self._response_ticks = response_ticks
+        self._post = shared.outbox.post
+        self._on_response = on_response
         self._number: int | None = None
         self._open: dict[int, tuple[GroupId, ReadIndexRequest]] = {}
         """The requests that this node is answering, by the slot of the read that serves each."""
         self._slot = 0
 
-    def ask(self, replica: Replica, points: Points, now_s: float, tick: int) -> bool:
+    def request_index(
+        self, replica: Replica, freshness: FreshnessTracker, now_s: float, tick: int
+    ) -> bool:
         """Requests a read index unless one is pending; returns False if no leader is reachable."""
         leader, at = replica.core.leader, replica.leader
         if leader is None or at is None or self._admission.is_silent(at):
             return False
-        if not points.is_asking(tick):
-            query = ReadIndexRequest(replica.me, leader, self._next_number())
-            points.ask(query.number, now_s, tick)
+        if not freshness.has_pending_request(tick):
+            request = ReadIndexRequest(replica.me, leader, self._next_number())
+            freshness.record_request(request.number, now_s, tick)
             if leader == replica.me:
-                self.receive(replica.group, query)
+                self.receive(replica.group, request)
             else:
-                self._say(replica.group, query)
+                self._post(replica.group, request)
         return True
 
     def _next_number(self) -> int:
@@ -156,31 +158,31 @@ class ReadIndexExchange:
         """Starts confirming leadership for a read index request, or passes a response to its
         callback. The sender is a replica of `group`, and may be the local one."""
         if isinstance(message, ReadIndexResponse):
-            self._on_answer(group, message)
+            self._on_response(group, message)
             return
         replica = self._replicas.get(group)
         asked = [(at, each.sender) for at, each in self._open.values()]
         if asked.count((group, message.sender)) >= REQUESTS_MAX:
             return
         if replica is None or message.sender not in replica.members:
-            self._answer(group, message, None)
+            self._respond(group, message, None)
             return
         self._slot += 1
         self._open[self._slot] = group, message
-        self._read(group, ReadRequest(self, self._slot, []), self._answer_ticks)
+        self._read(group, ReadRequest(self, self._slot, []), self._response_ticks)
 
-    def settle(self, slot: int, answer: SectionResult) -> None:
+    def settle(self, slot: int, result: SectionResult) -> None:
         """Implements `Reply.settle`: answers a read index request once its read completes.
 
         The read's index covers everything that was committed when the request arrived.
         """
-        group, query = self._open.pop(slot)
-        index = Index(answer.index) if answer.status is Status.OK else None
-        self._answer(group, query, index)
+        group, request = self._open.pop(slot)
+        index = Index(result.index) if result.status is Status.OK else None
+        self._respond(group, request, index)
 
-    def _answer(self, group: GroupId, query: ReadIndexRequest, index: Index | None) -> None:
-        answer = ReadIndexResponse(query.to, query.sender, query.number, index)
-        if query.sender == query.to:
-            self._on_answer(group, answer)
+    def _respond(self, group: GroupId, request: ReadIndexRequest, index: Index | None) -> None:
+        response = ReadIndexResponse(request.to, request.sender, request.number, index)
+        if request.sender == request.to:
+            self._on_response(group, response)
         else:
-            self._say(group, answer)
+            self._post(group, response)

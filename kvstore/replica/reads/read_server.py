@@ -18,20 +18,24 @@ from kvstore.cluster.ids import GroupId
 from kvstore.codec.byteslist import encode_optional_list
 from kvstore.codec.scan import Page, Scan, ViewAction, encode_page
 from kvstore.errors import ResourceExhausted
-from kvstore.replica.context import Shared
+from kvstore.replica.context import HostContext
 from kvstore.replica.expiry import KeyExpirer
-from kvstore.replica.part import Part
+from kvstore.replica.part import HostPart
 from kvstore.replica.reads.intent_reads import IntentReads
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, Status, TransactionsRead
 from kvstore.replica.turn_budget import TurnBudget
 from kvstore.storage.state.partition_state import PartitionState
-from kvstore.storage.state.partition_view import PASSED_MAX, OnlyEnded, PartitionView
+from kvstore.storage.state.partition_view import (
+    EXPIRED_SKIPPED_MAX,
+    ExpiredRunTooLong,
+    PartitionView,
+)
 
-ANSWER_BYTES_MAX: Final = 8 << 20
+RESPONSE_BYTES_MAX: Final = 8 << 20
 """The size limit of one partition's response, unless it has a single record. Clients request the
 remaining keys again."""
-KEYS_AT_ONCE: Final = 64
+KEYS_PER_READ: Final = 64
 """Keys per engine read. The size of their records is known only after the read."""
 _PAGES_MAX: Final = 8
 """The number of scan pages per partition that one round serves."""
@@ -46,40 +50,40 @@ ReadMany = Callable[[Sequence[bytes]], list[bytes | None]]
 """Returns the records of some keys."""
 
 
-def found(state: PartitionState, request: ReadRequest) -> bytes:
+def read_result(state: PartitionState, request: ReadRequest) -> bytes:
     """Returns the encoded result of `request`: a page, or as many of its first records as fit.
 
     Omits keys that have expired by the partition's clock, which is recorded in its Raft log.
     """
     if request.scan is not None:
         return encode_page(state.scan(request.scan))
-    return encoded(first_records(state.living_many, request.keys))
+    return encode_until_full(read_until_full(state.get_unexpired, request.keys))
 
 
-def first_records(read: ReadMany, keys: list[bytes]) -> list[bytes | None]:
+def read_until_full(read: ReadMany, keys: list[bytes]) -> list[bytes | None]:
     """Reads the records of `keys` in order, and stops once they fill a response."""
-    if len(keys) <= KEYS_AT_ONCE:
+    if len(keys) <= KEYS_PER_READ:
         return read(keys)
     records: list[bytes | None] = []
-    room = ANSWER_BYTES_MAX
-    for first in range(0, len(keys), KEYS_AT_ONCE):
-        some = read(keys[first : first + KEYS_AT_ONCE])
+    budget = RESPONSE_BYTES_MAX
+    for first in range(0, len(keys), KEYS_PER_READ):
+        some = read(keys[first : first + KEYS_PER_READ])
         records += some
-        room -= sum(len(record) for record in some if record is not None)
-        if room <= 0:
+        budget -= sum(len(record) for record in some if record is not None)
+        if budget <= 0:
             break
     return records
 
 
-def encoded(records: Sequence[bytes | None]) -> bytes:
+def encode_until_full(records: Sequence[bytes | None]) -> bytes:
     """Encodes as many of the first `records` as fit in a response, but at least one."""
     result = encode_optional_list(records)
-    if len(result) <= ANSWER_BYTES_MAX:
+    if len(result) <= RESPONSE_BYTES_MAX:
         return result
     size = count = 0
     for count, record in enumerate(records):
         size += 0 if record is None else len(record)
-        if size > ANSWER_BYTES_MAX and count:
+        if size > RESPONSE_BYTES_MAX and count:
             return encode_optional_list(records[:count])
     return result
 
@@ -93,22 +97,22 @@ VIEW_SHARES: Final = 8
 IDLE_TICKS_MAX: Final = 600
 """A view is closed after this many idle ticks: 30 s at the usual tick of 50 ms."""
 
-GONE: Final = SectionResult(
+VIEW_GONE: Final = SectionResult(
     Status.EXPIRED,
     detail="the view that the scan reads from is gone: it was idle for too long, the node "
     "restarted, or another one leads now. Restart the scan",
 )
-_NOTHING: Final = Page((), (), more=False)
-CLOSED: Final = SectionResult(Status.OK, encode_page(_NOTHING))
+_EMPTY_PAGE: Final = Page((), (), more=False)
+VIEW_CLOSED: Final = SectionResult(Status.OK, encode_page(_EMPTY_PAGE))
 
 
-class ScanViews(Part):
+class ScanViews(HostPart):
     """The engine snapshots (views) that a node keeps open for consistent scans.
 
     Time is measured in ticks.
     """
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: HostContext) -> None:
         self._replicas = shared.replicas
         self._admission = shared.admission
         self._ticks = 0
@@ -134,9 +138,9 @@ class ScanViews(Part):
                 detail = f"{count} views are being read from this node by scans{whose} already"
                 return SectionResult(Status.OVERLOADED, detail=f"{detail}: finish or close some")
             self._views[group, scan.view] = state.view(scan.start, scan.end), self._ticks, user
-        return self.answer(group, scan)
+        return self.serve(group, scan)
 
-    def answer(self, group: GroupId, scan: Scan) -> SectionResult:
+    def serve(self, group: GroupId, scan: Scan) -> SectionResult:
         """Serves `scan` from an engine snapshot (view) that was opened earlier.
 
         A follower without that view redirects to the leader: a failed call may have sent the client
@@ -146,16 +150,16 @@ class ScanViews(Part):
         found = self._views.pop(key, None)
         if found is None:
             if scan.view_action is ViewAction.CLOSE:
-                return CLOSED
+                return VIEW_CLOSED
             replica = self._replicas.get(group)
             leads = replica is not None and replica.is_leader
-            return GONE if leads else self._admission.refusal(replica)
+            return VIEW_GONE if leads else self._admission.not_leader_result(replica)
         view, _last, user = found
         if scan.view_action is ViewAction.CLOSE:
             view.close()
-            return CLOSED
+            return VIEW_CLOSED
         self._views[key] = view, self._ticks, user
-        page = _NOTHING if scan.view_action is ViewAction.KEEP else view.scan(scan)
+        page = _EMPTY_PAGE if scan.view_action is ViewAction.KEEP else view.scan(scan)
         # The index lets the client's session continue from what the view has shown.
         where = view.applied_index, view.term, view.revision
         return SectionResult(Status.OK, encode_page(page), "", None, *where)
@@ -185,88 +189,96 @@ class ReadServer:
     """Serves confirmed linearizable reads, within the read budget of each turn."""
 
     def __init__(
-        self, views: ScanViews, expirer: KeyExpirer, held: IntentReads, budget: TurnBudget
+        self, views: ScanViews, expirer: KeyExpirer, intent_reads: IntentReads, budget: TurnBudget
     ) -> None:
         self._budget = budget
         self._expirer = expirer
         self._views = views
-        self._held = held
+        self._intent_reads = intent_reads
 
     def serve(self, replica: Replica) -> None:
         """Answers the confirmed reads of `replica` whose read index is applied.
 
         If they have few keys, one engine read serves them all.
         """
-        requests = replica.take_readable()
+        requests = replica.take_ready_reads()
         if replica.state is None:
             # In the meta group, reads only serve read index requests.
             for request in requests:
                 request.settle(SectionResult(Status.OK, index=replica.core.applied))
             return
         if len(replica.state.intents):
-            held, state = self._held, replica.state
-            requests = [each for each in requests if not held.defers(replica, state, each)]
+            intent_reads, state = self._intent_reads, replica.state
+            requests = [
+                each for each in requests if not intent_reads.defer_if_blocked(replica, state, each)
+            ]
         try:
-            self._answer(replica, replica.state, requests)
+            self._serve_requests(replica, replica.state, requests)
         except ResourceExhausted as problem:
             for request in requests:
                 request.settle(SectionResult(Status.OVERLOADED, detail=str(problem)))
 
-    def _answer(
+    def _serve_requests(
         self, replica: Replica, state: PartitionState, requests: Sequence[ReadRequest]
     ) -> None:
         keys: list[bytes] = []
         for request in requests:
             keys += request.keys
-        at_once = len(keys) <= KEYS_AT_ONCE
+        at_once = len(keys) <= KEYS_PER_READ
         records = state.get_many(keys) if keys and at_once else []
         expirer = self._expirer
-        over_ms = expirer.over_ms(replica)
+        expiry_clock_ms = expirer.expiry_clock_ms(replica)
         position = 0
         where = state.applied_index, state.term, state.revision
         budget, pages = self._budget, 0
         for request in requests:
             scan = request.scan
             if (budget.left <= 0 or pages >= _PAGES_MAX) and (scan is not None or not at_once):
-                replica.wait_for(state.applied_index, request)  # for the next round
+                replica.defer_read(state.applied_index, request)  # for the next round
                 continue
             if scan is not None:
                 pages += 1
-                budget.spend(_SCAN_BYTES + _PAGE_FACTOR * self._page(replica, state, request, scan))
+                budget.spend(
+                    _SCAN_BYTES + _PAGE_FACTOR * self._serve_scan(replica, state, request, scan)
+                )
                 continue
             if at_once:
                 end = position + len(request.keys)
                 own = records[position:end]
                 position = end
             else:
-                own = first_records(state.get_many, request.keys)
+                own = read_until_full(state.get_many, request.keys)
             if not own and isinstance(request, TransactionsRead):
-                found = self._transactions(replica, state, request)
-                request.settle(SectionResult(Status.OK, encoded(found), "", None, *where))
+                found = self._read_transactions(replica, state, request)
+                request.settle(SectionResult(Status.OK, encode_until_full(found), "", None, *where))
                 continue
-            told = expirer.living(replica, request, own, over_ms) if over_ms else own
-            if told is not None and request.wants_ttls:
-                told = expirer.left(replica, told)
-            if told is not None:
-                result = encoded(told)
+            visible = (
+                expirer.filter_expired(replica, request, own, expiry_clock_ms)
+                if expiry_clock_ms
+                else own
+            )
+            if visible is not None and request.wants_ttls:
+                visible = expirer.remaining_ttls(replica, visible)
+            if visible is not None:
+                result = encode_until_full(visible)
                 budget.spend(len(result))
                 request.settle(SectionResult(Status.OK, result, "", None, *where))
 
-    def _page(
+    def _serve_scan(
         self, replica: Replica, state: PartitionState, request: ReadRequest, scan: Scan
     ) -> int:
         """Answers a scan, unless the scan must continue later. Returns the size of the response."""
-        answer: SectionResult | None
+        response: SectionResult | None
         if scan.view_action is ViewAction.OPEN:
-            answer = self._views.open(replica.group, state, scan, request.user)
+            response = self._views.open(replica.group, state, scan, request.user)
         else:
-            answer = _scan(replica, state, request, scan)
-        if answer is None:
+            response = _scan(replica, state, request, scan)
+        if response is None:
             return 0
-        request.settle(answer)
-        return len(answer.result)
+        request.settle(response)
+        return len(response.result)
 
-    def _transactions(
+    def _read_transactions(
         self, replica: Replica, state: PartitionState, request: TransactionsRead
     ) -> list[bytes | None]:
         if not request.partitions:
@@ -285,15 +297,15 @@ def _scan(
     """
     source = request.view or state
     try:
-        page = source.scan(scan, PASSED_MAX)
-    except OnlyEnded as ended:
+        page = source.scan(scan, EXPIRED_SKIPPED_MAX)
+    except ExpiredRunTooLong as expired:
         request.view = request.view or state.view(scan.start, scan.end)
         request.scan = (
-            replace(scan, end=ended.last)
+            replace(scan, end=expired.last)
             if scan.reverse
-            else replace(scan, start=ended.last + b"\0")
+            else replace(scan, start=expired.last + b"\0")
         )
-        replica.wait_for(state.applied_index, request)
+        replica.defer_read(state.applied_index, request)
         return None
     where = source.applied_index, source.term, source.revision
     return SectionResult(Status.OK, encode_page(replace(page, revision=0)), "", None, *where)

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.cluster.ids import GroupId
-from kvstore.replica.context import Shared
-from kvstore.replica.part import Part
+from kvstore.replica.context import HostContext
+from kvstore.replica.part import HostPart
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest
 
@@ -27,10 +27,10 @@ class _Pause:
     scans: list[ReadRequest]
 
 
-class WritePauses(Part):
+class WritePauses(HostPart):
     """Starts and ends the write pauses of the partitions led here, through `Replica.is_paused`."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: HostContext) -> None:
         self._monotonic_s = shared.monotonic_s
         self._scheduler = shared.scheduler
         self._pauses: dict[GroupId, _Pause] = {}

@@ -17,21 +17,21 @@ from typing import Final
 
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import GroupId, Index, MemberId, Term, replica_of
-from kvstore.cluster.scrub import Outcome, Verdict, verdict
+from kvstore.cluster.scrub import HashComparison, Outcome, compare_hashes
 from kvstore.codec.peer.host_messages import ScrubHash, ScrubReply
 from kvstore.codec.peer.scrub import encode_mark
-from kvstore.replica.context import Shared
+from kvstore.replica.context import HostContext
 from kvstore.replica.replica import Replica
 
-ASKED_MAX: Final = 2
+REQUESTED_MAX: Final = 2
 """The limit on the operator-requested scrubs that a leader runs at once, since its peers also hash
 for other leaders. A periodic scrub runs alone, and only while no scrub is requested."""
-TIMEOUT: Final = 8
+TIMEOUT_FACTOR: Final = 8
 """The timeout for members, as a multiple of the leader's own hashing time. Members may hash other
 groups first."""
 GRACE_TICKS: Final = 100
 """Extra time for members, on top of TIMEOUT."""
-_LOOK_TICKS: Final = 10
+_CHECK_TICKS: Final = 10
 """Ticks between checks for due scrubs."""
 _SPREAD: Final = 16
 
@@ -42,7 +42,7 @@ class ScrubResult:
 
     term: Term
     index: Index
-    verdict: Verdict
+    verdict: HashComparison
     hashes: Mapping[MemberId, int | None]
     """The hash of each member that responded; None if the member could not read its state."""
     members: tuple[MemberId, ...]
@@ -50,10 +50,10 @@ class ScrubResult:
 
 
 @dataclass(slots=True)
-class _Round:
+class _ScrubRound:
     term: Term
     index: Index
-    was_asked: bool
+    was_requested: bool
     hashes: dict[MemberId, int | None] = field(default_factory=dict)
     age_ticks: int = 0
     ticks_max: int | None = None
@@ -65,38 +65,38 @@ class ScrubRounds:
 
     def __init__(
         self,
-        shared: Shared,
+        shared: HostContext,
         interval_ticks: int | None,
-        decided: Callable[[Replica, ScrubResult], None],
+        on_verdict: Callable[[Replica, ScrubResult], None],
     ) -> None:
         """`interval_ticks` is the time between a group's scrubs; None scrubs only on request.
 
-        `decided` is called with each verdict, after the verdict is queued for the members.
+        `on_verdict` is called with each verdict, after the verdict is queued for the members.
         """
         self._interval_ticks = interval_ticks
         self._replicas = shared.replicas
         self._admission = shared.admission
-        self._say = shared.outbox.say
-        self._touch = shared.scheduler.touch
-        self._decided = decided
+        self._post = shared.outbox.post
+        self._mark_dirty = shared.scheduler.mark_dirty
+        self._on_verdict = on_verdict
         self._ticks = 0
         # Requested rounds, in order of request.
-        self._asked: dict[GroupId, None] = {}
-        self._rounds: dict[GroupId, _Round] = {}
+        self._requested: dict[GroupId, None] = {}
+        self._rounds: dict[GroupId, _ScrubRound] = {}
         self._due: dict[GroupId, int] = {}
         self._results: dict[GroupId, ScrubResult] = {}
 
-    def ask(self, group: GroupId) -> None:
+    def request(self, group: GroupId) -> None:
         """Requests a scrub of `group`, which this node leads. The scrub starts when a
         slot is free."""
-        self._asked[group] = None
+        self._requested[group] = None
 
-    def is_under_way(self, group: GroupId) -> bool:
+    def is_in_progress(self, group: GroupId) -> bool:
         """Whether a scrub of `group` is requested or running."""
-        return group in self._asked or group in self._rounds
+        return group in self._requested or group in self._rounds
 
     @property
-    def under_way(self) -> list[GroupId]:
+    def in_progress(self) -> list[GroupId]:
         """The groups with a running scrub."""
         return list(self._rounds)
 
@@ -104,14 +104,14 @@ class ScrubRounds:
         """Returns the last verdict that this node reached as the leader of `group`."""
         return self._results.get(group)
 
-    def heard(self, group: GroupId) -> None:
+    def schedule_next(self, group: GroupId) -> None:
         """Schedules the next scrub of `group`, after a scrub has ended on any node."""
         if self._interval_ticks is not None:
             self._due[group] = self._ticks + self._interval_ticks
 
     def drop(self, group: GroupId) -> None:
         """Forgets `group`, whose replica has closed."""
-        for known in (self._asked, self._rounds, self._due, self._results):
+        for known in (self._requested, self._rounds, self._due, self._results):
             known.pop(group, None)
 
     def tick(self) -> None:
@@ -123,9 +123,9 @@ class ScrubRounds:
                 continue
             round_.age_ticks += 1
             self._end_if_complete(group, round_)
-        if self._asked:
-            self._begin_asked()
-        elif not self._rounds and self._ticks % _LOOK_TICKS == 0:
+        if self._requested:
+            self._begin_requested()
+        elif not self._rounds and self._ticks % _CHECK_TICKS == 0:
             self._begin_due()
 
     def on_hash(self, group: GroupId, message: ScrubHash) -> None:
@@ -133,34 +133,34 @@ class ScrubRounds:
         round_, replica = self._rounds.get(group), self._replicas[group]
         if round_ is None or (round_.term, round_.index) != (message.term, message.index):
             if message.sender != replica.me:
-                self._repeat(group, message)
+                self._reply_to_late_hash(group, message)
             return
         if message.sender in replica.members:
             round_.hashes[message.sender] = message.hash
         if message.sender == replica.me:
-            self._set_limit(round_, replica.me)
+            self._set_timeout(round_, replica.me)
         else:
             self._reply(group, message, Outcome.PENDING)
         self._end_if_complete(group, round_)
 
-    def give_up(self, group: GroupId) -> None:
+    def skip_own_hash(self, group: GroupId) -> None:
         """Records that this node cannot hash its own replica of `group` in the running scrub."""
         round_ = self._rounds.get(group)
         if round_ is not None:
-            self._set_limit(round_, self._replicas[group].me)
+            self._set_timeout(round_, self._replicas[group].me)
 
-    def _set_limit(self, round_: _Round, me: MemberId) -> None:
+    def _set_timeout(self, round_: _ScrubRound, me: MemberId) -> None:
         if round_.hashes.get(me, 0) is None:
             # This node is about to stop.
             round_.ticks_max = round_.age_ticks
         elif round_.ticks_max is None:
-            round_.ticks_max = TIMEOUT * round_.age_ticks + GRACE_TICKS
+            round_.ticks_max = TIMEOUT_FACTOR * round_.age_ticks + GRACE_TICKS
 
     def _still_leads(self, group: GroupId, term: Term) -> bool:
         replica = self._replicas[group]
         return replica.is_leader and replica.core.term == term
 
-    def _end_if_complete(self, group: GroupId, round_: _Round) -> None:
+    def _end_if_complete(self, group: GroupId, round_: _ScrubRound) -> None:
         replica = self._replicas[group]
         ticks_max = round_.ticks_max
         if ticks_max is None or (
@@ -172,30 +172,30 @@ class ScrubRounds:
         ):
             return
         del self._rounds[group]
-        found = verdict(replica.core.configuration, round_.hashes)
+        found = compare_hashes(replica.core.configuration, round_.hashes)
         members = tuple(sorted(replica.members))
         result = ScrubResult(round_.term, round_.index, found, round_.hashes, members)
         self._results[group] = result
         for member in members:
             if member != replica.me:
-                self._say(group, _reply_of(result, replica.me, member))
-        self._decided(replica, result)
+                self._post(group, _reply_of(result, replica.me, member))
+        self._on_verdict(replica, result)
 
-    def _begin_asked(self) -> None:
+    def _begin_requested(self) -> None:
         """Starts the requested scrubs. Each replaces any periodic scrub of its group."""
-        for group in list(self._asked):
-            under_way = [each for each, round_ in self._rounds.items() if round_.was_asked]
+        for group in list(self._requested):
+            in_flight = [each for each, round_ in self._rounds.items() if round_.was_requested]
             if not self._replicas[group].is_leader:
-                del self._asked[group]
-            elif len(under_way) >= ASKED_MAX:
+                del self._requested[group]
+            elif len(in_flight) >= REQUESTED_MAX:
                 return
-            elif group not in under_way and self._begin(group, was_asked=True):
-                del self._asked[group]
+            elif group not in in_flight and self._begin(group, was_requested=True):
+                del self._requested[group]
 
     def _begin_due(self) -> None:
         if self._interval_ticks is not None:
             for group in self._due_groups(self._interval_ticks):
-                if self._begin(group, was_asked=False):
+                if self._begin(group, was_requested=False):
                     return
 
     def _due_groups(self, interval: int) -> list[GroupId]:
@@ -211,35 +211,35 @@ class ScrubRounds:
                 led.append((due, group))
         return [group for _due, group in sorted(led)]
 
-    def _begin(self, group: GroupId, *, was_asked: bool) -> bool:
+    def _begin(self, group: GroupId, *, was_requested: bool) -> bool:
         replica = self._replicas[group]
         if not self._admission.reaches_majority(replica):
             return False
         try:
-            index = replica.core.propose(encode_mark(at_full_pace=was_asked))
+            index = replica.core.propose(encode_mark(at_full_speed=was_requested))
         except ProposalRefused:
             return False
-        self._rounds[group] = _Round(replica.core.term, index, was_asked)
-        self._touch(replica)
+        self._rounds[group] = _ScrubRound(replica.core.term, index, was_requested)
+        self._mark_dirty(replica)
         return True
 
-    def _repeat(self, group: GroupId, message: ScrubHash) -> None:
+    def _reply_to_late_hash(self, group: GroupId, message: ScrubHash) -> None:
         """Answers a hash that arrives after its scrub has ended, with the verdict if it is still
         known."""
         result = self._results.get(group)
         if result is not None and (result.term, result.index) == (message.term, message.index):
-            self._say(group, _reply_of(result, message.to, message.sender))
+            self._post(group, _reply_of(result, message.to, message.sender))
         else:
             self._reply(group, message, Outcome.FORGOTTEN)
 
     def _reply(self, group: GroupId, message: ScrubHash, outcome: Outcome) -> None:
         """Replies to a member's hash when the scrub's result is still pending or is forgotten."""
         me, to, term, index = message.to, message.sender, message.term, message.index
-        self._say(group, ScrubReply(me, to, term, index, outcome, None, is_named=False))
+        self._post(group, ScrubReply(me, to, term, index, outcome, None, is_suspect=False))
 
 
 def _reply_of(result: ScrubResult, me: MemberId, to: MemberId) -> ScrubReply:
     found = result.verdict
     return ScrubReply(
-        me, to, result.term, result.index, found.outcome, found.hash, to in found.named
+        me, to, result.term, result.index, found.outcome, found.hash, to in found.suspects
     )

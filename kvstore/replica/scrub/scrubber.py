@@ -26,19 +26,19 @@ from kvstore.cluster.ids import META_GROUP, GroupId, Index, Term, partition_of
 from kvstore.cluster.raft.messages import Entry
 from kvstore.cluster.scrub import Outcome
 from kvstore.codec.peer.host_messages import ScrubHash, ScrubReply
-from kvstore.codec.peer.scrub import is_at_full_pace, is_mark
+from kvstore.codec.peer.scrub import is_at_full_speed, is_mark
 from kvstore.errors import CorruptionError, KVStoreError
-from kvstore.replica.context import Shared
-from kvstore.replica.part import Part
+from kvstore.replica.context import HostContext
+from kvstore.replica.part import HostPart
 from kvstore.replica.replica import Replica
 from kvstore.replica.scrub.scrub_rounds import ScrubResult, ScrubRounds
-from kvstore.replica.scrub.state_hasher import Pace, Reading, StateHasher
+from kvstore.replica.scrub.state_hasher import HashJob, ScrubThrottle, StateHasher
 from kvstore.storage.state.position import load_generation, quarantine
 
-READINGS_MAX: Final = 16
+HASH_JOBS_MAX: Final = 16
 """The limit on open views: each keeps the engine from deleting files."""
 RESEND_TICKS: Final = 10
-ASK_TICKS: Final = 100
+VERDICT_POLL_TICKS: Final = 100
 """Ticks between requests for a verdict that is late."""
 SILENCE_TICKS_MAX: Final = 1000
 """A hash is dropped if the leader does not reply for this many ticks."""
@@ -55,7 +55,7 @@ class ScrubPolicy:
     """The read rate of periodic scrubs; 0 turns them off."""
     full_bytes_per_tick: int = 419_430
     """The read rate of requested scrubs."""
-    hurry_ticks: int = 36_000
+    speedup_ticks: int = 36_000
     """The read rate of a scrub doubles after this many ticks, repeatedly, up to the full rate. A
     scrub that has taken this long is abandoned if disk space runs short, because its view keeps the
     engine from deleting files."""
@@ -71,37 +71,39 @@ class ScrubRecord:
     tick: int
 
 
-class Scrubber(Part):
+class Scrubber(HostPart):
     """Hashes this node's replicas at the log entries that start scrubs (replica comparisons).
 
     Reports the hashes to the leader, and acts on its verdicts.
     """
 
-    def __init__(self, shared: Shared, policy: ScrubPolicy) -> None:
+    def __init__(self, shared: HostContext, policy: ScrubPolicy) -> None:
         self._policy = policy
         self._engine = shared.stores.engine
         self._replicas = shared.replicas
-        self._say = shared.outbox.say
+        self._post = shared.outbox.post
         self._shared = shared
-        self._pace = Pace(policy.bytes_per_tick, policy.full_bytes_per_tick, policy.hurry_ticks)
-        self._readings: dict[GroupId, Reading] = {}
-        self._old: dict[GroupId, tuple[Term, Index]] = {}
+        self._throttle = ScrubThrottle(
+            policy.bytes_per_tick, policy.full_bytes_per_tick, policy.speedup_ticks
+        )
+        self._jobs: dict[GroupId, HashJob] = {}
+        self._last_at_start: dict[GroupId, tuple[Term, Index]] = {}
         """The term and index of each log's last entry at startup. A later leader may reuse the
         index.
         """
         self._ticks = 0
         interval_ticks = policy.interval_ticks if policy.bytes_per_tick else None
-        self.rounds: Final = ScrubRounds(shared, interval_ticks, self._on_decided)
+        self.rounds: Final = ScrubRounds(shared, interval_ticks, self._on_verdict)
         self.records: Final[dict[GroupId, ScrubRecord]] = {}
-        self.ended = 0
+        self.finished = 0
         """The number of finished scrubs that this node knows of."""
         self.mismatches = 0
         """The number of finished scrubs that found a mismatch."""
 
     @property
-    def readings(self) -> int:
+    def hashing(self) -> int:
         """The number of replica states that are being hashed."""
-        return sum([reading.hash is None for reading in self._readings.values()])
+        return sum([job.hash is None for job in self._jobs.values()])
 
     @property
     def agreed(self) -> int:
@@ -121,12 +123,12 @@ class Scrubber(Part):
     def add_replica(self, replica: Replica) -> None:
         """Registers `replica`. Entries already in its log will not start a scrub."""
         last = replica.log.last_index()
-        self._old[replica.group] = replica.log.term(last), last
+        self._last_at_start[replica.group] = replica.log.term(last), last
 
     def drop(self, group: GroupId) -> None:
         """Forgets `group`, whose replica has closed."""
         self._drop(group)
-        self._old.pop(group, None)
+        self._last_at_start.pop(group, None)
         self.records.pop(group, None)
         self.rounds.drop(group)
 
@@ -134,7 +136,7 @@ class Scrubber(Part):
         """Starts hashing the state if `entry`, the last applied entry, starts a scrub (is a
         *mark*)."""
         if is_mark(entry):
-            self._open(replica, entry)
+            self._start_hashing(replica, entry)
 
     def receive(self, group: GroupId, message: ScrubHash | ScrubReply) -> None:
         """Records a member's state hash (on the leader), or acts on the leader's reply to ours."""
@@ -148,28 +150,30 @@ class Scrubber(Part):
     def tick(self) -> None:
         """Continues hashing, resends unanswered hashes, and advances the scrubs led here."""
         self._ticks += 1
-        if self._readings:
-            self._read()
-            self._ask_again()
+        if self._jobs:
+            self._continue_hashing()
+            self._resend_hashes()
         self.rounds.tick()
 
     def close(self) -> None:
         """Stops all hashing, and closes the engine snapshots that it reads."""
-        for group in list(self._readings):
+        for group in list(self._jobs):
             self._drop(group)
 
     # This replica's own state
 
-    def _open(self, replica: Replica, entry: Entry) -> None:
+    def _start_hashing(self, replica: Replica, entry: Entry) -> None:
         """Starts hashing the state as of `entry`, which began a scrub, unless that scrub is
         outdated."""
         group = replica.group
-        if (entry.term, entry.index) <= self._old[group] or entry.term != replica.core.term:
+        if (entry.term, entry.index) <= self._last_at_start[
+            group
+        ] or entry.term != replica.core.term:
             return
-        at_full_pace = is_at_full_pace(entry.data)
+        at_full_pace = is_at_full_speed(entry.data)
         self._drop(group)
-        if (not self._policy.bytes_per_tick and not at_full_pace) or self.readings >= READINGS_MAX:
-            self.rounds.give_up(group)
+        if (not self._policy.bytes_per_tick and not at_full_pace) or self.hashing >= HASH_JOBS_MAX:
+            self.rounds.skip_own_hash(group)
             return
         try:
             generation = load_generation(self._engine, group).number
@@ -177,22 +181,22 @@ class Scrubber(Part):
         except CorruptionError as problem:
             self._on_unreadable(group, entry.term, entry.index, problem)
             return
-        self._readings[group] = Reading(group, entry.term, entry.index, at_full_pace, hasher)
+        self._jobs[group] = HashJob(group, entry.term, entry.index, at_full_pace, hasher)
 
-    def _read(self) -> None:
-        for group, reading in list(self._readings.items()):
-            reading.age_ticks += 1
-            is_long = reading.hash is None and reading.age_ticks >= self._policy.hurry_ticks
+    def _continue_hashing(self) -> None:
+        for group, job in list(self._jobs.items()):
+            job.age_ticks += 1
+            is_long = job.hash is None and job.age_ticks >= self._policy.speedup_ticks
             if is_long and self._shared.space.is_short:
-                _log.warning("scrub given up: disk space is short", of=_name(group))
+                _log.warning("scrub given up: disk space is short", of=_group_name(group))
                 self._drop(group)
-                self.rounds.give_up(group)
-        for reading in self._pace.tick(self._readings.values()):
-            where = reading.group, reading.term, reading.index
-            if reading.problem is None:
-                self._report(*where, reading.hash)
+                self.rounds.skip_own_hash(group)
+        for job in self._throttle.tick(self._jobs.values()):
+            where = job.group, job.term, job.index
+            if job.problem is None:
+                self._report(*where, job.hash)
             else:
-                self._on_unreadable(*where, reading.problem)
+                self._on_unreadable(*where, job.problem)
 
     def _report(self, group: GroupId, term: Term, index: Index, found: int | None) -> None:
         """Sends this replica's hash to the leader, unless the term has changed since the scrub
@@ -205,76 +209,81 @@ class Scrubber(Part):
         if core.leader == replica.me:
             self.rounds.on_hash(group, message)
         else:
-            self._say(group, message)
+            self._post(group, message)
 
-    def _ask_again(self) -> None:
-        for group, reading in list(self._readings.items()):
-            if self._replicas[group].core.term != reading.term:
+    def _resend_hashes(self) -> None:
+        for group, job in list(self._jobs.items()):
+            if self._replicas[group].core.term != job.term:
                 self._drop(group)
-            elif reading.hash is not None:
-                reading.silent_ticks += 1
-                if reading.silent_ticks >= SILENCE_TICKS_MAX:
+            elif job.hash is not None:
+                job.silent_ticks += 1
+                if job.silent_ticks >= SILENCE_TICKS_MAX:
                     self._drop(group)
-                elif reading.silent_ticks % (ASK_TICKS if reading.is_heard else RESEND_TICKS) == 0:
-                    self._report(group, reading.term, reading.index, reading.hash)
+                elif (
+                    job.silent_ticks % (VERDICT_POLL_TICKS if job.is_acknowledged else RESEND_TICKS)
+                    == 0
+                ):
+                    self._report(group, job.term, job.index, job.hash)
 
     def _drop(self, group: GroupId) -> None:
-        reading = self._readings.pop(group, None)
-        if reading is not None:
-            reading.hasher.close()
+        job = self._jobs.pop(group, None)
+        if job is not None:
+            job.hasher.close()
 
     # Verdicts
 
     def _on_reply(self, group: GroupId, reply: ScrubReply) -> None:
-        own = self._readings.get(group)
+        own = self._jobs.get(group)
         if own is not None and (own.term, own.index) != (reply.term, reply.index):
             own = None
         if reply.outcome is Outcome.PENDING:
             if own is not None:
-                own.is_heard, own.silent_ticks = True, 0
+                own.is_acknowledged, own.silent_ticks = True, 0
             return
         if own is not None:
             self._drop(group)
         if reply.outcome is Outcome.FORGOTTEN:
             return
         self._record(group, reply.term, reply.index, reply.outcome)
-        if own is not None and reply.is_named and reply.outcome is Outcome.DIVERGED:
-            self._on_named(group, reply.index, own.hash, reply.hash)
+        if own is not None and reply.is_suspect and reply.outcome is Outcome.DIVERGED:
+            self._on_diverged(group, reply.index, own.hash, reply.hash)
 
-    def _on_decided(self, replica: Replica, result: ScrubResult) -> None:
+    def _on_verdict(self, replica: Replica, result: ScrubResult) -> None:
         group, found = replica.group, result.verdict
         self._record(group, result.term, result.index, found.outcome)
         self._drop(group)
         details = {
-            "of": _name(group),
+            "of": _group_name(group),
             "index": result.index,
             "hashes": {member: _hex(value) for member, value in result.hashes.items()},
         }
         if found.outcome is Outcome.DIVERGED:
-            _log.error("scrub: replicas have a damaged state", named=found.named, **details)
+            _log.error("scrub: replicas have a damaged state", named=found.suspects, **details)
         elif found.outcome is Outcome.UNDECIDED:
             _log.critical("scrub: states differ, and none has a majority", **details)
-        if found.outcome is Outcome.DIVERGED and replica.me in found.named:
-            self._on_named(group, result.index, result.hashes[replica.me], found.hash)
+        if found.outcome is Outcome.DIVERGED and replica.me in found.suspects:
+            self._on_diverged(group, result.index, result.hashes[replica.me], found.hash)
 
     def _record(self, group: GroupId, term: Term, index: Index, outcome: Outcome) -> None:
         last = self.records.get(group)
         if last is not None and (last.term, last.index) >= (term, index):
             return
         self.records[group] = ScrubRecord(term, index, outcome, self._ticks)
-        self.ended += 1
+        self.finished += 1
         self.mismatches += outcome.is_mismatch
-        self.rounds.heard(group)
+        self.rounds.schedule_next(group)
 
-    def _on_named(self, group: GroupId, index: Index, own: int | None, right: int | None) -> None:
+    def _on_diverged(
+        self, group: GroupId, index: Index, own: int | None, majority: int | None
+    ) -> None:
         """Quarantines the local state if its hash differs from the majority's. An unreadable state
         is already quarantined."""
-        if own is not None and right is not None and own != right:
+        if own is not None and majority is not None and own != majority:
             self._quarantine(
                 group,
-                f"a scrub has found the state of {_name(group)} on replica {self._shared.me}"
+                f"a scrub has found the state of {_group_name(group)} on replica {self._shared.me}"
                 f" damaged: at index {index} it has hash {_hex(own)}, and a majority has"
-                f" {_hex(right)}",
+                f" {_hex(majority)}",
             )
 
     def _on_unreadable(
@@ -284,20 +293,20 @@ class Scrubber(Part):
         self._report(group, term, index, None)
         self._quarantine(
             group,
-            f"a scrub could not read the state of {_name(group)} on replica {self._shared.me} at"
-            f" index {index}: {problem}",
+            f"a scrub could not read the state of {_group_name(group)} on replica"
+            f" {self._shared.me} at index {index}: {problem}",
         )
 
     def _quarantine(self, group: GroupId, reason: str) -> None:
         # The engine may be too damaged or too full to record the quarantine. Stop anyway.
         with contextlib.suppress(KVStoreError, OSError):
             quarantine(self._engine, group, reason)
-        if not self._shared.participation.is_over:
+        if not self._shared.guard.is_stopped:
             self._shared.outbox.send()  # so that the others learn the verdict
-            self._shared.participation.leave(CorruptionError(reason))
+            self._shared.guard.fail_after_delay(CorruptionError(reason))
 
 
-def _name(group: GroupId) -> str:
+def _group_name(group: GroupId) -> str:
     return "the meta group" if group == META_GROUP else f"partition {partition_of(group)}"
 
 

@@ -16,7 +16,7 @@ from kvstore.cluster.ids import GroupId, Index, Term
 from kvstore.codec.peer.snapshot import encode_records
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine, ViewPages
-from kvstore.storage.engine.keys import Keyspace, replica_end, replica_prefix, section_prefix
+from kvstore.storage.engine.keys import Keyspace, keyspace_prefix, replica_end, replica_prefix
 
 PAGE_BYTES: Final = 64 << 10
 _PAGE_KEYS_MAX: Final = 1024
@@ -36,7 +36,7 @@ class StateHasher:
         prefix = replica_prefix(group, generation)
         view = engine.view(prefix, replica_end(group, generation))
         self._pages = ViewPages(view, prefix, _PAGE_KEYS_MAX)
-        self._configuration_key = section_prefix(group, generation, Keyspace.CONFIGURATION)
+        self._configuration_key = keyspace_prefix(group, generation, Keyspace.CONFIGURATION)
         self._digest = xxhash.xxh3_64()
         self.hash: int | None = None
         """None until the whole state is read."""
@@ -46,11 +46,11 @@ class StateHasher:
         page = self._pages.next(bytes_max)
         keys, values = page.keys, page.values
         if self._configuration_key in keys[:_SINGLE_RECORDS]:
-            place = keys.index(self._configuration_key)
-            del keys[place], values[place]
+            position = keys.index(self._configuration_key)
+            del keys[position], values[position]
         data = encode_records(len(self._pages.prefix), keys, values)
         self._digest.update(data)
-        if self._pages.is_read:
+        if self._pages.is_exhausted:
             self.hash = self._digest.intdigest()
             self.close()
         return len(data)
@@ -61,7 +61,7 @@ class StateHasher:
 
 
 @dataclass(slots=True)
-class Reading:
+class HashJob:
     """The progress of hashing one replica's state for one scrub."""
 
     group: GroupId
@@ -75,7 +75,7 @@ class Reading:
     """Ticks since the mark was applied."""
     silent_ticks: int = 0
     """Ticks since the hash was finished."""
-    is_heard: bool = False
+    is_acknowledged: bool = False
     """Whether the leader has acknowledged the hash."""
 
     @property
@@ -84,44 +84,44 @@ class Reading:
         return self.hasher.hash
 
 
-class Pace:
+class ScrubThrottle:
     """Limits the bytes that scrubs read per tick.
 
     The size of a state is unknown in advance, and the engine snapshot that a scrub reads pins old
     engine files. So a long-running scrub speeds up, until it reaches the full rate.
     """
 
-    def __init__(self, bytes_per_tick: int, full_bytes_per_tick: int, hurry_ticks: int) -> None:
-        """The read rate of a scrub doubles every `hurry_ticks`."""
+    def __init__(self, bytes_per_tick: int, full_bytes_per_tick: int, speedup_ticks: int) -> None:
+        """The read rate of a scrub doubles every `speedup_ticks`."""
         self._bytes_per_tick = bytes_per_tick
         self._full_bytes_per_tick = max(full_bytes_per_tick, bytes_per_tick)
-        self._hurry_ticks = hurry_ticks
+        self._speedup_ticks = speedup_ticks
         # Negative after a page that exceeded the remaining credit.
         self._credit_bytes = 0
 
-    def tick(self, readings: Iterable[Reading]) -> list[Reading]:
+    def tick(self, jobs: Iterable[HashJob]) -> list[HashJob]:
         """Hashes as many bytes as one tick allows.
 
-        Returns those of `readings` that are now complete, or only the one that found corruption.
+        Returns those of `jobs` that are now complete, or only the one that found corruption.
         Other engine errors propagate.
         """
-        left = [reading for reading in readings if reading.hash is None]
-        hurried = [reading for reading in left if reading.at_full_pace]
+        left = [job for job in jobs if job.hash is None]
+        requested = [job for job in left if job.at_full_pace]
         allowed = self._full_bytes_per_tick
-        if left and not hurried:
+        if left and not requested:
             # The full rate is reached long before 32 doublings.
-            doublings = min(left[0].age_ticks // self._hurry_ticks, 32)
+            doublings = min(left[0].age_ticks // self._speedup_ticks, 32)
             allowed = min(allowed, self._bytes_per_tick << doublings)
         self._credit_bytes = min(0, self._credit_bytes) + allowed
-        whole: list[Reading] = []
-        for reading in hurried or left:
+        finished: list[HashJob] = []
+        for job in requested or left:
             try:
-                while self._credit_bytes > 0 and reading.hash is None:
-                    self._credit_bytes -= reading.hasher.read(PAGE_BYTES)
+                while self._credit_bytes > 0 and job.hash is None:
+                    self._credit_bytes -= job.hasher.read(PAGE_BYTES)
             except CorruptionError as problem:
-                reading.problem = problem
-                return [reading]
-            if reading.hash is None:
+                job.problem = problem
+                return [job]
+            if job.hash is None:
                 break
-            whole.append(reading)
-        return whole
+            finished.append(job)
+        return finished

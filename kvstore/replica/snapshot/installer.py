@@ -23,33 +23,33 @@ from kvstore.cluster.raft.configuration_format import encode_configuration
 from kvstore.cluster.raft.ready import HardState
 from kvstore.cluster.raft.snapshot import SnapshotMeta
 from kvstore.commitlog.commit_log import LogRecord
-from kvstore.replica.context import EngineSteps, Shared
+from kvstore.replica.context import EngineRetries, HostContext
 from kvstore.replica.log.log_pipeline import LogPipeline
 from kvstore.replica.log.log_records import Bounds, RecordKind, encode_hard_state
-from kvstore.replica.part import Part
+from kvstore.replica.part import HostPart
 from kvstore.replica.replica import Replica
 from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import Keyspace, generation_key, replica_prefix, section_prefix
+from kvstore.storage.engine.keys import Keyspace, generation_key, keyspace_prefix, replica_prefix
 from kvstore.storage.state.position import Generation, encode_generation
 
 
-class SnapshotInstaller(Part):
+class SnapshotInstaller(HostPart):
     """Replaces a replica's state and log with a received snapshot, in crash-safe steps."""
 
     def __init__(
-        self, shared: Shared, pipeline: LogPipeline, switched: Callable[[Replica], None]
+        self, shared: HostContext, pipeline: LogPipeline, on_switched: Callable[[Replica], None]
     ) -> None:
         self._engine = shared.stores.engine
         self._pipeline = pipeline
-        self._switched = switched
-        self.steps: Final = EngineSteps(shared.stores, shared.participation)
+        self._on_switched = on_switched
+        self.retries: Final = EngineRetries(shared.stores, shared.guard)
         self.installing = 0
         """The number of snapshot installations in progress. Until they end, the commit log must
         keep all segments, because it does not yet record where those groups' logs now start."""
 
     def tick(self) -> None:
         """Retries the installation steps that the engine refused."""
-        self.steps.tick()
+        self.retries.tick()
 
     def begin(
         self,
@@ -73,22 +73,22 @@ class SnapshotInstaller(Part):
             state = HardState(hard_state.term, hard_state.vote, Index(0))
             records.append(LogRecord(group, RecordKind.HARD_STATE, encode_hard_state(state)))
         switch = partial(self._switch, replica, snapshot, generation)
-        self._pipeline.add_records(records, partial(self.steps.take, switch))
+        self._pipeline.add_records(records, partial(self.retries.run_or_defer, switch))
         self._pipeline.hold(group)
 
     def _switch(self, replica: Replica, snapshot: SnapshotMeta, generation: int) -> None:
         group = replica.group
         batch = self._engine.new_batch()
         batch.put(
-            section_prefix(group, generation, Keyspace.CONFIGURATION),
+            keyspace_prefix(group, generation, Keyspace.CONFIGURATION),
             encode_configuration(snapshot.configuration),
         )
         current = Generation(generation, snapshot.index, snapshot.term)
         batch.put(generation_key(group), encode_generation(current))
         self._engine.write(batch)
-        replica.on_state_replaced(snapshot.index)
-        self._switched(replica)
-        self.steps.flush(partial(self._persist, replica, generation))
+        replica.on_snapshot_installed(snapshot.index)
+        self._on_switched(replica)
+        self.retries.flush(partial(self._persist, replica, generation))
 
     def _persist(self, replica: Replica, generation: int) -> None:
         group = replica.group

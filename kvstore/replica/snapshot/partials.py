@@ -13,7 +13,7 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId, Index
 from kvstore.errors import CorruptionError, ResourceExhausted
-from kvstore.replica.context import Shared
+from kvstore.replica.context import HostContext
 from kvstore.storage.engine.keys import replica_end, replica_prefix
 from kvstore.storage.state.position import load_generation
 
@@ -32,7 +32,7 @@ class _Partial:
 class PartialSnapshots:
     """Tracks the partial snapshots that no stream is writing to, and deletes them when due."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: HostContext) -> None:
         self._shared = shared
         self._engine = shared.stores.engine
         self._kept: dict[GroupId, _Partial] = {}

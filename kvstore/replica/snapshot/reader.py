@@ -22,7 +22,7 @@ _PAGE_KEYS_MAX: Final = 512
 """Keys per chunk. Each key takes time on both nodes, during which their event loops are blocked."""
 
 
-class StateReader:
+class SnapshotChunkReader:
     """Reads a Raft snapshot for sending, in chunks: whole records, or pieces of a large record."""
 
     def __init__(
@@ -34,17 +34,17 @@ class StateReader:
         self._chunk_bytes = chunk_bytes
         self._seed = resumable_stream or 0
         self._page = b""
-        self._cut = 0
+        self._page_offset = 0
         """The bytes of the current page that were already returned."""
         self._digest = xxhash.xxh3_64()
         self._range_end = b""
         """The first key after the range of the current inventory."""
         self._unmatched: dict[bytes, None] = {}
         """The hashes in the current inventory that no record has matched yet, as an ordered set."""
-        self._asks = resumable_stream is not None
+        self._expects_inventory = resumable_stream is not None
         """Whether the receiver responds to the end of the current page with an inventory."""
-        self.is_waiting = False
-        """Whether `take_inventory` must be called before the next chunk is read."""
+        self.needs_inventory = False
+        """Whether `load_inventory` must be called before the next chunk is read."""
         self.is_comparing = resumable_stream is not None
         """Whether the receiver may still have some of the remaining records."""
         self.read_bytes = 0
@@ -54,23 +54,23 @@ class StateReader:
 
     def next(self) -> tuple[bytes, int | None]:
         """Returns the next chunk, and with the last chunk the hash of the whole stream."""
-        if self._cut == len(self._page) and not self._asks:
+        if self._page_offset == len(self._page) and not self._expects_inventory:
             self._page = self._read_differences() if self.is_comparing else self._read_all()
-            self._cut = 0
-        data = self._page[self._cut : self._cut + self._chunk_bytes]
-        self._cut += len(data)
+            self._page_offset = 0
+        data = self._page[self._page_offset : self._page_offset + self._chunk_bytes]
+        self._page_offset += len(data)
         self._digest.update(data)
-        is_page_sent = self._cut == len(self._page)
-        self.is_waiting = self._asks and is_page_sent
-        return data, self._digest.intdigest() if self._pages.is_read and is_page_sent else None
+        is_page_sent = self._page_offset == len(self._page)
+        self.needs_inventory = self._expects_inventory and is_page_sent
+        return data, self._digest.intdigest() if self._pages.is_exhausted and is_page_sent else None
 
-    def take_inventory(self, encoded: bytes) -> None:
+    def load_inventory(self, encoded: bytes) -> None:
         """Loads the receiver's next inventory: the hashes of records that need not be sent again.
 
         It is empty if the receiver has no further records. Raises CodecError if it is malformed.
         """
         self._digest.update(encoded)
-        self._asks = self.is_waiting = False
+        self._expects_inventory = self.needs_inventory = False
         self.is_comparing = bool(encoded)
         if encoded:
             last_key, hashes = decode_inventory(encoded)
@@ -99,23 +99,25 @@ class StateReader:
         data = self._encode_unmatched(page)
         if page.more:
             return data
-        self._asks = True
+        self._expects_inventory = True
         return data + encode_range_end(list(self._unmatched))
 
     def _encode_unmatched(self, page: EnginePage) -> bytes:
-        cut, unmatched = len(self._pages.prefix), self._unmatched
+        prefix_length, unmatched = len(self._pages.prefix), self._unmatched
         keys: list[bytes] = []
         values: list[bytes] = []
         reused_bytes = 0
-        for place, found in enumerate(record_hashes(cut, page.keys, page.values, self._seed)):
-            key, value = page.keys[place], page.values[place]
+        for position, found in enumerate(
+            record_hashes(prefix_length, page.keys, page.values, self._seed)
+        ):
+            key, value = page.keys[position], page.values[position]
             if found in unmatched:
                 del unmatched[found]
-                reused_bytes += len(key) - cut + len(value)
+                reused_bytes += len(key) - prefix_length + len(value)
             else:
                 keys.append(key)
                 values.append(value)
-        data = encode_records(cut, keys, values)
+        data = encode_records(prefix_length, keys, values)
         self.reused_bytes += reused_bytes
         self.read_bytes += reused_bytes + len(data)
         return data

@@ -17,13 +17,13 @@ from kvstore.cluster.ids import GroupId
 from kvstore.cluster.raft.messages import SnapshotRequest
 from kvstore.cluster.raft.snapshot import SnapshotMeta
 from kvstore.codec.byteslist import CodecError, checksum
-from kvstore.codec.peer.host_messages import StateAck, StateChunk
+from kvstore.codec.peer.host_messages import SnapshotAck, SnapshotChunk
 from kvstore.errors import CorruptionError, ResourceExhausted
-from kvstore.replica.context import Shared
-from kvstore.replica.part import Part
+from kvstore.replica.context import HostContext
+from kvstore.replica.part import HostPart
 from kvstore.replica.replica import Replica
 from kvstore.replica.snapshot.partials import PartialSnapshots
-from kvstore.replica.snapshot.writer import StateWriter
+from kvstore.replica.snapshot.writer import SnapshotChunkWriter
 from kvstore.replica.space import Space
 from kvstore.storage.state.position import load_generation, load_position_of
 
@@ -41,14 +41,14 @@ _log = structlog.get_logger("kvstore.node")
 
 
 @dataclass(slots=True)
-class _Stream:
+class _IncomingStream:
     number: int
     request: SnapshotRequest
-    writer: StateWriter
+    writer: SnapshotChunkWriter
     resumes: bool
     """Whether the generation has the records of a partial snapshot."""
     expected: int = 0
-    is_whole: bool = False
+    is_complete: bool = False
     silent_ticks: int = 0
     unflushed_bytes: int = 0
 
@@ -57,13 +57,13 @@ class _Stream:
         return self.unflushed_bytes * _UNFLUSHED_SHARE > self.writer.state_bytes
 
 
-class SnapshotReceiver(Part):
+class SnapshotReceiver(HostPart):
     """Writes incoming snapshot chunks to the engine, and offers complete snapshots to the core."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: HostContext) -> None:
         self._shared = shared
         self._engine = shared.stores.engine
-        self.streams: Final[dict[GroupId, _Stream]] = {}
+        self.streams: Final[dict[GroupId, _IncomingStream]] = {}
         """The snapshots that are arriving, or are complete and not yet installed."""
         self.partials: Final = PartialSnapshots(shared)
         self.resumed = 0
@@ -72,38 +72,38 @@ class SnapshotReceiver(Part):
         self._is_flushing = False
 
     @property
-    def bytes_held(self) -> int:
+    def buffered_bytes(self) -> int:
         """The bytes buffered for incomplete records."""
         return sum(len(stream.writer.unfinished) for stream in self.streams.values())
 
-    def on_chunk(self, group: GroupId, chunk: StateChunk) -> None:
+    def on_chunk(self, group: GroupId, chunk: SnapshotChunk) -> None:
         """Writes `chunk` if it is next in sequence, and replies with the next expected number."""
         stream = self.streams.get(group)
         if stream is None or stream.number != chunk.stream:
             if chunk.sequence:
-                self._answer(group, chunk, 0)
+                self._acknowledge(group, chunk, 0)
                 return
             try:
                 stream = self._begin(group, chunk, stream)
             except ResourceExhausted:
                 stream = None  # the snapshot would not fit either
             if stream is None:
-                self._answer(group, chunk, 0, refused=True)
+                self._acknowledge(group, chunk, 0, refused=True)
                 return
         stream.silent_ticks = 0
         if chunk.sequence == stream.expected and checksum(chunk.data) == chunk.checksum:
             try:
-                self._take(group, stream, chunk)
-                if stream.is_whole:
-                    self._tell_core(self._shared.replicas[group], stream.request)
+                self._write_chunk(group, stream, chunk)
+                if stream.is_complete:
+                    self._pass_to_core(self._shared.replicas[group], stream.request)
             except (CodecError, CorruptionError, ResourceExhausted) as problem:
                 if isinstance(problem, ResourceExhausted) and not self._shared.space.is_short:
                     return  # the engine does not keep up: the chunk will be sent again
                 _log.warning("snapshot discarded", group=group, reason=str(problem))
                 self._discard(group)
-                self._answer(group, chunk, 0, refused=True)
+                self._acknowledge(group, chunk, 0, refused=True)
                 return
-        self._answer(group, chunk, stream.expected, stream.writer.inventory)
+        self._acknowledge(group, chunk, stream.expected, stream.writer.inventory)
 
     def take(self, group: GroupId, snapshot: SnapshotMeta) -> int:
         """Hands the complete `snapshot` over to the caller.
@@ -112,15 +112,15 @@ class SnapshotReceiver(Part):
         InvariantViolation if that snapshot has not been received.
         """
         stream = self.streams.get(group)
-        if stream is None or not stream.is_whole or stream.request.snapshot != snapshot:
+        if stream is None or not stream.is_complete or stream.request.snapshot != snapshot:
             raise InvariantViolation(f"group {group} has no state of the snapshot {snapshot}")
         del self.streams[group]
         return stream.writer.generation
 
-    def drop_whole(self, group: GroupId) -> None:
+    def discard_unneeded(self, group: GroupId) -> None:
         """Discards a complete snapshot of `group` that the core did not need."""
         stream = self.streams.get(group)
-        if stream is not None and stream.is_whole:
+        if stream is not None and stream.is_complete:
             self._discard(group)
 
     def drop(self, group: GroupId) -> None:
@@ -133,7 +133,7 @@ class SnapshotReceiver(Part):
         self._ticks += 1
         for group, stream in list(self.streams.items()):
             stream.silent_ticks += 1
-            if self._shared.space.is_short and not stream.is_whole:
+            if self._shared.space.is_short and not stream.is_complete:
                 self._discard(group)
             elif stream.silent_ticks >= SILENCE_TICKS_MAX:
                 self._suspend(group)
@@ -141,23 +141,25 @@ class SnapshotReceiver(Part):
             self._flush_if_due()
         self.partials.tick()
 
-    def _begin(self, group: GroupId, chunk: StateChunk, other: _Stream | None) -> _Stream | None:
+    def _begin(
+        self, group: GroupId, chunk: SnapshotChunk, other: _IncomingStream | None
+    ) -> _IncomingStream | None:
         """Starts a stream with its first chunk; returns None if the snapshot is refused."""
         replica = self._shared.replicas.get(group)
-        has_room = self._shared.space.space is Space.ENOUGH
-        if replica is None or replica.is_installing or not has_room:
+        has_space = self._shared.space.space is Space.ENOUGH
+        if replica is None or replica.is_installing or not has_space:
             return None
         core = replica.core
         if chunk.term < core.term or chunk.snapshot.index <= core.commit:
             # The core can respond without the data, and the leader needs that response.
-            self._tell_core(replica, chunk.request)
+            self._pass_to_core(replica, chunk.request)
             return None
         if other is not None:
             newer = (chunk.term, chunk.snapshot.index) >= (
                 other.request.term,
                 other.request.snapshot.index,
             )
-            if other.is_whole or not newer:
+            if other.is_complete or not newer:
                 return None
             self._suspend(group)
         if len(self.streams) >= STREAMS_MAX:
@@ -165,20 +167,20 @@ class SnapshotReceiver(Part):
         generation = load_generation(self._engine, group).number + 1
         resumes = self.partials.claim(group, can_resume=chunk.is_resumable)
         page_bytes = self._shared.stores.snapshot_chunk_bytes
-        writer = StateWriter(self._engine, group, generation, chunk.stream, page_bytes)
-        stream = self.streams[group] = _Stream(chunk.stream, chunk.request, writer, resumes)
+        writer = SnapshotChunkWriter(self._engine, group, generation, chunk.stream, page_bytes)
+        stream = self.streams[group] = _IncomingStream(chunk.stream, chunk.request, writer, resumes)
         return stream
 
-    def _tell_core(self, replica: Replica, request: SnapshotRequest) -> None:
+    def _pass_to_core(self, replica: Replica, request: SnapshotRequest) -> None:
         """Passes `request` to the core, once its snapshot is complete or known to be unneeded."""
         replica.core.step(request)
-        self._shared.scheduler.touch(replica)
+        self._shared.scheduler.mark_dirty(replica)
 
-    def _take(self, group: GroupId, stream: _Stream, chunk: StateChunk) -> None:
+    def _write_chunk(self, group: GroupId, stream: _IncomingStream, chunk: SnapshotChunk) -> None:
         """Writes the stream's next chunk. If the engine refuses the write, nothing changes."""
         writer = stream.writer
         if stream.resumes and not chunk.sequence:
-            writer.list_first_range()
+            writer.build_first_inventory()
             if writer.inventory:
                 self.resumed += 1
                 _log.info("resuming a snapshot", group=group, index=chunk.snapshot.index)
@@ -189,7 +191,7 @@ class SnapshotReceiver(Part):
             position = load_position_of(self._engine, group, writer.generation)
             if position.applied_index != stream.request.snapshot.index:
                 raise CorruptionError("a received snapshot is not the announced one")
-            stream.is_whole = True
+            stream.is_complete = True
         stream.expected += 1
         stream.unflushed_bytes += len(chunk.data)
 
@@ -213,16 +215,16 @@ class SnapshotReceiver(Part):
     def _on_flushed(self, outcome: BaseException | None) -> None:
         self._is_flushing = False
         if isinstance(outcome, BaseException) and not isinstance(outcome, ResourceExhausted):
-            self._shared.participation.fail(outcome)
+            self._shared.guard.fail(outcome)
 
-    def _answer(
+    def _acknowledge(
         self,
         group: GroupId,
-        chunk: StateChunk,
+        chunk: SnapshotChunk,
         expected: int,
         inventory: bytes = b"",
         *,
         refused: bool = False,
     ) -> None:
-        ack = StateAck(chunk.to, chunk.sender, chunk.stream, expected, refused, inventory)
-        self._shared.outbox.say(group, ack)
+        ack = SnapshotAck(chunk.to, chunk.sender, chunk.stream, expected, refused, inventory)
+        self._shared.outbox.post(group, ack)

@@ -1,7 +1,7 @@
 """Sends snapshots to followers that need compacted entries (Raft dissertation, 5.3).
 
 A snapshot is read from a point-in-time view of the engine, chunk by chunk, as the receiver
-acknowledges them. A few chunks are in flight at a time (`Window`). They are kept until
+acknowledges them. A few chunks are in flight at a time (`SendWindow`). They are kept until
 acknowledged, and resent after a short silence. After a long silence the sender reports a failure to
 the core, which starts a new snapshot.
 
@@ -23,12 +23,12 @@ from kvstore.cluster.ids import GroupId, MemberId, ReplicaId, replica_of
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.cluster.raft.messages import SnapshotRequest
 from kvstore.codec.byteslist import CodecError, checksum
-from kvstore.codec.peer.host_messages import StateAck, StateChunk
-from kvstore.replica.context import Shared
-from kvstore.replica.part import Part
+from kvstore.codec.peer.host_messages import SnapshotAck, SnapshotChunk
+from kvstore.replica.context import HostContext
+from kvstore.replica.part import HostPart
 from kvstore.replica.replica import Replica
-from kvstore.replica.snapshot.reader import StateReader
-from kvstore.replica.snapshot.throttle import Window
+from kvstore.replica.snapshot.reader import SnapshotChunkReader
+from kvstore.replica.snapshot.throttle import SendWindow
 from kvstore.storage.engine.keys import replica_end, replica_prefix
 from kvstore.storage.state.position import load_position
 
@@ -42,13 +42,13 @@ time to install the snapshot after the last chunk.
 
 
 @dataclass(slots=True)
-class _Stream:
+class _OutgoingStream:
     request: SnapshotRequest
     number: int
-    reader: StateReader
+    reader: SnapshotChunkReader
     is_resumable: bool
-    window: Window = field(default_factory=Window)
-    under_way: deque[tuple[StateChunk, float]] = field(default_factory=deque)
+    window: SendWindow = field(default_factory=SendWindow)
+    in_flight: deque[tuple[SnapshotChunk, float]] = field(default_factory=deque)
     """The unacknowledged chunks, each with the time at which it was sent."""
     sequence: int = 0
     """The number of the next chunk to be read."""
@@ -57,13 +57,13 @@ class _Stream:
 
     @property
     def first_unacknowledged(self) -> int:
-        return self.sequence - len(self.under_way)
+        return self.sequence - len(self.in_flight)
 
 
-class SnapshotSender(Part):
+class SnapshotSender(HostPart):
     """Streams snapshots of this node's replicas to followers, with retries and a rate limit."""
 
-    def __init__(self, shared: Shared, random: Random) -> None:
+    def __init__(self, shared: HostContext, random: Random) -> None:
         self._engine = shared.stores.engine
         self._chunk_bytes = shared.stores.snapshot_chunk_bytes
         self._bytes_per_tick = shared.stores.snapshot_bytes_per_tick
@@ -72,9 +72,9 @@ class SnapshotSender(Part):
         self._monotonic_s = shared.monotonic_s
         self._meta = shared.stores.meta
         self._replicas = shared.replicas
-        self._send = shared.outbox.say
+        self._send = shared.outbox.post
         self._random = random
-        self._streams: dict[tuple[GroupId, MemberId], _Stream] = {}
+        self._streams: dict[tuple[GroupId, MemberId], _OutgoingStream] = {}
         self.sent_bytes = 0
         """The total snapshot bytes sent so far, including resends."""
         self.reused_bytes = 0
@@ -104,12 +104,14 @@ class SnapshotSender(Part):
         number = self._random.getrandbits(63)
         cluster_map = self._meta.map
         is_resumable = cluster_map is not None and cluster_map.level >= VERSIONED_RULES
-        reader = StateReader(view, prefix, self._chunk_bytes, number if is_resumable else None)
-        stream = _Stream(request, number, reader, is_resumable)
+        reader = SnapshotChunkReader(
+            view, prefix, self._chunk_bytes, number if is_resumable else None
+        )
+        stream = _OutgoingStream(request, number, reader, is_resumable)
         self._streams[group, request.to] = stream
-        self._fill(group, stream)
+        self._fill_window(group, stream)
 
-    def on_ack(self, group: GroupId, ack: StateAck) -> None:
+    def on_ack(self, group: GroupId, ack: SnapshotAck) -> None:
         """Releases the chunks that `ack` acknowledges and sends more, or ends a refused stream."""
         key = (group, ack.sender)
         stream = self._streams.get(key)
@@ -121,27 +123,27 @@ class SnapshotSender(Part):
         if ack.expected > stream.sequence:
             return
         while stream.first_unacknowledged < ack.expected:
-            _, sent_s = stream.under_way.popleft()
+            _, sent_s = stream.in_flight.popleft()
             stream.silent_ticks = 0
             # A comparison has one chunk in flight, whose delay is not a sign of load.
             if not stream.reader.is_comparing:
                 stream.window.on_ack(self._monotonic_s() - sent_s)
-        if stream.reader.is_waiting and not stream.under_way:
+        if stream.reader.needs_inventory and not stream.in_flight:
             try:
-                stream.reader.take_inventory(ack.inventory)
+                stream.reader.load_inventory(ack.inventory)
             except CodecError:
                 self._give_up(key)
                 return
-        self._fill(group, stream)
+        self._fill_window(group, stream)
 
-    def hurry(self, group: GroupId, to: MemberId) -> None:
+    def expedite(self, group: GroupId, to: MemberId) -> None:
         """Sends the snapshot for member `to` without yielding to client traffic from now on.
 
         Used when the transfer keeps too much of the log from being compacted.
         """
         stream = self._streams.get((group, to))
         if stream is not None:
-            stream.window.hurry()
+            stream.window.expedite()
 
     def tick(self) -> None:
         """Resends unacknowledged chunks, and gives up on streams that have timed out."""
@@ -158,14 +160,14 @@ class SnapshotSender(Part):
                 self._give_up(key)
                 continue
             stream.window.tick()
-            if not stream.under_way and not stream.is_read:
-                self._fill(key[0], stream)
+            if not stream.in_flight and not stream.is_read:
+                self._fill_window(key[0], stream)
                 continue
             stream.silent_ticks += 1
             if stream.silent_ticks >= SILENCE_TICKS_MAX:
                 self._give_up(key)
             elif stream.silent_ticks % RESEND_TICKS == 0:
-                for chunk, _ in stream.under_way:
+                for chunk, _ in stream.in_flight:
                     self.sent_bytes += len(chunk.data)
                     self._send(key[0], chunk)
 
@@ -185,17 +187,22 @@ class SnapshotSender(Part):
         for key in list(self._streams):
             self._drop(key)
 
-    def _fill(self, group: GroupId, stream: _Stream) -> None:
+    def _fill_window(self, group: GroupId, stream: _OutgoingStream) -> None:
         request, reader = stream.request, stream.reader
-        free = stream.window.chunks - len(stream.under_way)
-        while not stream.is_read and not reader.is_waiting and free > 0 and self._credit_bytes > 0:
+        free = stream.window.chunks - len(stream.in_flight)
+        while (
+            not stream.is_read
+            and not reader.needs_inventory
+            and free > 0
+            and self._credit_bytes > 0
+        ):
             reused_before = reader.reused_bytes
             data, state_hash = reader.next()
             self.reused_bytes += reader.reused_bytes - reused_before
             self.state_bytes[group] = max(self.state_bytes.get(group, 0), reader.read_bytes)
             self._credit_bytes -= len(data)
             self.sent_bytes += len(data)
-            chunk = StateChunk(
+            chunk = SnapshotChunk(
                 request.sender,
                 request.to,
                 request.term,
@@ -209,7 +216,7 @@ class SnapshotSender(Part):
             )
             free -= 1
             stream.sequence += 1
-            stream.under_way.append((chunk, self._monotonic_s()))
+            stream.in_flight.append((chunk, self._monotonic_s()))
             self._send(group, chunk)
             if state_hash is not None:
                 stream.is_read = True

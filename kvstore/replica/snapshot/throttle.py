@@ -7,11 +7,11 @@ from typing import Final
 CHUNKS_MAX: Final = 2
 PROMPT_S: Final = 0.002
 """An acknowledgement is prompt if it takes at most this much longer than the fastest one."""
-TIMEOUT_TICKS: Final = 1200
+GROWTH_TICKS: Final = 1200
 """The minimum window grows by one chunk each time this many ticks pass: a minute by default."""
 
 
-class Window:
+class SendWindow:
     """The number of unacknowledged chunks that one stream may have in flight.
 
     While acknowledgements are prompt, the stream continues at once, and the next chunk is read
@@ -28,29 +28,29 @@ class Window:
     def __init__(self) -> None:
         self._size = 1  # start small: the receiver may refuse the stream
         self._fastest_s = float("inf")
-        self._rests = False
-        self._hurries = False
+        self._is_paused = False
+        self._is_expedited = False
         self._ticks = 0
 
     @property
     def chunks(self) -> int:
         """The number of chunks that may be in flight now."""
-        return 0 if self._rests else self._size
+        return 0 if self._is_paused else self._size
 
     def on_ack(self, took_s: float) -> None:
         """Adjusts the window to an acknowledgement that took `took_s`."""
         self._fastest_s = min(self._fastest_s, took_s)
-        self._rests = took_s > self._fastest_s + PROMPT_S
-        if self._hurries:
-            self._rests = False
-        least = 1 + self._ticks // TIMEOUT_TICKS
-        self._size = least if self._rests else max(least, CHUNKS_MAX)
+        self._is_paused = took_s > self._fastest_s + PROMPT_S
+        if self._is_expedited:
+            self._is_paused = False
+        least = 1 + self._ticks // GROWTH_TICKS
+        self._size = least if self._is_paused else max(least, CHUNKS_MAX)
 
-    def hurry(self) -> None:
+    def expedite(self) -> None:
         """Stops pausing after slow acknowledgements, so that the stream runs at full speed."""
-        self._hurries = True
+        self._is_expedited = True
 
     def tick(self) -> None:
         """Advances time, and ends any pause."""
         self._ticks += 1
-        self._rests = False
+        self._is_paused = False

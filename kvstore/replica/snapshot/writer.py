@@ -16,17 +16,17 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.codec.peer.snapshot import (
     INVENTORY_KEYS_MAX,
     RANGE_END_KEY,
+    decode_complete_records,
     encode_inventory,
     record_hashes,
     split_hashes,
-    whole_records,
 )
 from kvstore.errors import CorruptionError, ResourceExhausted
 from kvstore.storage.engine.engine import Engine, EnginePage, WriteBatch
 from kvstore.storage.engine.keys import replica_end, replica_prefix
 
 
-class StateWriter:
+class SnapshotChunkWriter:
     """Writes the chunks of one snapshot stream into a new copy (generation) of a group's state."""
 
     def __init__(
@@ -52,14 +52,14 @@ class StateWriter:
         self.state_bytes = 0
         """The approximate size of the records that were received or listed."""
 
-    def list_first_range(self) -> None:
+    def build_first_inventory(self) -> None:
         """Sets `inventory` to the hashes of the first records that an interrupted transfer left, so
         that the sender can skip them.
 
         Call this for the first chunk of a resumable stream. Without this call, the copy that is
         being written must be empty.
         """
-        self._list(self._read_from(self._prefix))
+        self._build_inventory(self._read_from(self._prefix))
 
     def write(self, data: bytes) -> None:
         """Appends the chunk `data` to the stream, and writes every record that is now complete.
@@ -69,7 +69,7 @@ class StateWriter:
         """
         unfinished, held = self.unfinished, len(self.unfinished)
         unfinished += data
-        keys, values, end = whole_records(unfinished)
+        keys, values, end = decode_complete_records(unfinished)
         try:
             following = self._write_records(keys, values)
         except ResourceExhausted:
@@ -79,7 +79,7 @@ class StateWriter:
         self._digest.update(data)
         self.state_bytes += len(data)
         if following is not None:
-            self._list(following)
+            self._build_inventory(following)
         else:
             self.inventory = b""
 
@@ -118,11 +118,11 @@ class StateWriter:
         limit, bytes_max = INVENTORY_KEYS_MAX, self._page_bytes
         return self._engine.scan(start, self._end, limit=limit, bytes_max=bytes_max)
 
-    def _list(self, page: EnginePage) -> None:
-        cut = len(self._prefix)
-        hashes = record_hashes(cut, page.keys, page.values, self._seed)
+    def _build_inventory(self, page: EnginePage) -> None:
+        prefix_length = len(self._prefix)
+        hashes = record_hashes(prefix_length, page.keys, page.values, self._seed)
         self._listed = dict(zip(page.keys, hashes, strict=True))
         self._range_end = page.keys[-1] + b"\0" if hashes else None
-        self.inventory = encode_inventory(page.keys[-1][cut:], hashes) if hashes else b""
+        self.inventory = encode_inventory(page.keys[-1][prefix_length:], hashes) if hashes else b""
         self._digest.update(self.inventory)
         self.state_bytes += sum([len(value) for value in page.values])

@@ -8,14 +8,14 @@ from enum import IntEnum, unique
 from typing import Final
 
 from kvstore.cluster.ids import GroupId, ReplicaId
-from kvstore.codec.watch.event_choice import encode_some
+from kvstore.codec.watch.event_choice import encode_selected_events
 from kvstore.codec.watch.events import Events, decode_events
 from kvstore.errors import HistoryGone
 from kvstore.replica.replica import Replica
-from kvstore.replica.watch.key_ranges import KeyRanges
+from kvstore.replica.watch.key_ranges import WatchedRanges
 from kvstore.storage.state.partition_state import PartitionState
 
-ANSWER_BYTES_MAX: Final = 4 << 20
+RESPONSE_BYTES_MAX: Final = 4 << 20
 """The size limit of a response, unless it holds a single entry's events. Clients poll again."""
 
 
@@ -35,7 +35,7 @@ class EventsStatus(IntEnum):
 
 
 @dataclass(slots=True)
-class FoundEvents:
+class EventsResult:
     """One partition's part of the response to a watcher's long poll: events, and progress."""
 
     status: EventsStatus = EventsStatus.OK
@@ -50,17 +50,17 @@ class FoundEvents:
     since: int | None = None
     """The history has the events after this revision; None if there is no history."""
     leader: ReplicaId | None = None
-    is_cut: bool = False
+    is_truncated: bool = False
     """Whether there are more events than fit in the response."""
 
-    def cut_at(self, revision: int) -> None:
+    def truncate_at(self, revision: int) -> None:
         """Truncates the response at `revision`. The caller must poll again for the rest."""
-        self.is_cut, self.through = True, revision
+        self.is_truncated, self.through = True, revision
 
     @property
-    def is_worth_telling(self) -> bool:
+    def needs_response(self) -> bool:
         """Whether this result should be sent now: it has events, is truncated or is an error."""
-        return bool(self.events) or self.is_cut or self.status is not EventsStatus.OK
+        return bool(self.events) or self.is_truncated or self.status is not EventsStatus.OK
 
 
 class EventsCall:
@@ -72,19 +72,19 @@ class EventsCall:
     __slots__ = (
         "_done",
         "after",
-        "answer",
         "bytes",
-        "found",
+        "is_unfiltered",
         "keys_only",
         "previous",
         "ranges",
-        "takes_all",
+        "response",
+        "results",
     )
 
     def __init__(
         self,
         after: Mapping[GroupId, int],
-        ranges: KeyRanges,
+        ranges: WatchedRanges,
         done: Callable[[], None],
         *,
         keys_only: bool = False,
@@ -97,95 +97,95 @@ class EventsCall:
         self.ranges: Final = ranges
         self.keys_only: Final = keys_only
         self.previous: Final = previous
-        self.takes_all: Final = ranges.are_all and not keys_only
+        self.is_unfiltered: Final = ranges.has_all_keys and not keys_only
         """Whether the call wants events exactly as stored, without filtering."""
-        self.found: dict[GroupId, FoundEvents] = {}
+        self.results: dict[GroupId, EventsResult] = {}
         """The results collected so far."""
         self.bytes = 0
         """The size of all events in `found`."""
-        self.answer: list[FoundEvents] = []
+        self.response: list[EventsResult] = []
         """The result for each partition, in the order of `after`; empty until settled."""
         self._done = done
 
-    def of(self, group: GroupId) -> FoundEvents:
+    def result_for(self, group: GroupId) -> EventsResult:
         """Returns the result collected so far for `group`."""
-        found = self.found.get(group)
-        if found is None:
-            found = self.found[group] = FoundEvents()
-        return found
+        result = self.results.get(group)
+        if result is None:
+            result = self.results[group] = EventsResult()
+        return result
 
-    def give(self, group: GroupId, events: bytes, start: int) -> None:
+    def add_events(self, group: GroupId, events: bytes, start: int) -> None:
         """Adds encoded `events` to the response, or marks it as truncated if they do not fit.
 
         The watcher must already have, or be getting, every event up to revision `start`.
         """
-        found = self.of(group)
-        if found.is_cut:
+        result = self.result_for(group)
+        if result.is_truncated:
             return
-        if self.bytes and self.bytes + len(events) > ANSWER_BYTES_MAX:
-            last = found.events[-1] if found.events else None
+        if self.bytes and self.bytes + len(events) > RESPONSE_BYTES_MAX:
+            last = result.events[-1] if result.events else None
             given = start if last is None else max(decode_events(last).revisions)
-            found.cut_at(max(given, self.after[group]))
+            result.truncate_at(max(given, self.after[group]))
             return
         self.bytes += len(events)
-        found.events.append(events)
+        result.events.append(events)
 
-    def read(self, state: PartitionState, after: int, room: int) -> int:
+    def read(self, state: PartitionState, after: int, budget: int) -> int:
         """Adds the matching events after revision `after` from the partition's history to the
         response.
 
-        Reads about `room` bytes at most, and returns the bytes read. The watcher must already have,
-        or be getting, every matching event up to `after`.
+        Reads about `budget` bytes at most, and returns the bytes read. The watcher must already
+        have, or be getting, every matching event up to `after`.
         """
         group = state.group
         if after >= state.revision:
             return 0
-        if room <= 0:
-            self.of(group).cut_at(after)
+        if budget <= 0:
+            self.result_for(group).truncate_at(after)
             return 0
         try:
-            page = state.history.read(after, room)
+            page = state.history.read(after, budget)
         except HistoryGone:
-            self.of(group).status = EventsStatus.GONE
+            self.result_for(group).status = EventsStatus.GONE
             return 0
         for data in page.records:
             entry = EntryEvents(data)
-            if self.takes_all:
-                self.give(group, data, after)
-            elif places := entry.wanted(after, self.ranges):
-                self.give(group, entry.some(places, self), after)
+            if self.is_unfiltered:
+                self.add_events(group, data, after)
+            elif positions := entry.matching(after, self.ranges):
+                self.add_events(group, entry.encode_subset(positions, self), after)
         if page.more:
-            self.of(group).cut_at(page.through)
+            self.result_for(group).truncate_at(page.through)
         return sum(map(len, page.records))
 
-    def completed(self, replica: Replica, through: int, index: int) -> FoundEvents:
+    def finish_result(self, replica: Replica, through: int, index: int) -> EventsResult:
         """Returns one partition's part of the response, marked as complete up to revision `through`
         and log index `index` unless it was truncated."""
-        found = self.of(replica.group)
-        if not found.is_cut:
-            found.through, found.index = max(self.after[replica.group], through), index
-        found.leader = replica.leader
+        result = self.result_for(replica.group)
+        if not result.is_truncated:
+            result.through, result.index = max(self.after[replica.group], through), index
+        result.leader = replica.leader
         if replica.state is not None:
-            found.since = replica.state.history.since
-            found.applied_index = replica.state.applied_index if found.events else 0
-        return found
+            result.since = replica.state.history.since
+            result.applied_index = replica.state.applied_index if result.events else 0
+        return result
 
-    def settle(self, answer: list[FoundEvents]) -> None:
+    def settle(self, result: list[EventsResult]) -> None:
         """Sets the response, and calls `done`. Must be called only once."""
-        self.answer = answer
-        self.found = {}
+        self.response = result
+        self.results = {}
         self._done()
 
 
 class EntryEvents:
     """The events of one log entry, decoded once and then filtered for each watcher."""
 
-    __slots__ = ("_events", "_made", "data")
+    __slots__ = ("_events", "_subsets", "data")
 
     def __init__(self, data: bytes) -> None:
         self.data: Final = data
         self._events: Events | None = None
-        self._made: dict[tuple[tuple[int, ...], bool, bool], bytes] = {}
+        self._subsets: dict[tuple[tuple[int, ...], bool, bool], bytes] = {}
 
     @property
     def events(self) -> Events:
@@ -194,32 +194,32 @@ class EntryEvents:
             self._events = decode_events(self.data)
         return self._events
 
-    def wanted(self, after: int, ranges: KeyRanges) -> list[int]:
+    def matching(self, after: int, ranges: WatchedRanges) -> list[int]:
         """Returns the positions of the events in `ranges` with a revision above `after`."""
         keys = self.events.keys
         return [
-            place
-            for place, revision in enumerate(self.events.revisions)
-            if revision > after and ranges.has(keys[place])
+            position
+            for position, revision in enumerate(self.events.revisions)
+            if revision > after and ranges.has(keys[position])
         ]
 
-    def some(self, places: list[int], call: EventsCall) -> bytes:
+    def encode_subset(self, positions: list[int], call: EventsCall) -> bytes:
         """Returns a subset of this entry's events, encoded for the watcher's long poll `call`.
 
-        `places` are their indexes in `events`. Watchers that want the same events in the same form
-        share the encoded bytes.
+        `positions` are their indexes in `events`. Watchers that want the same events in the same
+        form share the encoded bytes.
         """
         events = self.events
         if (
-            len(places) == len(events.revisions)
+            len(positions) == len(events.revisions)
             and not call.keys_only
             and (call.previous or events.previous is None)
         ):
             return self.data
-        wish = tuple(places), call.keys_only, call.previous
-        made = self._made.get(wish)
-        if made is None:
-            made = self._made[wish] = encode_some(
-                events, places, keys_only=call.keys_only, previous=call.previous
+        cache_key = tuple(positions), call.keys_only, call.previous
+        encoded = self._subsets.get(cache_key)
+        if encoded is None:
+            encoded = self._subsets[cache_key] = encode_selected_events(
+                events, positions, keys_only=call.keys_only, previous=call.previous
             )
-        return made
+        return encoded

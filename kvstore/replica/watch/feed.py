@@ -10,13 +10,13 @@ from typing import Final
 
 from kvstore.errors import HistoryGone
 from kvstore.replica.replica import Replica
-from kvstore.replica.watch.events_call import EntryEvents, EventsCall, EventsStatus, FoundEvents
+from kvstore.replica.watch.events_call import EntryEvents, EventsCall, EventsResult, EventsStatus
 from kvstore.replica.watch.key_ranges import PrefixIndex
 from kvstore.storage.state.partition_state import PartitionState
 
 READ_BYTES = 1 << 20
 """The approximate size of one history read. Not Final, because the simulation changes it."""
-LOOK_TICKS: Final = 20
+RECHECK_TICKS: Final = 20
 """After this many ticks, the next arriving call rechecks that the replica can serve
 waiting calls."""
 
@@ -26,77 +26,79 @@ class PartitionFeed:
     reached."""
 
     __slots__ = (
-        *("_group", "_index", "_nothing", "_pickers", "_state", "_takers", "_through"),
-        *("_leader", "looked_ticks", "replica"),
+        *("_group", "_index", "_empty_result", "_filtered", "_state", "_unfiltered", "_through"),
+        *("_leader", "checked_ticks", "replica"),
     )
 
     def __init__(self, replica: Replica, state: PartitionState, ticks: int) -> None:
         self.replica = replica
         self._leader = replica.leader
-        self.looked_ticks = ticks
+        self.checked_ticks = ticks
         """The tick of the last check that this replica can serve parked calls."""
         self._group = replica.group
         self._state = state
         # The calls that want all events as stored, and the calls that need filtering.
-        self._takers: dict[EventsCall, None] = {}
-        self._pickers: dict[EventsCall, None] = {}
+        self._unfiltered: dict[EventsCall, None] = {}
+        self._filtered: dict[EventsCall, None] = {}
         self._through = state.revision
         self._index = state.settled_index
-        self._nothing: FoundEvents | None = None
+        self._empty_result: EventsResult | None = None
 
     def __len__(self) -> int:
         """Returns the number of waiting long polls."""
-        return len(self._takers) + len(self._pickers)
+        return len(self._unfiltered) + len(self._filtered)
 
     def has(self, call: EventsCall) -> bool:
         """Returns whether the long poll `call` waits on this partition."""
-        return call in self._pickers or call in self._takers
+        return call in self._filtered or call in self._unfiltered
 
     def calls(self) -> list[EventsCall]:
         """Returns all long polls that wait on this partition."""
-        return [*self._takers, *self._pickers]
+        return [*self._unfiltered, *self._filtered]
 
     def add(self, call: EventsCall) -> None:
         """Makes the long poll `call` wait for new events. It must have all events so far."""
-        (self._takers if call.takes_all else self._pickers)[call] = None
+        (self._unfiltered if call.is_unfiltered else self._filtered)[call] = None
 
     def remove(self, call: EventsCall) -> None:
         """Removes `call` from the waiting calls."""
-        del (self._takers if call.takes_all else self._pickers)[call]
+        del (self._unfiltered if call.is_unfiltered else self._filtered)[call]
 
-    def note_leader(self) -> bool:
+    def update_leader(self) -> bool:
         """Records the replica's current leader, and returns whether that has changed."""
         if self._leader == self.replica.leader:
             return False
-        self._leader, self._nothing = self.replica.leader, None
+        self._leader, self._empty_result = self.replica.leader, None
         return True
 
-    def is_known(self, after: int, ticks: int) -> bool:
+    def can_park_at_once(self, after: int, ticks: int) -> bool:
         """Whether a long poll for events after revision `after` can start waiting right away,
         without reading the partition's history.
 
         This shortcut matters because there are many watchers, and each polls again after every
         event.
         """
-        is_recent = ticks - self.looked_ticks < LOOK_TICKS
+        is_recent = ticks - self.checked_ticks < RECHECK_TICKS
         return after >= self._through and is_recent and self._leader is not None
 
-    def told_of(self, call: EventsCall) -> FoundEvents:
+    def result_for(self, call: EventsCall) -> EventsResult:
         """Returns this partition's part of the response to `call`: its events, and the revision
         reached.
 
         All long polls without events share one result object.
         """
-        if self._group in call.found or call.after[self._group] > self._through:
-            return call.completed(self.replica, self._through, self._index)
-        if self._nothing is None:
+        if self._group in call.results or call.after[self._group] > self._through:
+            return call.finish_result(self.replica, self._through, self._index)
+        if self._empty_result is None:
             since = self._state.history.since
-            self._nothing = FoundEvents(
+            self._empty_result = EventsResult(
                 through=self._through, index=self._index, since=since, leader=self.replica.leader
             )
-        return self._nothing
+        return self._empty_result
 
-    def read_on(self, waiters: PrefixIndex[EventsCall], told: dict[EventsCall, None]) -> None:
+    def deliver_new_events(
+        self, waiters: PrefixIndex[EventsCall], ready: dict[EventsCall, None]
+    ) -> None:
         """Reads the partition's new events, and gives each waiting long poll those that it wants.
 
         Adds the polls that now have results to `ready`. `waiters` indexes the polls by key prefix.
@@ -108,36 +110,36 @@ class PartitionFeed:
                 page = state.history.read(self._through, READ_BYTES)
                 for data in page.records:
                     entry = EntryEvents(data)
-                    self._give_whole(entry, told)
-                    if self._pickers:
-                        self._give_some(entry, waiters, told)
+                    self._deliver_unfiltered(entry, ready)
+                    if self._filtered:
+                        self._deliver_filtered(entry, waiters, ready)
                 self._through = page.through if page.more else revision
         except HistoryGone:
             for call in self.calls():
-                call.of(self._group).status = EventsStatus.GONE
-                told[call] = None
-        self._through, self._index, self._nothing = revision, index, None
+                call.result_for(self._group).status = EventsStatus.GONE
+                ready[call] = None
+        self._through, self._index, self._empty_result = revision, index, None
 
-    def _give_whole(self, entry: EntryEvents, told: dict[EventsCall, None]) -> None:
+    def _deliver_unfiltered(self, entry: EntryEvents, ready: dict[EventsCall, None]) -> None:
         group, through = self._group, self._through
-        for call in self._takers:
+        for call in self._unfiltered:
             after = call.after[group]
-            if after <= through or entry.wanted(after, call.ranges):
-                call.give(group, entry.data, through)
-                told[call] = None
+            if after <= through or entry.matching(after, call.ranges):
+                call.add_events(group, entry.data, through)
+                ready[call] = None
 
-    def _give_some(
-        self, entry: EntryEvents, waiters: PrefixIndex[EventsCall], told: dict[EventsCall, None]
+    def _deliver_filtered(
+        self, entry: EntryEvents, waiters: PrefixIndex[EventsCall], ready: dict[EventsCall, None]
     ) -> None:
-        group, pickers, keys = self._group, self._pickers, entry.events.keys
+        group, filtered, keys = self._group, self._filtered, entry.events.keys
         wanted: dict[EventsCall, list[int]] = {}
-        for place, revision in enumerate(entry.events.revisions):
-            key = keys[place]
-            for call in waiters.of(key) if revision else ():
-                if call in pickers and revision > call.after[group] and call.ranges.has(key):
-                    places = wanted.setdefault(call, [])
-                    if places[-1:] != [place]:
-                        places.append(place)
-        for call, places in wanted.items():
-            call.give(group, entry.some(places, call), self._through)
-            told[call] = None
+        for position, revision in enumerate(entry.events.revisions):
+            key = keys[position]
+            for call in waiters.candidates(key) if revision else ():
+                if call in filtered and revision > call.after[group] and call.ranges.has(key):
+                    positions = wanted.setdefault(call, [])
+                    if positions[-1:] != [position]:
+                        positions.append(position)
+        for call, positions in wanted.items():
+            call.add_events(group, entry.encode_subset(positions, call), self._through)
+            ready[call] = None

@@ -20,21 +20,21 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId
 from kvstore.errors import InvariantViolation
-from kvstore.replica.context import Shared
-from kvstore.replica.part import Part
+from kvstore.replica.context import HostContext
+from kvstore.replica.part import HostPart
 from kvstore.replica.replica import Replica
-from kvstore.replica.watch.events_call import EventsCall, EventsStatus, FoundEvents
+from kvstore.replica.watch.events_call import EventsCall, EventsResult, EventsStatus
 from kvstore.replica.watch.feed import READ_BYTES, PartitionFeed
-from kvstore.replica.watch.history import Histories
+from kvstore.replica.watch.history import HistoryRetention
 from kvstore.replica.watch.key_ranges import PrefixIndex
 from kvstore.replica.watch.recent_changes import RecentChanges
 from kvstore.storage.state.partition_state import PartitionState
 
-SIFTED_BYTES = 128 << 10
+FILTERED_READ_BYTES = 128 << 10
 """The approximate size of one history read for a filtered call, which examines every event. Other
 calls use READ_BYTES. Not Final, because the simulation changes it.
 """
-ANSWERS_AT_ONCE: Final = 64
+RESPONSES_PER_TURN: Final = 64
 """The number of parked calls that are answered in one turn of the event loop."""
 REDIRECTS_PER_TICK = 16
 """After a leader change, this many parked calls per tick are answered, so that their callers switch
@@ -43,7 +43,7 @@ it."""
 WAIT_MS_MAX: Final = 50_000
 """The longest long-poll wait. Together with the call's timeout, it stays below the one-minute
 timeout of many proxies."""
-CROWD_MIN = 512
+MANY_CALLS_MIN = 512
 """With this many parked calls, a node suggests longer waits. Not Final, because the simulation
 changes it."""
 WAIT_MS_PER_CALL = 8
@@ -56,30 +56,30 @@ _PEAK_DECAY: Final = 256
 """The peak number of parked calls decays by about 1/_PEAK_DECAY per tick."""
 
 
-class PartitionFeeds(Part):
+class PartitionFeeds(HostPart):
     """Serves a node's long polls for watch events. A partition on which none waits costs
     nothing."""
 
     def __init__(
         self,
-        shared: Shared,
+        shared: HostContext,
         call_soon: Callable[[Callable[[], None]], object],
         catch_up: Callable[[GroupId], None],
-        histories: Histories,
+        histories: HistoryRetention,
     ) -> None:
         """`call_soon` runs a function later in this turn of the event loop, or in the next one.
         `catch_up` applies committed entries that were delayed."""
         self._replicas = shared.replicas
-        self._participation = shared.participation
+        self._guard = shared.guard
         self._call_soon = call_soon
         self._catch_up = catch_up
         self._histories = histories
         self.parked: Final[dict[GroupId, PartitionFeed]] = {}
         """The partitions with parked calls."""
         self._waiters: PrefixIndex[EventsCall] = PrefixIndex()
-        self._news: dict[GroupId, None] = {}
+        self._updated: dict[GroupId, None] = {}
         """The partitions that have parked calls and have applied new entries."""
-        self._told: dict[EventsCall, None] = {}
+        self._ready: dict[EventsCall, None] = {}
         """The parked calls that have results and await their response."""
         self._redirected: dict[EventsCall, None] = {}
         """The parked calls that have yet to learn of a leader change."""
@@ -88,7 +88,7 @@ class PartitionFeeds(Part):
         self._peak = 0
         """The recent peak in the number of parked calls. It stays high while clients are between
         polls."""
-        self._is_answering = False
+        self._is_responding = False
         self._ticks = 0
         self._is_closed = False
         # The parked calls, each with its deadline tick.
@@ -106,78 +106,80 @@ class PartitionFeeds(Part):
         Returns 0 if there are too few watchers to matter. The result is a whole number of seconds,
         so it rarely changes.
         """
-        if self._peak < CROWD_MIN:
+        if self._peak < MANY_CALLS_MIN:
             return 0
         safe_ms = self._histories.kept_ms(previous=previous) // _WAITS_PER_HISTORY
         return min(self._peak * WAIT_MS_PER_CALL, safe_ms, WAIT_MS_MAX) // 1000 * 1000
 
     # Arriving and departing calls
 
-    def ask(self, call: EventsCall, wait_ticks: int) -> None:
+    def poll(self, call: EventsCall, wait_ticks: int) -> None:
         """Serves a watcher's long poll: at once if it has events, or else within `wait_ticks`."""
         if not self._is_closed:
-            with self._participation:
-                self._take(call, wait_ticks)
-        if self._is_closed and not call.answer:
-            call.settle([FoundEvents(EventsStatus.ELSEWHERE) for _ in call.after])
+            with self._guard:
+                self._respond_or_park(call, wait_ticks)
+        if self._is_closed and not call.response:
+            call.settle([EventsResult(EventsStatus.ELSEWHERE) for _ in call.after])
 
     def revisions(self, groups: Iterable[GroupId]) -> dict[GroupId, int]:
         """Returns the local revision of each group; 0 for a group without a replica here."""
         found: dict[GroupId, int] = {}
         for group in groups:
             self._catch_up(group)
-            _replica, state = self._here(group)
+            _replica, state = self._local_replica(group)
             found[group] = 0 if state is None else state.revision
         return found
 
     def abandon(self, call: EventsCall) -> None:
         """Removes the waiting `call` without a response, because its caller has gone."""
         if call in self._expires:
-            self._leave(call)
+            self._unpark(call)
 
-    def _take(self, call: EventsCall, wait_ticks: int) -> None:
+    def _respond_or_park(self, call: EventsCall, wait_ticks: int) -> None:
         for group in call.after:
             self._catch_up(group)
         self._deliver()  # parked calls have all there is, and this one may join them
-        room = READ_BYTES if call.takes_all else SIFTED_BYTES
-        answer: list[FoundEvents | None] = []
+        budget = READ_BYTES if call.is_unfiltered else FILTERED_READ_BYTES
+        response: list[EventsResult | None] = []
         for group, after in call.after.items():
             feed = self.parked.get(group)
-            if feed is not None and feed.is_known(after, self._ticks) and not call.previous:
-                answer.append(None)
+            if feed is not None and feed.can_park_at_once(after, self._ticks) and not call.previous:
+                response.append(None)
                 continue
-            found, read_bytes = self._look(call, group, room)
-            room -= read_bytes
-            answer.append(found)
-        if wait_ticks > 0 and not any(found and found.is_worth_telling for found in answer):
+            found, read_bytes = self._read_past_events(call, group, budget)
+            budget -= read_bytes
+            response.append(found)
+        if wait_ticks > 0 and not any(found and found.needs_response for found in response):
             self._park(call, wait_ticks)
             return
-        told = zip(call.after, answer, strict=True)
-        call.settle([found or self.parked[group].told_of(call) for group, found in told])
+        results = zip(call.after, response, strict=True)
+        call.settle([found or self.parked[group].result_for(call) for group, found in results])
 
-    def _look(self, call: EventsCall, group: GroupId, room: int) -> tuple[FoundEvents, int]:
+    def _read_past_events(
+        self, call: EventsCall, group: GroupId, budget: int
+    ) -> tuple[EventsResult, int]:
         """Collects the past events of `group` that the long poll `call` wants.
 
-        Reads about `room` bytes of history at most. Returns the result and the bytes read.
+        Reads about `budget` bytes of history at most. Returns the result and the bytes read.
         """
-        replica, state = self._here(group)
+        replica, state = self._local_replica(group)
         if replica is None or state is None:
-            return FoundEvents(EventsStatus.ELSEWHERE), 0
+            return EventsResult(EventsStatus.ELSEWHERE), 0
         after = call.after[group]
-        if not call.ranges.are_all:
+        if not call.ranges.has_all_keys:
             after = self.recent.skip(state, call.ranges.ranges, after)
-        read_bytes = call.read(state, after, room)
-        found = call.completed(replica, state.revision, state.settled_index)
-        if replica.leader is None and not found.is_worth_telling:
+        read_bytes = call.read(state, after, budget)
+        found = call.finish_result(replica, state.revision, state.settled_index)
+        if replica.leader is None and not found.needs_response:
             found.status = EventsStatus.ELSEWHERE  # without a leader, this replica may miss changes
-        if not self._histories.ask(replica, previous=call.previous):
+        if not self._histories.record_demand(replica, previous=call.previous):
             found.status = EventsStatus.GONE if replica.is_leader else EventsStatus.ELSEWHERE
         feed = self.parked.get(group)
         if feed is not None:
-            feed.looked_ticks = self._ticks
+            feed.checked_ticks = self._ticks
         return found, read_bytes
 
-    def _here(self, group: GroupId) -> tuple[Replica, PartitionState] | tuple[None, None]:
+    def _local_replica(self, group: GroupId) -> tuple[Replica, PartitionState] | tuple[None, None]:
         """Returns the local replica of `group` and its state, if the replica is still a member."""
         replica = self._replicas.get(group)
         if replica is None or replica.state is None or replica.me not in replica.members:
@@ -185,11 +187,11 @@ class PartitionFeeds(Part):
         return replica, replica.state
 
     def _park(self, call: EventsCall, wait_ticks: int) -> None:
-        call.found = {}
+        call.results = {}
         expires = self._ticks + wait_ticks
         self._expires[call] = expires
         self._expiring.setdefault(expires, {})[call] = None
-        if not call.takes_all:
+        if not call.is_unfiltered:
             self._waiters.add(call, call.ranges.prefixes)
         for group in call.after:
             feed = self.parked.get(group)
@@ -198,19 +200,19 @@ class PartitionFeeds(Part):
             feed.add(call)
 
     def _open(self, group: GroupId) -> PartitionFeed:
-        replica, state = self._here(group)
+        replica, state = self._local_replica(group)
         if replica is None or state is None:
             raise InvariantViolation(f"calls wait for changes of group {group}, which is not here")
         replica.is_watched = True
         return PartitionFeed(replica, state, self._ticks)
 
-    def _leave(self, call: EventsCall) -> None:
+    def _unpark(self, call: EventsCall) -> None:
         expires = self._expires.pop(call)
         if expires > self._ticks:
             del self._expiring[expires][call]
-        self._told.pop(call, None)
+        self._ready.pop(call, None)
         self._redirected.pop(call, None)
-        if not call.takes_all:
+        if not call.is_unfiltered:
             self._waiters.remove(call, call.ranges.prefixes)
         for group in call.after:
             feed = self.parked.get(group)
@@ -221,29 +223,29 @@ class PartitionFeeds(Part):
                 del self.parked[group]
                 feed.replica.is_watched = False
 
-    def _answer(self, calls: Iterable[EventsCall]) -> None:
+    def _respond(self, calls: Iterable[EventsCall]) -> None:
         """Answers waiting long polls with their events and the revisions that they have reached."""
         for call in calls:
-            answer = [self._told_of(call, group) for group in call.after]
-            self._leave(call)
-            call.settle(answer)
+            response = [self._result_for(call, group) for group in call.after]
+            self._unpark(call)
+            call.settle(response)
 
-    def _told_of(self, call: EventsCall, group: GroupId) -> FoundEvents:
+    def _result_for(self, call: EventsCall, group: GroupId) -> EventsResult:
         """Returns the part of a waiting long poll's response for `group`, whose replica may have
         closed."""
         feed = self.parked.get(group)
         if feed is None or not feed.has(call):
-            return FoundEvents(EventsStatus.ELSEWHERE)
-        return feed.told_of(call)
+            return EventsResult(EventsStatus.ELSEWHERE)
+        return feed.result_for(call)
 
     # Notifications from the host
 
     def on_applied(self, replica: Replica) -> None:
         """Schedules delivery of new events after `replica` has applied entries or a snapshot."""
-        if not self._news:
+        if not self._updated:
             # A round's responses go out in the next turn of the event loop. Deliver after them.
             self._call_soon(self._deliver_next)
-        self._news[replica.group] = None
+        self._updated[replica.group] = None
 
     def on_leader(self, replica: Replica) -> None:
         """Answers the long polls that wait on a partition, if its leader has changed or is gone.
@@ -251,7 +253,7 @@ class PartitionFeeds(Part):
         The watchers then look for the new leader, which sees changes first.
         """
         feed = self.parked[replica.group]
-        if feed.note_leader():
+        if feed.update_leader():
             self._deliver()
             self._redirected.update(dict.fromkeys(feed.calls()))
             self._redirect_some()
@@ -259,7 +261,7 @@ class PartitionFeeds(Part):
     def _redirect_some(self) -> None:
         calls = list(islice(self._redirected, self._redirects_left))
         self._redirects_left -= len(calls)
-        self._answer(calls)
+        self._respond(calls)
 
     def drop(self, group: GroupId) -> None:
         """Answers the long polls that wait on `group`, whose replica has closed."""
@@ -267,7 +269,7 @@ class PartitionFeeds(Part):
         self.recent.drop(group)
         feed = self.parked.pop(group, None)
         if feed is not None:
-            self._answer_soon(feed.calls())
+            self._respond_soon(feed.calls())
 
     def tick(self) -> None:
         """Answers the long polls that have timed out, and a limited number of those whose partition
@@ -278,7 +280,7 @@ class PartitionFeeds(Part):
         if self._ticks in self._expiring:
             self._deliver()
             expired = self._expiring.pop(self._ticks)
-            self._answer_soon([call for call in expired if call in self._expires])
+            self._respond_soon([call for call in expired if call in self._expires])
         self._redirects_left = REDIRECTS_PER_TICK
         if self._redirected:
             self._redirect_some()
@@ -288,7 +290,7 @@ class PartitionFeeds(Part):
         stopping."""
         self._is_closed = True
         self.parked.clear()
-        self._answer(list(self._expires))
+        self._respond(list(self._expires))
 
     # Delivery
 
@@ -297,33 +299,33 @@ class PartitionFeeds(Part):
 
     def _deliver_soon(self) -> None:
         if not self._is_closed:
-            with self._participation:
+            with self._guard:
                 self._deliver()
 
     def _deliver(self) -> None:
         """Reads the newly applied events, and answers the waiting long polls that want them."""
-        if not self._news:
+        if not self._updated:
             return
-        news, self._news = self._news, {}
-        for group in news:
+        updated, self._updated = self._updated, {}
+        for group in updated:
             feed = self.parked.get(group)
             if feed is not None:
-                feed.read_on(self._waiters, self._told)
-        self._answer_some()
+                feed.deliver_new_events(self._waiters, self._ready)
+        self._respond_to_batch()
 
-    def _answer_soon(self, calls: list[EventsCall]) -> None:
-        self._told.update(dict.fromkeys(calls))
-        self._answer_some()
+    def _respond_soon(self, calls: list[EventsCall]) -> None:
+        self._ready.update(dict.fromkeys(calls))
+        self._respond_to_batch()
 
-    def _answer_some(self) -> None:
+    def _respond_to_batch(self) -> None:
         """Answers up to ANSWERS_AT_ONCE long polls, and leaves the rest to later turns of the event
         loop, so that a popular key cannot block the node."""
-        self._answer(list(islice(self._told, ANSWERS_AT_ONCE)))
-        if self._told and not self._is_answering:
-            self._is_answering = True
-            self._call_soon(self._answer_more)
+        self._respond(list(islice(self._ready, RESPONSES_PER_TURN)))
+        if self._ready and not self._is_responding:
+            self._is_responding = True
+            self._call_soon(self._respond_to_next_batch)
 
-    def _answer_more(self) -> None:
-        self._is_answering = False
-        with self._participation:
-            self._answer_some()
+    def _respond_to_next_batch(self) -> None:
+        self._is_responding = False
+        with self._guard:
+            self._respond_to_batch()

@@ -19,18 +19,23 @@ from typing import Final
 from kvstore.cluster import levels
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import GroupId, Index, Term
-from kvstore.codec.command import ORDER, encode_command, with_clock
-from kvstore.codec.watch.history import HistoryHead, HistoryOrder, HistoryPoint, encode_order
-from kvstore.replica.context import Shared
+from kvstore.codec.command import HISTORY_KINDS, encode_command, with_clock
+from kvstore.codec.watch.history import (
+    HistoryHead,
+    HistoryPoint,
+    RetentionCommand,
+    encode_retention,
+)
+from kvstore.replica.context import HostContext
 from kvstore.replica.expiry import KeyExpirer
-from kvstore.replica.part import Part
+from kvstore.replica.part import HostPart
 from kvstore.replica.replica import Replica
 
-SHARES: Final = 16
+TRIM_STEPS: Final = 16
 """A history is trimmed in steps of about 1/SHARES of its limits."""
 PREVIOUS_MS: Final = 60_000
 """Previous values are recorded for this long after a client last asked for them."""
-_LOOK_TICKS: Final = 8
+_CHECK_TICKS: Final = 8
 """Ticks between checks of all partitions."""
 
 
@@ -43,74 +48,76 @@ class HistoryLimits:
     bytes_max: int = 256 << 20
     """The size limit for all partitions of the cluster together. Each gets an equal share."""
 
-    def of_one(self, partitions: int) -> HistoryLimits:
+    def per_partition(self, partitions: int) -> HistoryLimits:
         """Returns one partition's retention limits: the same age, and an equal share of bytes."""
         return HistoryLimits(self.age_ms, self.bytes_max // partitions)
 
 
-def next_order(
+def next_retention_command(
     head: HistoryHead | None,
-    here: HistoryPoint,
+    current: HistoryPoint,
     limits: HistoryLimits,
     *,
     is_wanted: bool,
     previous: bool,
-) -> HistoryOrder | None:
+) -> RetentionCommand | None:
     """Returns the retention command (order) that a partition's history needs now, if any.
 
-    `here` is the partition's current position, and `limits` are its share of the retention limits.
-    `is_wanted` means that a client has recently asked for changes, and `previous` that a client has
-    asked for previous values.
+    `current` is the partition's current position, and `limits` are its share of the retention
+    limits. `is_wanted` means that a client has recently asked for changes, and `previous` that a
+    client has asked for previous values.
     """
     if head is None:
-        return HistoryOrder(keeps=True, previous=previous) if is_wanted else None
+        return RetentionCommand(is_enabled=True, previous=previous) if is_wanted else None
     last = head.points[-1]
     lacks_previous = previous and not head.previous
-    if here.revision == last.revision and not lacks_previous:
+    if current.revision == last.revision and not lacks_previous:
         return None
     if not is_wanted:
-        return HistoryOrder(keeps=False)
+        return RetentionCommand(is_enabled=False)
     is_due = (
         previous != head.previous
-        or (here.clock_ms - last.clock_ms) * SHARES >= limits.age_ms
-        or (here.bytes - last.bytes) * SHARES >= limits.bytes_max
+        or (current.clock_ms - last.clock_ms) * TRIM_STEPS >= limits.age_ms
+        or (current.bytes - last.bytes) * TRIM_STEPS >= limits.bytes_max
     )
     if not is_due:
         return None
-    return HistoryOrder(True, _beginning(head, here, limits).revision, previous)
+    return RetentionCommand(True, _oldest_to_keep(head, current, limits).revision, previous)
 
 
-def _beginning(head: HistoryHead, here: HistoryPoint, limits: HistoryLimits) -> HistoryPoint:
+def _oldest_to_keep(
+    head: HistoryHead, current: HistoryPoint, limits: HistoryLimits
+) -> HistoryPoint:
     """Returns the recorded position up to which the history can be trimmed under `limits`."""
     first, *others = head.points
     for point in others:
-        is_old = here.clock_ms - point.clock_ms >= limits.age_ms
-        if is_old or here.bytes - first.bytes > limits.bytes_max:
+        is_old = current.clock_ms - point.clock_ms >= limits.age_ms
+        if is_old or current.bytes - first.bytes > limits.bytes_max:
             first = point
     return first
 
 
 @dataclass(slots=True)
-class _Reign:
+class _TermDemand:
     """The client demand for a partition's history during one term of this node's leadership. Times
     use the partition clock."""
 
     term: Term
-    asked_ms: int | None
+    requested_ms: int | None
     """When a client last asked for changes; None if none has."""
-    previous_asked_ms: int | None
+    previous_requested_ms: int | None
     """When a client last asked for previous values; None if none has."""
-    order: Index = Index(0)
+    command_index: Index = Index(0)
     """The log index of the last retention command that was proposed."""
 
 
-class Histories(Part):
+class HistoryRetention(HostPart):
     """Tracks client demand for history in the partitions led here, and proposes
     retention commands."""
 
     def __init__(
         self,
-        shared: Shared,
+        shared: HostContext,
         expirer: KeyExpirer,
         limits: HistoryLimits,
         keeps_up: Callable[[], bool],
@@ -120,11 +127,11 @@ class Histories(Part):
         self._shared = shared
         self._clock_ms = expirer.clock_ms
         self._limits = limits
-        self._reigns: dict[GroupId, _Reign] = {}
+        self._leader_terms: dict[GroupId, _TermDemand] = {}
         self._kept_ms = limits.age_ms
         self._ticks = 0
 
-    def ask(self, replica: Replica, *, previous: bool) -> bool:
+    def record_demand(self, replica: Replica, *, previous: bool) -> bool:
         """Records that a watcher wants the changes of `replica` and, with `previous`, the replaced
         values.
 
@@ -134,19 +141,19 @@ class Histories(Part):
         state = replica.state
         if state is None or not replica.is_leader:
             return state is not None and state.history.head is not None
-        reign, clock_ms = self._reign(replica), self._clock_ms(replica)
-        reign.asked_ms = clock_ms
+        leader_term, clock_ms = self._leader_term(replica), self._clock_ms(replica)
+        leader_term.requested_ms = clock_ms
         if previous:
-            reign.previous_asked_ms = clock_ms
+            leader_term.previous_requested_ms = clock_ms
         head = state.history.head
         if head is None or (previous and not head.previous):
-            self._look_at(replica)
+            self._propose_if_needed(replica)
         return head is not None or self._limits.age_ms > 0
 
     def tick(self) -> None:
         """Periodically checks whether the partitions led here need a retention command."""
         self._ticks += 1
-        if self._ticks % _LOOK_TICKS or not self._keeps_up():
+        if self._ticks % _CHECK_TICKS or not self._keeps_up():
             return
         self._kept_ms = self._limits.age_ms
         for group, replica in self._shared.replicas.items():
@@ -158,8 +165,8 @@ class Histories(Part):
                 self._kept_ms = min(
                     self._kept_ms, self._clock_ms(replica) - head.points[0].clock_ms
                 )
-            if head is not None or group in self._reigns:
-                self._look_at(replica)
+            if head is not None or group in self._leader_terms:
+                self._propose_if_needed(replica)
 
     def kept_ms(self, *, previous: bool) -> int:
         """Returns roughly how long a watcher may stay away and still resume, in the partitions led
@@ -172,51 +179,53 @@ class Histories(Part):
 
     def drop(self, group: GroupId) -> None:
         """Forgets `group`, whose replica has closed."""
-        self._reigns.pop(group, None)
+        self._leader_terms.pop(group, None)
 
-    def _reign(self, replica: Replica) -> _Reign:
+    def _leader_term(self, replica: Replica) -> _TermDemand:
         """Returns the client demand for the history of `replica` in the current term.
 
         A new leader does not know which requests the previous leader received, so it assumes that
         whatever is being recorded was just requested.
         """
-        reign = self._reigns.get(replica.group)
-        if reign is None or reign.term != replica.core.term:
+        leader_term = self._leader_terms.get(replica.group)
+        if leader_term is None or leader_term.term != replica.core.term:
             head = None if replica.state is None else replica.state.history.head
             now_ms = self._clock_ms(replica)
-            reign = self._reigns[replica.group] = _Reign(
+            leader_term = self._leader_terms[replica.group] = _TermDemand(
                 replica.core.term,
                 None if head is None else now_ms,
                 now_ms if head is not None and head.previous else None,
             )
-        return reign
+        return leader_term
 
-    def _look_at(self, replica: Replica) -> None:
+    def _propose_if_needed(self, replica: Replica) -> None:
         """Proposes the retention command that `replica` needs, unless one is in flight."""
         shared, state, cluster_map = self._shared, replica.state, self._shared.stores.meta.map
-        reign = self._reign(replica)
+        leader_term = self._leader_term(replica)
         if (
             state is None
             or cluster_map is None
             or cluster_map.level < levels.ELASTIC
-            or reign.order > replica.core.applied
+            or leader_term.command_index > replica.core.applied
             or replica.snapshot_pauses  # an order advances the clock, which hides expired keys
             or not shared.admission.may_commit(replica)
         ):
             return
         limits, clock_ms = self._limits, self._clock_ms(replica)
-        order = next_order(
+        order = next_retention_command(
             state.history.head,
             HistoryPoint(clock_ms, state.revision, state.history.bytes),
-            limits.of_one(cluster_map.settings.partitions),
-            is_wanted=_is_within(limits.age_ms, reign.asked_ms, clock_ms),
-            previous=_is_within(min(PREVIOUS_MS, limits.age_ms), reign.previous_asked_ms, clock_ms),
+            limits.per_partition(cluster_map.settings.partitions),
+            is_wanted=_is_within(limits.age_ms, leader_term.requested_ms, clock_ms),
+            previous=_is_within(
+                min(PREVIOUS_MS, limits.age_ms), leader_term.previous_requested_ms, clock_ms
+            ),
         )
         if order is not None:
-            command = encode_command(ORDER, [b""], [encode_order(order)], timed=True)
+            command = encode_command(HISTORY_KINDS, [b""], [encode_retention(order)], timed=True)
             with contextlib.suppress(ProposalRefused):
-                reign.order = replica.core.propose(with_clock(command, clock_ms))
-                shared.scheduler.touch(replica)
+                leader_term.command_index = replica.core.propose(with_clock(command, clock_ms))
+                shared.scheduler.mark_dirty(replica)
 
 
 def _is_within(period_ms: int, then_ms: int | None, now_ms: int) -> bool:

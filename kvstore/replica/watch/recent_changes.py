@@ -34,7 +34,7 @@ _ENTRIES_PER_REVISION: Final = 16
 """Examining this many entries of the index costs less than decoding one event."""
 
 
-class _Index:
+class _ChangedKeys:
     """The keys that changed in one partition at the revisions in (start, through]."""
 
     __slots__ = ("changes", "demand", "start", "through", "used_ticks")
@@ -54,14 +54,14 @@ class _Index:
         self.changes = [each for each in self.changes if each[1] > revision]
         self.start, self.through = revision, max(self.through, revision)
 
-    def extend(self, state: PartitionState, room: int) -> int:
-        """Indexes about `room` bytes of history, and returns the bytes read."""
-        page = state.history.read(self.through, room)
+    def extend(self, state: PartitionState, budget: int) -> int:
+        """Indexes about `budget` bytes of history, and returns the bytes read."""
+        page = state.history.read(self.through, budget)
         for data in page.records:
             events = decode_events(data)
-            for place, revision in enumerate(events.revisions):
+            for position, revision in enumerate(events.revisions):
                 if revision > self.through:
-                    insort(self.changes, (events.keys[place][:KEY_BYTES_MAX], revision))
+                    insort(self.changes, (events.keys[position][:KEY_BYTES_MAX], revision))
         through = page.through if page.more else state.revision
         self.demand -= DEMAND_PER_REVISION * (through - self.through)
         self.through = through
@@ -91,9 +91,9 @@ class RecentChanges:
     def __init__(self, replicas: Sized) -> None:
         """`replicas` are those of the node, which share the memory for indexes equally."""
         self._replicas = replicas
-        self._indexes: dict[GroupId, _Index] = {}
+        self._indexes: dict[GroupId, _ChangedKeys] = {}
         self._ticks = 0
-        self._room = TICK_BYTES
+        self._budget = TICK_BYTES
 
     def __len__(self) -> int:
         """Returns the number of indexed changes."""
@@ -109,21 +109,24 @@ class RecentChanges:
             return after
         index = self._indexes.get(state.group)
         if index is None:
-            index = self._indexes[state.group] = _Index()
+            index = self._indexes[state.group] = _ChangedKeys()
         index.used_ticks = self._ticks
         share = max(1, REVISIONS // len(self._replicas))
         oldest = max(since, revision - share)
         if index.through < oldest or index.start < oldest - share:
             index.forget_through(oldest)
         index.demand = min(index.demand + revision - after, DEMAND_PER_REVISION * share)
-        if self._room > 0 and 0 < DEMAND_PER_REVISION * (revision - index.through) <= index.demand:
-            self._room -= index.extend(state, self._room)
+        if (
+            self._budget > 0
+            and 0 < DEMAND_PER_REVISION * (revision - index.through) <= index.demand
+        ):
+            self._budget -= index.extend(state, self._budget)
         return index.unchanged_through(ranges, after)
 
     def tick(self) -> None:
         """Renews the budget for indexing, and discards unused indexes."""
         self._ticks += 1
-        self._room = TICK_BYTES
+        self._budget = TICK_BYTES
         if self._ticks % UNUSED_TICKS == 0:
             for group, index in list(self._indexes.items()):
                 if self._ticks - index.used_ticks >= UNUSED_TICKS:

@@ -16,7 +16,7 @@ from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.security import access as rules
 from kvstore.security.access import Access, AccessChange, Role, TokenHash, User
-from kvstore.service.admin.joining import require_elastic
+from kvstore.service.admin.joining import require_elastic_level
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.auth import audit
 from kvstore.service.node_view import NodeView
@@ -41,15 +41,17 @@ class AccessService:
         self, request: pb.GetAccessRequest, _context: Context
     ) -> pb.GetAccessResponse:
         """Returns all users and roles."""
-        return await self._calls.answer(GET_ACCESS, request, self._tell)
+        return await self._calls.run_on_leader(GET_ACCESS, request, self._list_access)
 
     async def change_access(
         self, request: pb.ChangeAccessRequest, _context: Context
     ) -> pb.ChangeAccessResponse:
         """Changes a user or a role. Raises InvalidArgument if the change is not possible."""
-        return await self._calls.answer(CHANGE_ACCESS, request, self._decide)
+        return await self._calls.run_on_leader(CHANGE_ACCESS, request, self._apply_change)
 
-    async def _tell(self, _map: ClusterMap, request: pb.GetAccessRequest) -> pb.GetAccessResponse:
+    async def _list_access(
+        self, _map: ClusterMap, request: pb.GetAccessRequest
+    ) -> pb.GetAccessResponse:
         access = self._view.host.meta.access
         return pb.GetAccessResponse(
             epoch=access.epoch,
@@ -68,7 +70,7 @@ class AccessService:
             ],
         )
 
-    async def _decide(
+    async def _apply_change(
         self, cluster_map: ClusterMap, request: pb.ChangeAccessRequest
     ) -> pb.ChangeAccessResponse:
         """Proposes the requested change of users or roles, and waits until it is in effect.
@@ -76,18 +78,18 @@ class AccessService:
         Changes nothing, and sets `is_outdated`, if the request is based on an older version
         (epoch).
         """
-        require_elastic(cluster_map, self._levels())
+        require_elastic_level(cluster_map, self._levels())
         meta = self._view.host.meta
-        seen = request.seen_epoch if request.HasField("seen_epoch") else None
+        seen_epoch = request.seen_epoch if request.HasField("seen_epoch") else None
         has_proposed = False
         # Retry if a former leader's change commits first. The loop ends, since this node leads now.
         while (change := _change_of(meta.access, request)) is not None:
-            if seen is not None and meta.access.epoch != seen:
+            if seen_epoch is not None and meta.access.epoch != seen_epoch:
                 return pb.ChangeAccessResponse(epoch=meta.access.epoch, is_outdated=True)
             await self._calls.propose_access(change)
             has_proposed = True
         if has_proposed:
-            audit.access_changed(request, meta.access.epoch)
+            audit.log_access_change(request, meta.access.epoch)
         return pb.ChangeAccessResponse(epoch=meta.access.epoch)
 
 
@@ -109,29 +111,29 @@ def _token(token_id: str, token_hash: bytes) -> TokenHash:
     return TokenHash(token_id, token_hash)
 
 
-def _restore_user(access: Access, asked: pb.User) -> AccessChange | None:
-    if len(asked.token_ids) != len(asked.token_hashes):
+def _restore_user(access: Access, message: pb.User) -> AccessChange | None:
+    if len(message.token_ids) != len(message.token_hashes):
         raise InvalidArgument("token_ids and token_hashes must be parallel")
-    tokens = tuple(map(_token, asked.token_ids, asked.token_hashes))
-    return rules.restore_user(access, User(asked.name, tuple(asked.roles), tokens))
+    tokens = tuple(map(_token, message.token_ids, message.token_hashes))
+    return rules.restore_user(access, User(message.name, tuple(message.roles), tokens))
 
 
-def _add_token(access: Access, asked: pb.UserToken) -> AccessChange | None:
-    token = _token(asked.token_id, asked.token_hash)
-    return rules.add_token(access, asked.user, token, revoke_others=asked.revoke_others)
+def _add_token(access: Access, message: pb.UserToken) -> AccessChange | None:
+    token = _token(message.token_id, message.token_hash)
+    return rules.add_token(access, message.user, token, revoke_others=message.revoke_others)
 
 
-def _set_role(access: Access, asked: pb.Role) -> AccessChange | None:
-    prefixes = tuple(asked.read_prefixes), tuple(asked.write_prefixes)
-    return rules.set_role(access, Role(asked.name, *prefixes, asked.is_admin))
+def _set_role(access: Access, message: pb.Role) -> AccessChange | None:
+    prefixes = tuple(message.read_prefixes), tuple(message.write_prefixes)
+    return rules.set_role(access, Role(message.name, *prefixes, message.is_admin))
 
 
 _CHANGES: Final[Mapping[str, Callable[[Access, Any], AccessChange | None]]] = {
     "add_user": rules.add_user,
     "restore_user": _restore_user,
     "remove_user": rules.remove_user,
-    "grant": lambda access, asked: rules.grant(access, asked.user, asked.role),
-    "revoke": lambda access, asked: rules.revoke(access, asked.user, asked.role),
+    "grant": lambda access, message: rules.grant(access, message.user, message.role),
+    "revoke": lambda access, message: rules.revoke(access, message.user, message.role),
     "add_token": _add_token,
     "revoke_token": lambda access, gone: rules.revoke_tokens(access, gone.user, gone.token_id),
     "set_role": _set_role,

@@ -18,7 +18,7 @@ from kvstore.cluster.ids import (
 )
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import SetPreferredLeaders
-from kvstore.cluster.partition.placement import gathered_leaders, spread_leaders
+from kvstore.cluster.partition.placement import concentrate_leaders, spread_leaders
 from kvstore.cluster.raft.ready import Role
 from kvstore.cluster.scrub import Outcome
 from kvstore.control.rebalancer import ready_members
@@ -30,8 +30,8 @@ from kvstore.replica.space import Space
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.admin.rejoin import RejoinService
 from kvstore.service.node_view import NodeView
-from kvstore.service.rpc.handlers import ADMIN, Context, Methods, service
-from kvstore.system.machine import installed_form
+from kvstore.service.rpc.handlers import ADMIN, Context, Methods, service_methods
+from kvstore.system.machine import installed_build
 
 _PREFER_TIMEOUT_S: Final = 3.0
 _ROLES = {
@@ -57,22 +57,22 @@ class AdminService:
         open_channel: OpenChannel,
         tick_s: float,
         data_bytes: Callable[[], int] = lambda: 0,
-        open_for: Callable[[str], OpenChannel] | None = None,
+        opener_for_user: Callable[[str], OpenChannel] | None = None,
     ) -> None:
         """`data_bytes` estimates the size of the engine's data. `opener_for_user` returns a
         function that opens channels for calls that are forwarded on behalf of the given user."""
         self._view = view
         self._data_bytes = data_bytes
-        self.calls: Final = MetaCalls(view, open_channel, tick_s, open_for)
+        self.meta_calls: Final = MetaCalls(view, open_channel, tick_s, opener_for_user)
         """Routes calls to the leader of the meta group."""
-        self._rejoining = RejoinService(view, self.own_status, open_channel, self.calls)
+        self._rejoin_service = RejoinService(view, self.own_status, open_channel, self.meta_calls)
         self._shape: Callable[[], pb.Shape | None] = lambda: None
 
     def handler(self, *others: object) -> Methods:
         """Returns the RPC handlers. `others` implement the remaining Admin methods."""
-        return service(ADMIN, self, self._rejoining, *others)
+        return service_methods(ADMIN, self, self._rejoin_service, *others)
 
-    def show(self, shape: Callable[[], pb.Shape | None]) -> None:
+    def set_shape_source(self, shape: Callable[[], pb.Shape | None]) -> None:
         """Sets the callback that supplies the `shape` field of the node's status: the placement of
         partitions on nodes, and the pending moves."""
         self._shape = shape
@@ -91,7 +91,7 @@ class AdminService:
             replica_id=view.me,
             cluster_id=view.cluster_id,
             version=view.version,
-            form=installed_form(),
+            form=installed_build(),
             tls=view.requirements.tls,
             auth=view.requirements.auth,
             map_epoch=view.epoch,
@@ -109,9 +109,9 @@ class AdminService:
             round_ms_max=1000 * view.round_times.max_s,
             log_write_ms_max=1000 * view.slowest_log_write_s(),
             unfit_reason=view.unfit_reason(),
-            scrubs=scrubber.ended,
+            scrubs=scrubber.finished,
             scrub_mismatches=scrubber.mismatches,
-            scrub_age_s=self._seconds(scrubber.ticks_since_last or 0),
+            scrub_age_s=self._ticks_to_s(scrubber.ticks_since_last or 0),
             scrubbed_replicas=scrubber.agreed,
             rebuilds=view.rebuilds(),
             level=view.level,
@@ -141,7 +141,9 @@ class AdminService:
     async def scrub(self, request: pb.ScrubRequest, _context: Context) -> pb.ScrubResponse:
         """Reports scrub progress of the groups that this node leads, and starts scrubs if asked."""
         groups = [GroupId(group) for group in request.group_ids]
-        return pb.ScrubResponse(groups=[self._scrub(group, request.begin) for group in groups])
+        return pb.ScrubResponse(
+            groups=[self._scrub_progress(group, request.begin) for group in groups]
+        )
 
     async def prefer_leaders(
         self, request: pb.PreferLeadersRequest, _context: Context
@@ -153,14 +155,14 @@ class AdminService:
         """
         try:
             async with asyncio.timeout(_PREFER_TIMEOUT_S):
-                await self._prefer(request.node_id)
+                await self._set_preferred_leaders(request.node_id)
         except TimeoutError:
             raise OutcomeUnknown(
                 "no majority answered in time: the change may or may not have taken effect; retry"
             ) from None
         return pb.PreferLeadersResponse(map=self._view.map_message())
 
-    async def _prefer(self, node_id: str) -> None:
+    async def _set_preferred_leaders(self, node_id: str) -> None:
         """Proposes `node_id` as the preferred leader of its partitions or, if it is empty, an even
         spread of leaders. Waits until the cluster map shows the change."""
         host = self._view.host
@@ -168,14 +170,15 @@ class AdminService:
             raise Unavailable("this node does not lead the meta group")
         if host.meta.map is None:
             raise Unavailable("the cluster is still starting")
-        wanted = _unsaid(host.meta.map, node_id)
-        if not wanted:
+        changes = _preferred_leader_changes(host.meta.map, node_id)
+        if not changes:
             return
-        await self.calls.propose(
-            SetPreferredLeaders(wanted), lambda newest: not _unsaid(newest, node_id) or None
+        await self.meta_calls.propose(
+            SetPreferredLeaders(changes),
+            lambda newest: not _preferred_leader_changes(newest, node_id) or None,
         )
 
-    def _scrub(self, group: GroupId, begin: bool) -> pb.ScrubProgress:
+    def _scrub_progress(self, group: GroupId, begin: bool) -> pb.ScrubProgress:
         """Returns the progress of the scrub (comparison of replicas) of `group`. With `begin`,
         first requests a new scrub. The result is empty unless this node leads the group."""
         host = self._view.host
@@ -183,12 +186,12 @@ class AdminService:
         if replica is None or not replica.is_leader:
             return pb.ScrubProgress(group_id=group)
         if begin and not host.is_stopped:
-            rounds.ask(group)
+            rounds.request(group)
         result = rounds.result(group)
         return pb.ScrubProgress(
             group_id=group,
             is_leader=True,
-            is_under_way=rounds.is_under_way(group),
+            is_under_way=rounds.is_in_progress(group),
             last_index=replica.core.last_index,
             result=None if result is None else _scrub_result(result),
         )
@@ -224,33 +227,35 @@ class AdminService:
         if last is not None:
             status.scrub_index = last.index
             status.scrub_outcome = _OUTCOMES[last.outcome]
-            status.scrub_age_s = self._seconds(scrubber.age_ticks(last))
+            status.scrub_age_s = self._ticks_to_s(scrubber.age_ticks(last))
         return status
 
-    def _seconds(self, ticks: int) -> float:
+    def _ticks_to_s(self, ticks: int) -> float:
         return ticks * self._view.tick_ms / 1000
 
 
 def _scrub_result(result: ScrubResult) -> pb.ScrubResult:
-    found = result.verdict
+    verdict = result.verdict
     return pb.ScrubResult(
         index=result.index,
-        outcome=_OUTCOMES[found.outcome],
-        hash=found.hash or 0,
+        outcome=_OUTCOMES[verdict.outcome],
+        hash=verdict.hash or 0,
         answers=[
             pb.ScrubAnswer(
                 replica_id=replica_of(member),
                 has_answered=member in result.hashes,
                 is_readable=result.hashes.get(member) is not None,
                 hash=result.hashes.get(member) or 0,
-                is_named=member in found.named,
+                is_named=member in verdict.suspects,
             )
             for member in result.members
         ],
     )
 
 
-def _unsaid(cluster_map: ClusterMap, node_id: str) -> dict[PartitionId, ReplicaId]:
+def _preferred_leader_changes(
+    cluster_map: ClusterMap, node_id: str
+) -> dict[PartitionId, ReplicaId]:
     """Returns the changes of preferred leaders that are needed to put all leaders on `node_id` or,
     if that is empty, to spread them evenly."""
     if not node_id:
@@ -259,4 +264,4 @@ def _unsaid(cluster_map: ClusterMap, node_id: str) -> dict[PartitionId, ReplicaI
     if node is None:
         names = ", ".join(sorted(each.node_id for each in cluster_map.nodes))
         raise InvalidArgument(f"node is {node_id!r}; the cluster has {names}")
-    return gathered_leaders(cluster_map, node.replica)
+    return concentrate_leaders(cluster_map, node.replica)

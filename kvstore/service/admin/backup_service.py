@@ -31,18 +31,18 @@ from kvstore.net.status import Code
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, current_user
 from kvstore.service.leadership import confirm_leadership
 from kvstore.service.node_view import NodeView
-from kvstore.service.rpc.handlers import ADMIN, Context, Methods, Refusal, service
+from kvstore.service.rpc.handlers import ADMIN, Context, Methods, Refusal, service_methods
 from kvstore.storage.state.partition_view import PartitionView
 
-BACKUPS_MAX: Final = 2
+BACKUPS_PER_USER_MAX: Final = 2
 """The most backups that a node sends to one user at once. Anonymous callers count as one user."""
-BACKUPS_OF_ALL_MAX: Final = 8
+BACKUPS_PER_NODE_MAX: Final = 8
 """The most backups that a node sends at once. An open view keeps deleted data on disk."""
-BEGIN_S_MAX: Final = 2.0
+CONFIRM_TIMEOUT_S: Final = 2.0
 """The timeout for confirming leadership before a backup starts."""
 SILENCE_S_MAX: Final = 30.0
 """If the caller accepts no chunk for this long, the node aborts the backup."""
-_ANYTHING: Final = Scan(b"", None, limit=1, bytes_max=1, count=True)
+_WHOLE_PARTITION_SCAN: Final = Scan(b"", None, limit=1, bytes_max=1, count=True)
 """A minimal scan of all keys. As a read, it waits until every prepared transaction of the partition
 is resolved, and then completes in one step."""
 _CHUNK_KEYS_MAX: Final = 4096
@@ -66,7 +66,7 @@ class BackupService:
 
     def handler(self) -> Methods:
         """Returns the RPC handlers."""
-        return service(ADMIN, self)
+        return service_methods(ADMIN, self)
 
     def close(self) -> None:
         """Closes the backups' engine snapshots. Running backups end as if the node had crashed."""
@@ -80,8 +80,8 @@ class BackupService:
         if not view.partitions:
             raise Unavailable("the cluster is still starting")
         if request.cluster_id not in ("", view.cluster_id):
-            sentence = f"this node belongs to cluster {view.cluster_id}, not {request.cluster_id}"
-            raise Refusal(Code.FAILED_PRECONDITION, sentence)
+            message = f"this node belongs to cluster {view.cluster_id}, not {request.cluster_id}"
+            raise Refusal(Code.FAILED_PRECONDITION, message)
         if request.partition_id >= view.partitions:
             raise InvalidArgument(
                 f"partition is {request.partition_id}; there are {view.partitions}"
@@ -95,8 +95,8 @@ class BackupService:
                     async with asyncio.timeout(self._silence_s_max):
                         await context.write(chunk)
         except TimeoutError:
-            sentence = f"the client read no chunk for {self._silence_s_max:g} s"
-            raise Refusal(Code.ABORTED, sentence) from None
+            message = f"the client read no chunk for {self._silence_s_max:g} s"
+            raise Refusal(Code.ABORTED, message) from None
         except SnapshotExpired as problem:
             raise Refusal(Code.NOT_FOUND, str(problem)) from None
 
@@ -109,9 +109,13 @@ class BackupService:
         opened: list[PartitionView] = []
         try:
             await confirm_leadership(
-                self._view, group, BEGIN_S_MAX, _ANYTHING, lambda: opened.append(self._open(group))
+                self._view,
+                group,
+                CONFIRM_TIMEOUT_S,
+                _WHOLE_PARTITION_SCAN,
+                lambda: opened.append(self._open_view(group)),
             )
-            async for chunk in self._read(lambda: opened[0]):
+            async for chunk in self._read_chunks(lambda: opened[0]):
                 yield chunk
         finally:
             self._readers.remove(user)
@@ -129,7 +133,7 @@ class BackupService:
         user = self._admit()
         source = partial(self._view.host.cluster_snapshots.view, current_user(), snapshot_id, group)
         try:
-            async for chunk in self._read(source):
+            async for chunk in self._read_chunks(source):
                 yield chunk
         finally:
             self._readers.remove(user)
@@ -141,23 +145,23 @@ class BackupService:
         """
         context = CALLER_CONTEXT.get()
         user = None if context is None else context.caller.user
-        if self._readers.count(user) >= BACKUPS_MAX:
+        if self._readers.count(user) >= BACKUPS_PER_USER_MAX:
             raise ResourceExhausted(
-                f"this node is already sending {BACKUPS_MAX} backups to {_reader_name(user)},"
-                " which is the limit per user; wait for one to finish"
+                f"this node is already sending {BACKUPS_PER_USER_MAX} backups to"
+                f" {_reader_name(user)}, which is the limit per user; wait for one to finish"
             )
-        if len(self._readers) >= BACKUPS_OF_ALL_MAX:
+        if len(self._readers) >= BACKUPS_PER_NODE_MAX:
             readers = "several users"
             if context is not None and context.rights is not None and context.rights.is_admin:
                 readers = ", ".join(sorted(set(map(_reader_name, self._readers))))
             raise ResourceExhausted(
-                f"this node is already sending {BACKUPS_OF_ALL_MAX} backups to {readers}, which is"
-                " the limit for all users together; try again later"
+                f"this node is already sending {BACKUPS_PER_NODE_MAX} backups to {readers}, which"
+                " is the limit for all users together; try again later"
             )
         self._readers.append(user)
         return user
 
-    def _open(self, group: GroupId) -> PartitionView:
+    def _open_view(self, group: GroupId) -> PartitionView:
         """Opens a point-in-time view of a partition's data, and registers it for `close`."""
         replica = self._view.host.replicas.get(group)
         if self._closed or replica is None or replica.state is None:
@@ -166,7 +170,7 @@ class BackupService:
         self._views[view] = None
         return view
 
-    async def _read(
+    async def _read_chunks(
         self, source: Callable[[], PartitionView]
     ) -> AsyncGenerator[pb.BackupChunk, None]:
         """Yields a partition's data in chunks, from the point-in-time view that `source` returns.
@@ -182,9 +186,9 @@ class BackupService:
         records = 0
         start, more = b"", True
         while more:
-            page = self._page(source(), start)
-            records_left = [with_time_left(each, view.clock_ms) for each in page.records]
-            rows = encode_rows(page.keys, records_left)
+            page = self._read_page(source(), start)
+            with_ttls = [with_time_left(each, view.clock_ms) for each in page.records]
+            rows = encode_rows(page.keys, with_ttls)
             digest.update(rows)
             records += len(page.keys)
             chunk.rows, chunk.checksum = rows, checksum(rows)
@@ -196,7 +200,7 @@ class BackupService:
             yield chunk
             chunk = pb.BackupChunk(sequence=chunk.sequence + 1)
 
-    def _page(self, view: PartitionView, start: bytes) -> Page:
+    def _read_page(self, view: PartitionView, start: bytes) -> Page:
         if not self._closed:
             # Corruption found here stops the node, as it does everywhere else.
             with self._view.host.guard:

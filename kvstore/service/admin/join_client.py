@@ -24,16 +24,16 @@ from kvstore.net.status import CallFailed, Code
 from kvstore.net.wire.map import map_from_wire
 
 _CONNECT_TIMEOUT_S: Final = 1.0
-_ANSWER_TIMEOUT_S: Final = 5.0
-_PAUSE_S: Final = 0.5
-_REMIND_S: Final = 30.0
+_RESPONSE_TIMEOUT_S: Final = 5.0
+_RETRY_INTERVAL_S: Final = 0.5
+_LOG_INTERVAL_S: Final = 30.0
 """How often a node logs that it is still waiting."""
 
 _log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class AssignedIdentity:
     """The identity that a cluster has assigned to a node, and what the node needs to start."""
 
     cluster_id: str
@@ -44,51 +44,57 @@ class Place:
     """The feature level of the cluster."""
 
 
-class Asking:
+class JoinRequester:
     """Sends a Join or Rejoin request to the known nodes, until the cluster accepts or refuses it.
 
     A successful response has a replica id and a cluster map that contains it.
     """
 
     def __init__(
-        self, method: Method[Any, Any], request: Message, open_channel: OpenChannel, no: str
+        self,
+        method: Method[Any, Any],
+        request: Message,
+        open_channel: OpenChannel,
+        refusal_prefix: str,
     ) -> None:
         """`refusal_prefix` starts the error message if the cluster refuses."""
         self._method = method
         self._request = request
         self._open_channel = open_channel
-        self._no = no
+        self._refusal_prefix = refusal_prefix
 
-    async def ask(self, endpoints: Sequence[str], random: Random) -> Place:
+    async def request_until_decided(
+        self, endpoints: Sequence[str], random: Random
+    ) -> AssignedIdentity:
         """Tries `endpoints` in random order, again and again, and returns the identity that the
         cluster assigns to this node. Raises ConfigurationError if the cluster refuses."""
         loop = asyncio.get_running_loop()
-        said, said_at_s = "", 0.0
+        logged, logged_at_s = "", 0.0
         while True:
             problems: list[str] = []
             for endpoint in random.sample(endpoints, len(endpoints)):
-                answer = await self._ask(endpoint)
-                if isinstance(answer, Place):
-                    return answer
-                problems.append(f"{endpoint}: {answer}")
-            now = "; ".join(sorted(problems))
-            if now != said or loop.time() - said_at_s >= _REMIND_S:
-                _log.warning("waiting for the cluster to assign a replica id", why=now)
-                said, said_at_s = now, loop.time()
-            await asyncio.sleep(_PAUSE_S * random.uniform(0.5, 1.5))
+                result = await self._request_once(endpoint)
+                if isinstance(result, AssignedIdentity):
+                    return result
+                problems.append(f"{endpoint}: {result}")
+            reasons = "; ".join(sorted(problems))
+            if reasons != logged or loop.time() - logged_at_s >= _LOG_INTERVAL_S:
+                _log.warning("waiting for the cluster to assign a replica id", why=reasons)
+                logged, logged_at_s = reasons, loop.time()
+            await asyncio.sleep(_RETRY_INTERVAL_S * random.uniform(0.5, 1.5))
 
-    async def _ask(self, endpoint: str) -> Place | str:
+    async def _request_once(self, endpoint: str) -> AssignedIdentity | str:
         """Sends the request to `endpoint`. Returns the assigned identity, or the reason why there
         is none yet. Raises ConfigurationError if the cluster refuses."""
         channel = self._open_channel(endpoint)
         try:
             if not await channel.connected(_CONNECT_TIMEOUT_S):
                 return "cannot be reached"
-            response = await channel.call(self._method, self._request, _ANSWER_TIMEOUT_S)
+            response = await channel.call(self._method, self._request, _RESPONSE_TIMEOUT_S)
             cluster_map = map_from_wire(response.map)
         except CallFailed as error:
             if error.code is Code.FAILED_PRECONDITION:
-                raise ConfigurationError(f"{self._no}: {error.details}") from None
+                raise ConfigurationError(f"{self._refusal_prefix}: {error.details}") from None
             if error.code is Code.UNIMPLEMENTED:
                 return "runs an older release, which assigns no replica ids"
             return error.details
@@ -98,4 +104,4 @@ class Asking:
             await channel.close()
         members = {node.replica: node.address for node in cluster_map.nodes}
         replica = ReplicaId(response.replica_id)
-        return Place(cluster_map.cluster_id, replica, members, cluster_map.level)
+        return AssignedIdentity(cluster_map.cluster_id, replica, members, cluster_map.level)

@@ -19,9 +19,9 @@ from kvstore.cluster.partition.meta import AddNode
 from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
-from kvstore.net.wire.peer import Introduction
-from kvstore.service.admin.join_client import Asking, Place
-from kvstore.service.admin.meta_calls import MetaCalls, never, require_release
+from kvstore.net.wire.peer import PeerHandshake
+from kvstore.service.admin.join_client import AssignedIdentity, JoinRequester
+from kvstore.service.admin.meta_calls import MetaCalls, permanent_refusal, require_feature_level
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import Context
 
@@ -29,7 +29,7 @@ JOIN: Final = Method(pb.JoinRequest, pb.JoinResponse)
 
 
 @dataclass(frozen=True, slots=True)
-class Newcomer:
+class JoiningNode:
     """What a node that belongs to no cluster yet reports about itself when it requests to join."""
 
     node_id: NodeId
@@ -40,24 +40,26 @@ class Newcomer:
     weight: int
 
 
-async def ask_to_join(
-    newcomer: Newcomer, endpoints: Sequence[str], open_channel: OpenChannel, random: Random
-) -> Place:
+async def request_join(
+    node: JoiningNode, endpoints: Sequence[str], open_channel: OpenChannel, random: Random
+) -> AssignedIdentity:
     """Sends Admin.Join to `endpoints` until the cluster decides, and returns the identity assigned
     to `node`. Raises ConfigurationError if the cluster refuses."""
     request = pb.JoinRequest(
-        node_id=newcomer.node_id,
-        life=newcomer.incarnation,
-        address=newcomer.address,
-        zone=newcomer.zone,
-        weight=newcomer.weight,
+        node_id=node.node_id,
+        life=node.incarnation,
+        address=node.address,
+        zone=node.zone,
+        weight=node.weight,
         level=LEVEL,
     )
-    no = f"the cluster refuses to add node {newcomer.node_id}"
-    return await Asking(JOIN, request, open_channel, no).ask(endpoints, random)
+    refusal_prefix = f"the cluster refuses to add node {node.node_id}"
+    return await JoinRequester(JOIN, request, open_channel, refusal_prefix).request_until_decided(
+        endpoints, random
+    )
 
 
-def require_elastic(cluster_map: ClusterMap, levels: Mapping[ReplicaId, int]) -> None:
+def require_elastic_level(cluster_map: ClusterMap, levels: Mapping[ReplicaId, int]) -> None:
     """Raises unless the cluster's feature level allows membership changes.
 
     `levels` are the feature levels that nodes have announced. The error names the nodes that are
@@ -67,7 +69,7 @@ def require_elastic(cluster_map: ClusterMap, levels: Mapping[ReplicaId, int]) ->
         return
     older = [n.node_id for n in cluster_map.nodes if levels.get(n.replica, ELASTIC) < ELASTIC]
     if older:
-        raise never(
+        raise permanent_refusal(
             "the nodes of a cluster can only change when all run the new release. Upgrade first:"
             f" {', '.join(older)}"
         )
@@ -86,20 +88,20 @@ class JoinService:
         view: NodeView,
         calls: MetaCalls,
         levels: Callable[[], Mapping[ReplicaId, int]],
-        met: Mapping[ReplicaId, Introduction],
+        handshakes: Mapping[ReplicaId, PeerHandshake],
     ) -> None:
         """`levels` returns the feature levels that other nodes have announced to this one.
         `handshakes` has the latest handshake of each node."""
-        self._met = met
+        self._handshakes = handshakes
         self._view = view
         self._calls = calls
         self._levels = levels
 
     async def join(self, request: pb.JoinRequest, _context: Context) -> pb.JoinResponse:
         """Adds the calling node to the cluster, and returns its replica id and the cluster map."""
-        return await self._calls.answer(JOIN, request, self._decide)
+        return await self._calls.run_on_leader(JOIN, request, self._add_node)
 
-    async def _decide(self, cluster_map: ClusterMap, request: pb.JoinRequest) -> pb.JoinResponse:
+    async def _add_node(self, cluster_map: ClusterMap, request: pb.JoinRequest) -> pb.JoinResponse:
         """Adds the node to the cluster map, unless an earlier attempt has already done so."""
 
         def its_replica(newest: ClusterMap) -> ReplicaId | None:
@@ -108,7 +110,7 @@ class JoinService:
 
         replica = its_replica(cluster_map)
         if replica is None:
-            self._check(cluster_map, request)
+            self._check_may_join(cluster_map, request)
             command = AddNode(
                 NodeId(request.node_id),
                 request.address,
@@ -119,27 +121,29 @@ class JoinService:
             replica = await self._calls.propose(command, its_replica)
         return pb.JoinResponse(replica_id=replica, map=self._view.map_message())
 
-    def _check(self, cluster_map: ClusterMap, request: pb.JoinRequest) -> None:
+    def _check_may_join(self, cluster_map: ClusterMap, request: pb.JoinRequest) -> None:
         """Raises if the node cannot join."""
-        require_elastic(cluster_map, self._levels())
-        require_release(cluster_map, request.level)
-        namesake = cluster_map.node(NodeId(request.node_id))
-        if namesake is not None:
-            raise never(self._taken(namesake))
+        require_elastic_level(cluster_map, self._levels())
+        require_feature_level(cluster_map, request.level)
+        existing = cluster_map.node(NodeId(request.node_id))
+        if existing is not None:
+            raise permanent_refusal(self._name_conflict_message(existing))
         if len(cluster_map.nodes) >= NODES_MAX:
-            raise never(f"it has {NODES_MAX} nodes, and that is the limit")
+            raise permanent_refusal(f"it has {NODES_MAX} nodes, and that is the limit")
         for node in cluster_map.nodes:
             if node.address == request.address and not self._is_silent(node):
-                said = self._met.get(node.replica)
-                if said is None or said.address != node.address:
+                handshake = self._handshakes.get(node.replica)
+                if handshake is None or handshake.address != node.address:
                     # That node may have moved, and left its address to the newcomer.
                     raise Unavailable(f"node {node.node_id} has not reported its new address yet")
-                raise never(f"node {node.node_id} already uses {node.address}: use another port")
+                raise permanent_refusal(
+                    f"node {node.node_id} already uses {node.address}: use another port"
+                )
 
-    def _taken(self, namesake: NodeInfo) -> str:
+    def _name_conflict_message(self, existing: NodeInfo) -> str:
         """Returns the error message for a join under the name of the node `existing`."""
-        name = namesake.node_id
-        if not self._is_silent(namesake):
+        name = existing.node_id
+        if not self._is_silent(existing):
             return f"another node is called {name}, and is running: give this one another name"
         return (
             f"it has a node {name}, which is unreachable. If its data are lost, start this one with"

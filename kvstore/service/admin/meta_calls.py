@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 from google.protobuf.message import Message
 
 from kvstore.client.transport.channel import OpenChannel, call_once
-from kvstore.client.transport.retry import Verdict, judge
+from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE, ProposalRefused
 from kvstore.cluster.ids import META_GROUP
 from kvstore.cluster.partition.map import ClusterMap
@@ -28,11 +28,11 @@ from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import Refusal
 
 DECISION_TIMEOUT_S: Final = 3.0
-_CONFIRM_S: Final = 2.0
+_CONFIRM_TIMEOUT_S: Final = 2.0
 """The timeout for confirming leadership. Shorter than the decision timeout, so that a leader
 without a majority fails with a definite error."""
 
-_PASSED_BACK: Final = (
+_RELAYED_CODES: Final = (
     Code.FAILED_PRECONDITION,
     Code.INVALID_ARGUMENT,
     Code.UNAUTHENTICATED,
@@ -54,18 +54,18 @@ class MetaCalls:
         view: NodeView,
         open_channel: OpenChannel,
         tick_s: float,
-        open_for: Callable[[str], OpenChannel] | None = None,
+        opener_for_user: Callable[[str], OpenChannel] | None = None,
     ) -> None:
         """`opener_for_user` maps a user's name to a function that opens channels on that user's
         behalf. `tick_s` is the interval at which the outcome of a proposal is polled."""
         self._view = view
         self._open_channel = open_channel
-        self._open_for = open_for
+        self._opener_for_user = opener_for_user
         self._tick_s = tick_s
         # One decision at a time: whether a second node can be removed depends on the first.
         self._lock = asyncio.Lock()
 
-    async def answer(
+    async def run_on_leader(
         self, method: Method[Q, R], request: Q, decide: Callable[[ClusterMap, Q], Awaitable[R]]
     ) -> R:
         """Calls `decide` with the latest cluster map and `request` if this node leads the meta
@@ -78,9 +78,9 @@ class MetaCalls:
         try:
             async with asyncio.timeout(DECISION_TIMEOUT_S):
                 if not host.replicas[META_GROUP].is_leader:
-                    return await self._pass_on(method, request)
+                    return await self._forward_to_leader(method, request)
                 async with self._lock:
-                    await confirm_leadership(self._view, META_GROUP, _CONFIRM_S)
+                    await confirm_leadership(self._view, META_GROUP, _CONFIRM_TIMEOUT_S)
                     cluster_map = applied_map(host)
                     if cluster_map is None:
                         raise Unavailable("the cluster is still starting")
@@ -88,7 +88,7 @@ class MetaCalls:
         except TimeoutError:
             raise OutcomeUnknown("no majority answered in time") from None
 
-    async def _pass_on(self, method: Method[Q, R], request: Any) -> R:
+    async def _forward_to_leader(self, method: Method[Q, R], request: Any) -> R:
         """Forwards `request` to the leader of the meta group, and returns its response. A request
         that was already forwarded fails with Unavailable."""
         host, cluster_map = self._view.host, self._view.host.meta.map
@@ -99,24 +99,24 @@ class MetaCalls:
             silent = sum(map(host.admission.is_silent, voters))
             advice = f": {NO_MAJORITY_ADVICE}" if 0 < len(voters) <= 2 * silent else ""
             raise Unavailable(f"this node knows no leader of the meta group{advice}")
-        passed_on: Any = method.request()
-        passed_on.CopyFrom(request)
-        passed_on.is_passed_on = True
-        channel = self._opener()(node.address)
+        forwarded: Any = method.request()
+        forwarded.CopyFrom(request)
+        forwarded.is_passed_on = True
+        channel = self._opener_for_caller()(node.address)
         try:
-            return await call_once(channel, method, passed_on, DECISION_TIMEOUT_S)
+            return await call_once(channel, method, forwarded, DECISION_TIMEOUT_S)
         except CallFailed as error:
-            if error.code in _PASSED_BACK:
+            if error.code in _RELAYED_CODES:
                 raise Refusal(error.code, error.details) from None
             if error.code is Code.UNIMPLEMENTED:
-                raise never(
+                raise permanent_refusal(
                     f"node {node.node_id} runs an older release: upgrade it first"
                 ) from None
-            if judge(error).verdict is Verdict.UNKNOWN:
+            if classify_error(error).verdict is RetryVerdict.UNKNOWN:
                 raise OutcomeUnknown(error.details) from None
             raise Unavailable(error.details) from None
 
-    def _opener(self) -> OpenChannel:
+    def _opener_for_caller(self) -> OpenChannel:
         """Returns a function that opens channels for forwarding the current RPC.
 
         The channels act as the user who sent the RPC, so that it does not gain this node's rights.
@@ -124,11 +124,11 @@ class MetaCalls:
         caller_context = CALLER_CONTEXT.get()
         if (
             caller_context is None
-            or self._open_for is None
+            or self._opener_for_user is None
             or caller_context.caller.node is not None
         ):
             return self._open_channel
-        return self._open_for(caller_context.caller.user or "")
+        return self._opener_for_user(caller_context.caller.user or "")
 
     async def propose(self, command: MetaCommand, result: Callable[[ClusterMap], T | None]) -> T:
         """Proposes `command`, and waits until `result` finds its effect in the cluster map.
@@ -161,16 +161,16 @@ class MetaCalls:
             await asyncio.sleep(self._tick_s)
 
 
-def require_release(cluster_map: ClusterMap, level: int) -> None:
+def require_feature_level(cluster_map: ClusterMap, level: int) -> None:
     """Raises if a node that supports only feature `level` could not read the cluster's data."""
     if level < cluster_map.level:
-        raise never(
+        raise permanent_refusal(
             f"cluster {cluster_map.cluster_id} has feature level {cluster_map.level}, and the"
             f" release of this node supports only {level}: start a newer release"
         )
 
 
-def never(reason: str) -> Refusal:
+def permanent_refusal(reason: str) -> Refusal:
     """Returns a FAILED_PRECONDITION error, which tells the caller that retrying is useless. If a
     retry may succeed, raise Unavailable instead."""
     return Refusal(Code.FAILED_PRECONDITION, reason)

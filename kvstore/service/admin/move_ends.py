@@ -24,25 +24,25 @@ END_MOVE: Final = Method(pb.EndMoveRequest, pb.EndMoveResponse)
 _log: Final = structlog.get_logger("kvstore.node")
 
 
-class MoveEnds:
+class MoveEndReporter:
     """Reports to the meta group that a partition has finished moving between nodes, and serves such
     reports (Admin.EndMove)."""
 
     def __init__(self, calls: MetaCalls) -> None:
         self._calls = calls
-        self._under_way: dict[PartitionId, asyncio.Task[None]] = {}
+        self._in_flight: dict[PartitionId, asyncio.Task[None]] = {}
 
-    def tell(self, command: EndMove) -> None:
+    def report(self, command: EndMove) -> None:
         """Reports a finished move to the leader of the meta group, which may be this node.
 
         Does nothing while an earlier report for the same partition is in flight.
         """
-        if command.partition not in self._under_way:
-            task = asyncio.get_running_loop().create_task(self._tell(command))
-            self._under_way[command.partition] = task
-            task.add_done_callback(lambda _task: self._under_way.pop(command.partition))
+        if command.partition not in self._in_flight:
+            task = asyncio.get_running_loop().create_task(self._send_report(command))
+            self._in_flight[command.partition] = task
+            task.add_done_callback(lambda _task: self._in_flight.pop(command.partition))
 
-    async def _tell(self, command: EndMove) -> None:
+    async def _send_report(self, command: EndMove) -> None:
         request = pb.EndMoveRequest(
             partition_id=command.partition,
             old_member_id=command.old,
@@ -50,15 +50,15 @@ class MoveEnds:
             cancelled_at=command.cancelled_at,
         )
         try:
-            await self._calls.answer(END_MOVE, request, self._decide)
+            await self._calls.run_on_leader(END_MOVE, request, self._propose_end)
         except KVStoreError as problem:
             _log.debug("the end of a move is not in the map yet", reason=str(problem))
 
     async def end_move(self, request: pb.EndMoveRequest, _context: Context) -> pb.EndMoveResponse:
         """Proposes to record the end of a move in the cluster map."""
-        return await self._calls.answer(END_MOVE, request, self._decide)
+        return await self._calls.run_on_leader(END_MOVE, request, self._propose_end)
 
-    async def _decide(
+    async def _propose_end(
         self, _cluster_map: ClusterMap, request: pb.EndMoveRequest
     ) -> pb.EndMoveResponse:
         command = EndMove(
@@ -73,7 +73,7 @@ class MoveEnds:
 
     async def close(self) -> None:
         """Cancels the reports that are still being sent."""
-        calls = list(self._under_way.values())
+        calls = list(self._in_flight.values())
         for call in calls:
             call.cancel()
         await asyncio.gather(*calls, return_exceptions=True)

@@ -8,15 +8,15 @@ from random import Random
 from typing import Final
 
 from kvstore.client.admin.status import Leaders, leaders_in
-from kvstore.client.transport.channel import STATUS, OpenChannel, ask_nodes
+from kvstore.client.transport.channel import STATUS, OpenChannel, try_call_nodes
 from kvstore.cluster.ids import META_GROUP, NodeId, ReplicaId, group_of, replica_of
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
-from kvstore.cluster.partition.meta import ReplaceReplica, SetMetaVoters, last_copy
+from kvstore.cluster.partition.meta import ReplaceReplica, SetMetaVoters, why_data_is_needed
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
-from kvstore.service.admin.join_client import Asking, Place
-from kvstore.service.admin.meta_calls import MetaCalls, never, require_release
+from kvstore.service.admin.join_client import AssignedIdentity, JoinRequester
+from kvstore.service.admin.meta_calls import MetaCalls, permanent_refusal, require_feature_level
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import Context
 
@@ -37,9 +37,9 @@ class RejoinQuery:
     """The highest feature level that the node knows."""
 
 
-async def ask_for_place(
+async def request_rejoin(
     query: RejoinQuery, endpoints: Sequence[str], open_channel: OpenChannel, random: Random
-) -> Place:
+) -> AssignedIdentity:
     """Sends Admin.Rejoin to `endpoints` until the cluster decides, and returns the node's new
     identity. Raises ConfigurationError if the cluster refuses."""
     if not endpoints:
@@ -54,8 +54,10 @@ async def ask_for_place(
         new_life=query.new_incarnation,
         level=query.level,
     )
-    no = "the cluster assigns this node no new replica id"
-    return await Asking(REJOIN, request, open_channel, no).ask(endpoints, random)
+    refusal_prefix = "the cluster assigns this node no new replica id"
+    return await JoinRequester(REJOIN, request, open_channel, refusal_prefix).request_until_decided(
+        endpoints, random
+    )
 
 
 class RejoinService:
@@ -80,18 +82,18 @@ class RejoinService:
     async def rejoin(self, request: pb.RejoinRequest, _context: Context) -> pb.RejoinResponse:
         """Replaces the calling node's replica id with a new one, and returns it with the cluster
         map."""
-        return await self._calls.answer(REJOIN, request, self._decide)
+        return await self._calls.run_on_leader(REJOIN, request, self._replace_replica)
 
-    async def _decide(
+    async def _replace_replica(
         self, cluster_map: ClusterMap, request: pb.RejoinRequest
     ) -> pb.RejoinResponse:
         node = cluster_map.node(NodeId(request.node_id))
         if node is None:
-            raise never(
+            raise permanent_refusal(
                 f"cluster {cluster_map.cluster_id} has no node {request.node_id}: start it with"
                 " --join to join as a new one"
             )
-        require_release(cluster_map, request.level)
+        require_feature_level(cluster_map, request.level)
 
         def new_replica(newest: ClusterMap) -> ReplicaId | None:
             now = newest.node(node.node_id)
@@ -112,13 +114,13 @@ class RejoinService:
         if request.replica_id >= cluster_map.next_replica:
             raise Unavailable("this node's map of the cluster is not the newest")
         if request.replica_id not in (0, node.replica):
-            raise never(
+            raise permanent_refusal(
                 f"replica {request.replica_id} of node {node.node_id} was replaced by replica"
                 f" {node.replica} before"
             )
         if request.life and node.incarnation:
             if request.life != node.incarnation:
-                raise never(
+                raise permanent_refusal(
                     f"cluster {cluster_map.cluster_id} knows replica {node.replica} of node"
                     f" {node.node_id} by another incarnation"
                 )
@@ -131,30 +133,30 @@ class RejoinService:
     async def _check_copies(self, cluster_map: ClusterMap, node: NodeInfo) -> None:
         """Raises unless every group of `node` has enough other replicas with all committed entries,
         so that the node's data can be discarded safely."""
-        reason = last_copy(cluster_map, node.replica)
+        reason = why_data_is_needed(cluster_map, node.replica)
         if reason:
-            await self._take_back_vote(cluster_map, node.replica)
-            raise never(
+            await self._undo_voter_promotion(cluster_map, node.replica)
+            raise permanent_refusal(
                 f"{reason}. Nothing was touched. Look closer with `kvstore inspect DATA_DIR` on"
                 f" {node.node_id}, and with `kvstore status`"
             )
-        wanted = {META_GROUP: cluster_map.members} | {
+        groups = {META_GROUP: cluster_map.members} | {
             group_of(partition): cluster_map.replicas_of(partition)
             for partition in cluster_map.partitions_of(node.replica)
         }
-        led = await self._ask_leaders(cluster_map, node)
-        for group, replicas in wanted.items():
+        leaders = await self._fetch_leader_statuses(cluster_map, node)
+        for group, replicas in groups.items():
             name = "the meta group" if group == META_GROUP else f"partition {group - 1}"
-            if group not in led:
+            if group not in leaders:
                 raise Unavailable(f"{name} has no leader")
-            _, status = led[group]
+            _, status = leaders[group]
             voters = set(status.voter_ids)
             others = voters & (set(replicas) - {node.replica})
             # A voter that is being replaced has given up its data, too.
             if status.is_changing_members or 2 * len(others) <= len(voters):
                 raise Unavailable(f"{name} is changing its members")
 
-    async def _take_back_vote(self, cluster_map: ClusterMap, replica: ReplicaId) -> None:
+    async def _undo_voter_promotion(self, cluster_map: ClusterMap, replica: ReplicaId) -> None:
         """Undoes an unfinished promotion of `replica` to meta group voter, and tells the node to
         retry.
 
@@ -169,12 +171,14 @@ class RejoinService:
             await self._calls.propose(command, lambda _newest: True)
             raise Unavailable("the meta group is changing its members")
 
-    async def _ask_leaders(self, cluster_map: ClusterMap, but: NodeInfo) -> Leaders:
+    async def _fetch_leader_statuses(self, cluster_map: ClusterMap, excluded: NodeInfo) -> Leaders:
         """Polls all nodes except `excluded`, and returns the leader and status of each group whose
         leader responds."""
         others = [
-            each for each in cluster_map.nodes if each.replica not in (but.replica, self._view.me)
+            each
+            for each in cluster_map.nodes
+            if each.replica not in (excluded.replica, self._view.me)
         ]
         addresses = [node.address for node in others]
-        answers = await ask_nodes(self._open_channel, addresses, STATUS, pb.StatusRequest())
-        return leaders_in([self._own_status(), *filter(None, answers)])
+        responses = await try_call_nodes(self._open_channel, addresses, STATUS, pb.StatusRequest())
+        return leaders_in([self._own_status(), *filter(None, responses)])

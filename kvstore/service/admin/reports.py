@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable
 
 from kvstore.client.admin.status import leaders_in
-from kvstore.client.transport.channel import STATUS, OpenChannel, ask_nodes
+from kvstore.client.transport.channel import STATUS, OpenChannel, try_call_nodes
 from kvstore.cluster.ids import GroupId, MemberId, ReplicaId
 from kvstore.cluster.partition.outlook import GroupReport, NodeReport
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
@@ -29,16 +29,16 @@ class StatusReports:
         self._view = view
         self._own_status = own_status
         self._open_channel = open_channel
-        self._answers: dict[ReplicaId, pb.StatusResponse] = {}
-        self._asking: asyncio.Task[None] | None = None
+        self._statuses: dict[ReplicaId, pb.StatusResponse] = {}
+        self._poll_task: asyncio.Task[None] | None = None
         self.count = 0
         """The number of completed polls, whether or not all nodes responded."""
 
-    def ask(self) -> bool:
+    def start_poll(self) -> bool:
         """Starts polling all nodes for their status. Returns False if a poll is still running."""
-        if self._asking is not None and not self._asking.done():
+        if self._poll_task is not None and not self._poll_task.done():
             return False
-        self._asking = asyncio.get_running_loop().create_task(self._ask_all())
+        self._poll_task = asyncio.get_running_loop().create_task(self._poll_nodes())
         return True
 
     async def refresh(self) -> None:
@@ -46,21 +46,21 @@ class StatusReports:
         running does not count."""
         is_new = False
         while not is_new:
-            is_new = self.ask()
-            if self._asking is not None:
-                await asyncio.shield(self._asking)
+            is_new = self.start_poll()
+            if self._poll_task is not None:
+                await asyncio.shield(self._poll_task)
 
-    async def _ask_all(self) -> None:
+    async def _poll_nodes(self) -> None:
         cluster_map = self._view.host.meta.map
         if cluster_map is None:
             return
         others = [node for node in cluster_map.nodes if node.replica != self._view.me]
         addresses = [node.address for node in others]
-        answers = await ask_nodes(self._open_channel, addresses, STATUS, pb.StatusRequest())
-        self._answers = {
-            ReplicaId(answer.replica_id): answer
-            for answer in (self._own_status(), *answers)
-            if answer is not None
+        responses = await try_call_nodes(self._open_channel, addresses, STATUS, pb.StatusRequest())
+        self._statuses = {
+            ReplicaId(status.replica_id): status
+            for status in (self._own_status(), *responses)
+            if status is not None
         }
         self.count += 1
 
@@ -69,19 +69,19 @@ class StatusReports:
         weight as of the last poll."""
         cluster_map = self._view.host.meta.map
         return {
-            node.replica: self._node(node.replica)
+            node.replica: self._node_report(node.replica)
             for node in (() if cluster_map is None else cluster_map.nodes)
         }
 
-    def _node(self, replica: ReplicaId) -> NodeReport:
-        silent_s, answer = self.silent_s(replica), self._answers.get(replica)
-        if answer is None:
+    def _node_report(self, replica: ReplicaId) -> NodeReport:
+        silent_s, status = self.silent_s(replica), self._statuses.get(replica)
+        if status is None:
             return NodeReport(silent_s)
         return NodeReport(
             silent_s,
-            answer.free_bytes or None,
-            answer.zone if answer.HasField("zone") else None,
-            answer.weight if answer.HasField("weight") else None,
+            status.free_bytes or None,
+            status.zone if status.HasField("zone") else None,
+            status.weight if status.HasField("weight") else None,
         )
 
     def silent_s(self, replica: ReplicaId) -> float:
@@ -99,7 +99,7 @@ class StatusReports:
                 frozenset(map(MemberId, status.ready_member_ids)),
                 self._partition_bytes(leader),
             )
-            for group, (leader, status) in leaders_in(list(self._answers.values())).items()
+            for group, (leader, status) in leaders_in(list(self._statuses.values())).items()
         }
 
     def _partition_bytes(self, leader: ReplicaId) -> int:
@@ -107,11 +107,11 @@ class StatusReports:
 
         Keys are hashed, so partitions have similar sizes.
         """
-        answer = self._answers[leader]
-        return answer.data_bytes // max(1, len(answer.replicas) - 1)
+        status = self._statuses[leader]
+        return status.data_bytes // max(1, len(status.replicas) - 1)
 
     async def close(self) -> None:
         """Cancels the running poll."""
-        if self._asking is not None:
-            self._asking.cancel()
-            await asyncio.gather(self._asking, return_exceptions=True)
+        if self._poll_task is not None:
+            self._poll_task.cancel()
+            await asyncio.gather(self._poll_task, return_exceptions=True)

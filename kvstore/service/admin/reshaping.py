@@ -13,22 +13,22 @@ from typing import Final
 
 from kvstore.client.admin.reshaping import RESHAPE
 from kvstore.cluster.ids import META_GROUP, NodeId, ReplicaId, replica_of
-from kvstore.cluster.partition.drain import check_drain, without_leader
+from kvstore.cluster.partition.drain import check_drain, leaderless_partition
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.cluster.partition.meta import MetaCommand, PauseBalance, RemoveNode, SetDraining
 from kvstore.cluster.partition.outlook import WHOLE_CLUSTER
-from kvstore.control.rebalancer import Planning
+from kvstore.control.rebalancer import Rebalancer
 from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
-from kvstore.service.admin.joining import require_elastic
+from kvstore.service.admin.joining import require_elastic_level
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.admin.reports import StatusReports
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import Context
 
-ELECTION_S: Final = 2.0
+ELECTION_WAIT_S: Final = 2.0
 """How long a drain waits for a partition to elect a leader. The call times out soon after."""
-_LOOK_S: Final = 0.1
+_POLL_INTERVAL_S: Final = 0.1
 _DONE: Final = pb.ReshapeResponse(is_done=True)
 
 
@@ -40,7 +40,7 @@ class ReshapeService:
         self,
         view: NodeView,
         calls: MetaCalls,
-        planning: Planning,
+        planning: Rebalancer,
         reports: StatusReports,
         levels: Callable[[], Mapping[ReplicaId, int]],
     ) -> None:
@@ -54,18 +54,18 @@ class ReshapeService:
     async def reshape(self, request: pb.ReshapeRequest, _context: Context) -> pb.ReshapeResponse:
         """Drains, undrains or removes a node, or pauses or resumes rebalancing, as requested.
         Raises InvalidArgument if that is not possible."""
-        return await self._calls.answer(RESHAPE, request, self._decide)
+        return await self._calls.run_on_leader(RESHAPE, request, self._apply_change)
 
-    async def _decide(
+    async def _apply_change(
         self, cluster_map: ClusterMap, request: pb.ReshapeRequest
     ) -> pb.ReshapeResponse:
-        require_elastic(cluster_map, self._levels())
+        require_elastic_level(cluster_map, self._levels())
         if request.HasField("seen_epoch") and request.seen_epoch != cluster_map.epoch:
             return pb.ReshapeResponse(newest_epoch=cluster_map.epoch)
         change = request.change
         if change in (pb.CHANGE_PAUSE, pb.CHANGE_RESUME):
             is_paused = change == pb.CHANGE_PAUSE
-            await self._see_to(
+            await self._propose_if_needed(
                 PauseBalance(is_paused), lambda newest: newest.is_paused == is_paused
             )
             return _DONE
@@ -114,7 +114,7 @@ class ReshapeService:
             await self._set_draining(node, True)
         if held or self._may_vote(cluster_map, node.replica):
             return pb.ReshapeResponse(is_done=False)
-        await self._see_to(
+        await self._propose_if_needed(
             RemoveNode(name, node.replica), lambda newest: newest.replica(node.replica) is None
         )
         return _DONE
@@ -134,35 +134,37 @@ class ReshapeService:
         """Raises InvalidArgument if the partitions of `node` could not all be moved to other nodes.
         Waits briefly for partitions that are electing a leader."""
         reports, loop = self._reports, asyncio.get_running_loop()
-        until_s = loop.time() + ELECTION_S
+        until_s = loop.time() + ELECTION_WAIT_S
         while True:
             await reports.refresh()
             groups, settings = reports.groups(), self._planning.settings
             reason = check_drain(cluster_map, node.node_id, reports.nodes(), groups, settings)
             if reason:
                 raise InvalidArgument(reason)
-            partition = without_leader(cluster_map, node.replica, groups)
+            partition = leaderless_partition(cluster_map, node.replica, groups)
             if partition is None:
                 return
             if loop.time() >= until_s:
                 raise InvalidArgument(
                     f"partition {partition} has no leader: too few of its replicas answer"
                 )
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_INTERVAL_S)
 
     async def _set_draining(self, node: NodeInfo, is_draining: bool) -> None:
         def is_set(newest: ClusterMap) -> bool:
             now = newest.replica(node.replica)
             return now is None or now.is_draining == is_draining
 
-        await self._see_to(SetDraining(node.node_id, is_draining), is_set)
+        await self._propose_if_needed(SetDraining(node.node_id, is_draining), is_set)
 
-    async def _see_to(self, command: MetaCommand, is_so: Callable[[ClusterMap], bool]) -> None:
+    async def _propose_if_needed(
+        self, command: MetaCommand, is_applied: Callable[[ClusterMap], bool]
+    ) -> None:
         """Proposes `command`, and waits until `is_applied` is true for the cluster map. Does
         nothing if it is already true."""
         newest = self._view.host.meta.map
-        if newest is None or not is_so(newest):
-            await self._calls.propose(command, lambda newest: is_so(newest) or None)
+        if newest is None or not is_applied(newest):
+            await self._calls.propose(command, lambda newest: is_applied(newest) or None)
 
     def shape(self) -> pb.Shape | None:
         """Returns the number of partitions on each node and the state of rebalancing, or None
@@ -170,7 +172,7 @@ class ReshapeService:
         host, cluster_map = self._view.host, self._view.host.meta.map
         if cluster_map is None or not host.replicas[META_GROUP].is_leader:
             return None
-        waiting = self._planning.last.waiting
+        waiting = self._planning.last_plan.waiting
         moving = [info for info in cluster_map.partitions if info.is_moving]
         coming = Counter(replica_of(info.coming) for info in moving)
         return pb.Shape(

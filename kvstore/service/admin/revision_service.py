@@ -18,7 +18,7 @@ from kvstore.errors import InvalidArgument, PermissionDenied, ResourceExhausted,
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.replica.requests import Status, WriteRequest
 from kvstore.security.access import Rights
-from kvstore.service.admin.meta_calls import never
+from kvstore.service.admin.meta_calls import permanent_refusal
 from kvstore.service.auth import audit
 from kvstore.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.service.kv.batch import BatchReply
@@ -63,14 +63,16 @@ class RevisionService:
         if not self._view.partitions:
             raise Unavailable("the cluster is still starting")
         if self._view.cluster_level < OPERATIONS[OperationKind.RAISE_FLOORS].level:
-            raise never("revisions cannot be raised until all nodes run 0.3.0: finish the upgrade")
+            raise permanent_refusal(
+                "revisions cannot be raised until all nodes run 0.3.0: finish the upgrade"
+            )
         if request.floor > FLOOR_MAX:
             raise InvalidArgument(f"floor is {request.floor}; the limit is {FLOOR_MAX}")
         caller = CALLER_CONTEXT.get()
-        if caller is None or caller.rights is None or caller.is_of_member:
+        if caller is None or caller.rights is None or caller.is_cluster_member:
             return
-        if reason := denial(request, caller.rights, self._wall_ms()):
-            audit.refused(caller, _PATH, reason)
+        if reason := denial_reason(request, caller.rights, self._wall_ms()):
+            audit.log_refusal(caller, _PATH, reason)
             raise PermissionDenied(reason)
 
     async def _propose(self, floors: Floors, timeout_s: float) -> list[int]:
@@ -86,11 +88,11 @@ class RevisionService:
         for slot, partition in enumerate(led):
             view.host.write(group_of(partition), WriteRequest(reply, slot, command), ticks)
         await reply.done
-        answers = zip(led, reply.answers, strict=True)
+        answers = zip(led, reply.results, strict=True)
         return [each for each, answer in answers if answer and answer.status is Status.OK]
 
 
-def denial(request: pb.RaiseRevisionsRequest, rights: Rights, wall_ms: int) -> str:
+def denial_reason(request: pb.RaiseRevisionsRequest, rights: Rights, wall_ms: int) -> str:
     """Returns why a caller with `rights` may not make `request`, or "" if the caller may."""
     if rights.is_admin:
         return ""
@@ -100,6 +102,6 @@ def denial(request: pb.RaiseRevisionsRequest, rights: Rights, wall_ms: int) -> s
             " clocks of this machine and of the nodes"
         )
     # Such a user can already shut out the holder of any lock, by writing with a higher token.
-    if request.refuse_older_tokens and not rights.writes.are_all:
+    if request.refuse_older_tokens and not rights.writes.has_all_keys:
         return "only an admin, or a user who may write all keys, may have older tokens refused"
     return ""

@@ -14,7 +14,7 @@ from kvstore.errors import PermissionDenied
 from kvstore.security.access import Access, Rights
 from kvstore.security.caller import Caller
 
-NEWS_S: Final = 1.0
+ACCESS_STALENESS_S_MAX: Final = 1.0
 """A change of users reaches all connected nodes within this time (docs/security.md)."""
 
 
@@ -28,25 +28,25 @@ class CallerContext:
     cluster_map: ClusterMap | None
     rights: Rights | None
     """None if permissions are off on this node."""
-    problem: str = ""
+    auth_error: str = ""
     """Why authentication failed; empty if it succeeded."""
-    is_guess: bool = False
+    has_unknown_token: bool = False
     """Whether the caller sent a token that belongs to no user."""
     ranges: list[KeyRange] | None = field(default=None, compare=False)
     """The key ranges that a long-running call keeps reading."""
 
     @property
-    def is_of_member(self) -> bool:
+    def is_cluster_member(self) -> bool:
         """Whether the caller is a node of this cluster, acting for itself. A removed node is not a
         member, although it still has its certificate."""
         node, cluster_map = self.caller.node, self.cluster_map
         return node is not None and is_member(node, cluster_map)
 
     @property
-    def limits(self) -> Rights | None:
+    def restricted_rights(self) -> Rights | None:
         """The rights to check keys against; None if the caller may read and write every key."""
         rights = self.rights
-        return None if rights is None or rights.are_for_all_keys else rights
+        return None if rights is None or rights.covers_all_keys else rights
 
 
 CALLER_CONTEXT: Final[ContextVar[CallerContext | None]] = ContextVar("visit", default=None)
@@ -67,13 +67,13 @@ def current_user() -> str:
     return caller_context.caller.user or ""
 
 
-def current_limits() -> Rights | None:
+def current_restricted_rights() -> Rights | None:
     """Returns the current caller's rights to keys, or None if they are unrestricted."""
     caller_context = CALLER_CONTEXT.get()
-    return None if caller_context is None else caller_context.limits
+    return None if caller_context is None else caller_context.restricted_rights
 
 
-def require_ranges(ranges: Sequence[KeyRange]) -> None:
+def require_readable_ranges(ranges: Sequence[KeyRange]) -> None:
     """Raises PermissionDenied unless the current caller may read all of `ranges`.
 
     An empty `ranges` means all keys. The ranges of a long-running RPC are recorded, so that it can
@@ -86,13 +86,13 @@ def require_ranges(ranges: Sequence[KeyRange]) -> None:
     if caller_context.ranges is not None:
         caller_context.ranges.extend(wanted)
     for start, end in wanted:
-        if not caller_context.rights.reads.have_all(start, end):
+        if not caller_context.rights.reads.has_range(start, end):
             raise PermissionDenied(
-                f"user {caller_context.caller.user} may not read {in_words(start, end)}"
+                f"user {caller_context.caller.user} may not read {describe_range(start, end)}"
             )
 
 
-def in_words(start: bytes, end: bytes | None) -> str:
+def describe_range(start: bytes, end: bytes | None) -> str:
     """Describes a key range for error messages."""
     if end == start + b"\0":
         return f"key {start!r}"

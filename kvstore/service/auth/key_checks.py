@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from kvstore.codec.byteslist import encode_places
+from kvstore.codec.byteslist import encode_positions
 from kvstore.codec.change import Action, decode_change
-from kvstore.codec.command import OPERATIONS, SIMPLE_KINDS, Command, Right
+from kvstore.codec.command import OPERATIONS, SIMPLE_KINDS, Command, RequiredPermission
 from kvstore.codec.routing import ANCHOR_PREFIX
 from kvstore.codec.scan import Scan, ViewAction
 from kvstore.codec.steps import transaction_in
 from kvstore.codec.transaction import Transaction
 from kvstore.security.access import Rights
-from kvstore.service.auth.caller_context import in_words
+from kvstore.service.auth.caller_context import describe_range
 
 _READS_NOTHING: Final = (ViewAction.KEEP, ViewAction.CLOSE)
 _KEY_BYTES_SHOWN: Final = 100
@@ -26,18 +26,18 @@ _LINES_CHARACTERS_MAX: Final = 400
 the 1 KiB that a response reserves for each section."""
 
 
-class Denied(Exception):
+class OperationsDenied(Exception):
     """The caller lacks permission for some operations of a request to one partition."""
 
-    def __init__(self, places: Sequence[int], sentence: str, key: bytes | None = None) -> None:
+    def __init__(self, positions: Sequence[int], message: str, key: bytes | None = None) -> None:
         """`positions` are the indexes of the denied operations in the request. The other operations
         would succeed if sent separately. `key` is the first forbidden key or lock."""
-        super().__init__(sentence)
-        self.encoded_places = encode_places(places)
+        super().__init__(message)
+        self.encoded_positions = encode_positions(positions)
         self.key = key
 
 
-class Forbidden(NamedTuple):
+class MissingPermission(NamedTuple):
     """The first permission that an operation needs and its caller lacks."""
 
     action: str
@@ -49,25 +49,25 @@ class Forbidden(NamedTuple):
         return f"this user may not {self.action} {self.key[:_KEY_BYTES_SHOWN]!r}{cut}"
 
 
-def require_writes(command: Command, rights: Rights) -> None:
+def require_write_permission(command: Command, rights: Rights) -> None:
     """Raises OperationsDenied unless `rights` allow every operation of `command`."""
-    deny_writes(command, denied_places(command, rights))
+    raise_if_denied(command, denied_operations(command, rights))
 
 
-def denied_places(command: Command, rights: Rights) -> dict[int, Forbidden]:
+def denied_operations(command: Command, rights: Rights) -> dict[int, MissingPermission]:
     """Returns the missing permission of each denied operation in `command`, by position."""
     keys = command.keys
     if not command.kinds.translate(None, SIMPLE_KINDS):
-        places = rights.writes.missing(keys)
-        return {place: Forbidden("write key", keys[place]) for place in places}
+        positions = rights.writes.missing(keys)
+        return {position: MissingPermission("write key", keys[position]) for position in positions}
     return {
-        place: forbidden
-        for place, kind in enumerate(command.kinds)
-        if (forbidden := _check(kind, keys[place], command.arguments[place], rights))
+        position: missing
+        for position, kind in enumerate(command.kinds)
+        if (missing := _check(kind, keys[position], command.arguments[position], rights))
     }
 
 
-def deny_writes(command: Command, denied: Mapping[int, Forbidden]) -> None:
+def raise_if_denied(command: Command, denied: Mapping[int, MissingPermission]) -> None:
     """Raises Denied for the operations of `command` in `denied`, if there are any.
 
     The message has a line for each denied operation, and its last line applies to all further ones.
@@ -77,73 +77,82 @@ def deny_writes(command: Command, denied: Mapping[int, Forbidden]) -> None:
         return
     key = next(iter(denied.values())).key
     if not command.kinds.translate(None, SIMPLE_KINDS):
-        raise Denied(list(denied), "this user may not do that with this key", key)
+        raise OperationsDenied(list(denied), "this user may not do that with this key", key)
     lines: list[str] = []
-    for forbidden in denied.values():
+    for missing in denied.values():
         if sum(map(len, lines)) > _LINES_CHARACTERS_MAX:
             lines.append("this user may not use every key and lock of the operation on this key")
             break
-        lines.append(str(forbidden))
-    raise Denied(list(denied), "\n".join(lines), key)
+        lines.append(str(missing))
+    raise OperationsDenied(list(denied), "\n".join(lines), key)
 
 
-def require_reads(query: Sequence[bytes] | Scan, rights: Rights) -> None:
+def require_read_permission(query: Sequence[bytes] | Scan, rights: Rights) -> None:
     """Raises OperationsDenied unless `rights` allow reading all keys, or the whole range, of
     `query`."""
     if not isinstance(query, Scan):
-        places = rights.reads.missing(query)
-        if places:
-            raise Denied(places, "this user may not read this key", query[places[0]])
+        positions = rights.reads.missing(query)
+        if positions:
+            raise OperationsDenied(
+                positions, "this user may not read this key", query[positions[0]]
+            )
     elif query.view_action not in _READS_NOTHING:
         start, end = query.start, query.end
-        if not rights.reads.have_all(start, end):
-            raise Denied([0], f"this user may not read {in_words(start, end)}")
+        if not rights.reads.has_range(start, end):
+            raise OperationsDenied([0], f"this user may not read {describe_range(start, end)}")
 
 
-def _check(kind: int, key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
+def _check(kind: int, key: bytes, argument: bytes, rights: Rights) -> MissingPermission | None:
     """Returns the first permission that an operation needs and `rights` lack, or None."""
     right = OPERATIONS[kind].right
-    if right is Right.PARTS and (transaction := transaction_in(kind, argument)) is not None:
-        return _forbidden_in(transaction, rights)
+    if (
+        right is RequiredPermission.PARTS
+        and (transaction := transaction_in(kind, argument)) is not None
+    ):
+        return _check_transaction(transaction, rights)
     check = _CHECKS.get(right)
-    return Forbidden("do that with key", key) if check is None else check(key, argument, rights)
+    return (
+        MissingPermission("do that with key", key)
+        if check is None
+        else check(key, argument, rights)
+    )
 
 
-def _check_write(key: bytes, _argument: bytes, rights: Rights) -> Forbidden | None:
-    return None if rights.writes.has(key) else Forbidden("write key", key)
+def _check_write(key: bytes, _argument: bytes, rights: Rights) -> MissingPermission | None:
+    return None if rights.writes.has(key) else MissingPermission("write key", key)
 
 
-def _check_read(key: bytes, _argument: bytes, rights: Rights) -> Forbidden | None:
-    return None if rights.reads.has(key) else Forbidden("read key", key)
+def _check_read(key: bytes, _argument: bytes, rights: Rights) -> MissingPermission | None:
+    return None if rights.reads.has(key) else MissingPermission("read key", key)
 
 
-def _check_change(key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
+def _check_change(key: bytes, argument: bytes, rights: Rights) -> MissingPermission | None:
     """Returns the missing permission for a conditional write, increment or similar operation, or
     None. It needs read permission too if it reveals the key's value."""
     change = decode_change(argument)
     if not rights.writes.has(key):
-        return Forbidden("write key", key)
+        return MissingPermission("write key", key)
     # A fencing token shuts out earlier holders of the lock, so it counts as a write to the lock.
     if change.fence is not None and not rights.writes.has(change.fence.lock):
-        return Forbidden("write with the fence of lock", change.fence.lock)
+        return MissingPermission("write with the fence of lock", change.fence.lock)
     reveals_value = (
         change.returns_previous or change.if_value is not None or change.action is Action.INCREMENT
     )
     return _check_read(key, b"", rights) if reveals_value else None
 
 
-def _check_end(key: bytes, _argument: bytes, rights: Rights) -> Forbidden | None:
+def _check_end(key: bytes, _argument: bytes, rights: Rights) -> MissingPermission | None:
     """Checks the permission for a request that ends a multi-partition transaction.
 
     Read or write permission for the key is enough, because the request also needs the transaction's
     id, which only the nodes and the transaction's own client know.
     """
-    if rights.may_end or rights.writes.has(key) or rights.reads.has(key):
+    if rights.may_resolve_transactions or rights.writes.has(key) or rights.reads.has(key):
         return None
-    return Forbidden("read or write key", key)
+    return MissingPermission("read or write key", key)
 
 
-def _check_cleanup(key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
+def _check_cleanup(key: bytes, argument: bytes, rights: Rights) -> MissingPermission | None:
     """Checks the permission for a request that cleans up after a multi-partition transaction.
 
     The user needs read or write permission for the key, unless it is an anchor key: a made-up key
@@ -152,25 +161,27 @@ def _check_cleanup(key: bytes, argument: bytes, rights: Rights) -> Forbidden | N
     return None if key.startswith(ANCHOR_PREFIX) else _check_end(key, argument, rights)
 
 
-def _forbidden_in(transaction: Transaction, rights: Rights) -> Forbidden | None:
+def _check_transaction(transaction: Transaction, rights: Rights) -> MissingPermission | None:
     for comparison in transaction.comparisons:
-        if forbidden := _check_read(comparison.key, b"", rights):
-            return forbidden
+        if missing := _check_read(comparison.key, b"", rights):
+            return missing
     for check in transaction.ranges:
-        if not rights.reads.have_all(check.start, check.optional_end):
-            return Forbidden("read the whole range that starts at", check.start)
+        if not rights.reads.has_range(check.start, check.optional_end):
+            return MissingPermission("read the whole range that starts at", check.start)
     for branch in (transaction.then, transaction.otherwise):
         for kind, key, argument in zip(branch.kinds, branch.keys, branch.arguments, strict=True):
-            if forbidden := _check(kind, key, argument, rights):
-                return forbidden
+            if missing := _check(kind, key, argument, rights):
+                return missing
     return None
 
 
-_CHECKS: Final[Mapping[Right, Callable[[bytes, bytes, Rights], Forbidden | None]]] = {
-    Right.READ: _check_read,
-    Right.WRITE: _check_write,
-    Right.CHANGE: _check_change,
-    Right.END: _check_end,
-    Right.CLEANUP: _check_cleanup,
+_CHECKS: Final[
+    Mapping[RequiredPermission, Callable[[bytes, bytes, Rights], MissingPermission | None]]
+] = {
+    RequiredPermission.READ: _check_read,
+    RequiredPermission.WRITE: _check_write,
+    RequiredPermission.CHANGE: _check_change,
+    RequiredPermission.END: _check_end,
+    RequiredPermission.CLEANUP: _check_cleanup,
 }
 """The function that checks an operation, by the kind of permission that it needs for its key."""

@@ -12,7 +12,7 @@ from typing import Final
 
 
 @unique
-class Need(Enum):
+class RequiredCaller(Enum):
     """The kind of caller that an RPC requires. The values appear in docs/security.md."""
 
     USER = "a user, or a node"
@@ -25,7 +25,7 @@ class Need(Enum):
     NODE = "a node"
 
 
-NEEDS: Final[Mapping[str, Need]] = {
+REQUIRED_CALLERS: Final[Mapping[str, RequiredCaller]] = {
     **dict.fromkeys(
         (
             "/kvstore.v1.KV/Batch",
@@ -47,22 +47,22 @@ NEEDS: Final[Mapping[str, Need]] = {
             "/kvstore.v1.Admin/GetMap",
             "/kvstore.v1.Admin/Metrics",
         ),
-        Need.USER,
+        RequiredCaller.USER,
     ),
-    "/kvstore.v1.Admin/Backup": Need.READ_ALL,
-    "/kvstore.v1.Admin/RaiseRevisions": Need.RESTORE,
-    "/kvstore.v1.Admin/HotKeys": Need.READ_ALL,
-    "/kvstore.v1.Admin/Scrub": Need.ADMIN,
-    "/kvstore.v1.Admin/Reshape": Need.ADMIN,
-    "/kvstore.v1.Admin/PreferLeaders": Need.ADMIN,
-    "/kvstore.v1.Admin/GetAccess": Need.ADMIN,
-    "/kvstore.v1.Admin/ChangeAccess": Need.ADMIN,
-    "/kvstore.v1.Recovery/Survey": Need.ADMIN,
-    "/kvstore.v1.Recovery/Freeze": Need.ADMIN,
-    "/kvstore.v1.Recovery/Thaw": Need.ADMIN,
-    "/kvstore.v1.Admin/Join": Need.NODE,
-    "/kvstore.v1.Admin/Rejoin": Need.NODE,
-    "/kvstore.v1.Admin/EndMove": Need.NODE,
-    "/cluster.v1.Peer/Rounds": Need.NODE,
+    "/kvstore.v1.Admin/Backup": RequiredCaller.READ_ALL,
+    "/kvstore.v1.Admin/RaiseRevisions": RequiredCaller.RESTORE,
+    "/kvstore.v1.Admin/HotKeys": RequiredCaller.READ_ALL,
+    "/kvstore.v1.Admin/Scrub": RequiredCaller.ADMIN,
+    "/kvstore.v1.Admin/Reshape": RequiredCaller.ADMIN,
+    "/kvstore.v1.Admin/PreferLeaders": RequiredCaller.ADMIN,
+    "/kvstore.v1.Admin/GetAccess": RequiredCaller.ADMIN,
+    "/kvstore.v1.Admin/ChangeAccess": RequiredCaller.ADMIN,
+    "/kvstore.v1.Recovery/Survey": RequiredCaller.ADMIN,
+    "/kvstore.v1.Recovery/Freeze": RequiredCaller.ADMIN,
+    "/kvstore.v1.Recovery/Thaw": RequiredCaller.ADMIN,
+    "/kvstore.v1.Admin/Join": RequiredCaller.NODE,
+    "/kvstore.v1.Admin/Rejoin": RequiredCaller.NODE,
+    "/kvstore.v1.Admin/EndMove": RequiredCaller.NODE,
+    "/cluster.v1.Peer/Rounds": RequiredCaller.NODE,
 }
 """The requirement of each RPC, by its method path."""

@@ -18,7 +18,7 @@ CLIENTS_MAX: Final = 64
 """Above this number, idle clients are closed. Each client has connections to the nodes."""
 
 
-class _Client:
+class _UserClient:
     """The client that forwards one user's calls, and the RPC tasks that currently use it."""
 
     def __init__(self, client: AsyncClient) -> None:
@@ -31,7 +31,7 @@ class _Client:
         dispatcher = started_dispatcher(self.client)
         return not self.calls and (dispatcher is None or not dispatcher.is_busy())
 
-    def used_by(self, call: asyncio.Task[Any] | None) -> AsyncClient:
+    def acquire_for(self, call: asyncio.Task[Any] | None) -> AsyncClient:
         """Returns the client, and marks it as in use until the RPC task `call` ends."""
         if call is not None and call not in self.calls:
             self.calls.add(call)
@@ -43,38 +43,38 @@ class UserClients:
     """A pool of the clients through which a node forwards calls, one per user. Closes idle clients
     when there are too many."""
 
-    def __init__(self, nobody: AsyncClient, make: Callable[[str], AsyncClient]) -> None:
+    def __init__(self, anonymous: AsyncClient, create_client: Callable[[str], AsyncClient]) -> None:
         """`anonymous` serves callers without a user. `create_client` creates the client of a
         user."""
-        self._nobody = nobody
-        self._make = make
-        self._clients: OrderedDict[str, _Client] = OrderedDict()
+        self._anonymous = anonymous
+        self._create_client = create_client
+        self._clients: OrderedDict[str, _UserClient] = OrderedDict()
         self._closing: set[asyncio.Task[None]] = set()
 
     def for_caller(self) -> AsyncClient:
         """Returns the client of the current call's user, which stays open until the call ends."""
         caller_context = CALLER_CONTEXT.get()
         if caller_context is None or caller_context.caller.user is None:
-            return self._nobody
+            return self._anonymous
         user = caller_context.caller.user
-        known = self._clients.get(user)
-        if known is None:
-            self._make_room()
-            known = self._clients[user] = _Client(self._make(user))
+        entry = self._clients.get(user)
+        if entry is None:
+            self._evict_idle()
+            entry = self._clients[user] = _UserClient(self._create_client(user))
         self._clients.move_to_end(user)
-        return known.used_by(asyncio.current_task())
+        return entry.acquire_for(asyncio.current_task())
 
-    def _make_room(self) -> None:
-        for user, known in list(self._clients.items()):
+    def _evict_idle(self) -> None:
+        for user, entry in list(self._clients.items()):
             if len(self._clients) < CLIENTS_MAX:
                 return
-            if known.is_idle:
+            if entry.is_idle:
                 del self._clients[user]
-                closing = asyncio.get_running_loop().create_task(known.client.aclose())
+                closing = asyncio.get_running_loop().create_task(entry.client.aclose())
                 self._closing.add(closing)
                 closing.add_done_callback(self._closing.discard)
 
     async def close(self) -> None:
         """Closes all clients."""
-        clients = [self._nobody, *(known.client for known in self._clients.values())]
+        clients = [self._anonymous, *(entry.client for entry in self._clients.values())]
         await asyncio.gather(*(client.aclose() for client in clients), *self._closing)

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2.handler import PendingResponse
 from kvstore.replica.requests import Request
-from kvstore.replica.traces import Traced
-from kvstore.service.kv.batch import BatchReply, follow, response_of
+from kvstore.replica.traces import TracedRequest
+from kvstore.service.kv.batch import BatchReply, response_of, start_traces
 from kvstore.service.node_view import NodeView
 
 
@@ -21,11 +21,11 @@ class BatchCall(PendingResponse):
 
     __slots__ = (
         "_count",
-        "_followed",
         "_peer",
         "_request",
         "_requests",
         "_size",
+        "_traced",
         "_view",
         "began_s",
         "reply",
@@ -37,7 +37,7 @@ class BatchCall(PendingResponse):
         request: pb.BatchRequest,
         peer: str,
         size: int,
-        take: Callable[[int], bool],
+        reserve: Callable[[int], bool],
     ) -> None:
         """Admission control must already have admitted the `size` bytes of `request` from the
         address `peer`. `reserve` reserves bytes of the response quota, or returns False."""
@@ -48,22 +48,22 @@ class BatchCall(PendingResponse):
         self._count = len(request.bodies)
         self._size = size
         self._requests: list[Request] = []
-        self._followed: list[Traced] = []
+        self._traced: list[TracedRequest] = []
         self.began_s = view.host.monotonic_s()
-        self.reply = BatchReply(self.future, self._count, take)
+        self.reply = BatchReply(self.future, self._count, reserve)
 
     def on_submitted(self, requests: list[Request]) -> None:
         """Records `requests`, which the host has just received, and starts their trace spans."""
         self._requests += requests
         traces = self._view.host.traces
         if traces is not None and self._request.traced:
-            self._followed += follow(traces, self._request, requests, self.began_s)
+            self._traced += start_traces(traces, self._request, requests, self.began_s)
 
     def response(self) -> pb.BatchResponse:
         """Ends the call once all results are in, and returns its response."""
         self._end()
         view, request = self._view, self._request
-        view.load.note(request, self.reply.answers, self.began_s, view.host.monotonic_s())
+        view.load.record_batch(request, self.reply.results, self.began_s, view.host.monotonic_s())
         return with_newer_map(view, request, response_of(self.reply))
 
     def abandon(self) -> None:
@@ -76,9 +76,9 @@ class BatchCall(PendingResponse):
     def _end(self) -> None:
         host = self._view.host
         if host.traces is not None:
-            for each in self._followed:
-                host.traces.end(each, self.reply.answers[each.request.slot])
-        host.admission.leave(self._peer, self._count, self._size)
+            for each in self._traced:
+                host.traces.end(each, self.reply.results[each.request.slot])
+        host.admission.release(self._peer, self._count, self._size)
 
 
 def with_newer_map(

@@ -27,15 +27,20 @@ from kvstore.replica.requests import (
     WriteRequest,
 )
 from kvstore.security.access import Rights
-from kvstore.service.auth.key_checks import Denied, Forbidden, denied_places, deny_writes
+from kvstore.service.auth.key_checks import (
+    MissingPermission,
+    OperationsDenied,
+    denied_operations,
+    raise_if_denied,
+)
 from kvstore.service.kv.batch import (
     BatchReply,
-    checked_partition,
-    checked_read,
-    enter_read,
-    refusal_of,
+    decode_read_request,
+    error_result,
+    submit_read,
+    validate_partition,
 )
-from kvstore.service.kv.validate import check_slice, check_timed, command_in
+from kvstore.service.kv.validate import check_slice, check_timed_flag, decode_client_command
 from kvstore.service.node_view import NodeView
 
 _SMALL_BYTES_MAX: Final = 16 << 10
@@ -51,7 +56,7 @@ _SIMPLE_PER_WEIGHT: Final = 8
 _REFUSED_BYTES_PER_WEIGHT: Final = 64
 _RESULT_BYTES_PER_WEIGHT: Final = 2048
 
-_LATE: Final = SectionResult(
+_TIMED_OUT: Final = SectionResult(
     Status.UNAVAILABLE, detail="earlier sections of the call used up its timeout"
 )
 
@@ -70,7 +75,7 @@ def is_small(call: pb.BatchRequest, size: int) -> bool:
     return kinds.count(pb.SECTION_KIND_WRITE) == count == len(set(call.partition_ids[:]))
 
 
-class Waves:
+class WaveSubmitter:
     """Submits the per-partition requests of one large `Batch` a few at a time (in waves), and
     passes their results on to its reply."""
 
@@ -93,16 +98,18 @@ class Waves:
         """The weight (estimated work) of the sections in the current wave."""
         self._in_wave: set[PartitionId] = set()
         """The partitions of the current wave."""
-        self._until_pause = _SLICE_WEIGHT
+        self._work_until_yield = _SLICE_WEIGHT
         """The work that may still be done before other tasks get a turn."""
         self._is_late = False
         """Whether earlier waves have used up the call's timeout."""
         self._unanswered = 0
         self._answered = asyncio.Event()
-        self._no_room: SectionResult | None = None
+        self._response_full: SectionResult | None = None
         """Set once the response is full. Later reads are then refused without being run."""
 
-    async def enter(self, call: pb.BatchRequest, entered: Callable[[list[Request]], None]) -> None:
+    async def submit(
+        self, call: pb.BatchRequest, on_submitted: Callable[[list[Request]], None]
+    ) -> None:
         """Validates each per-partition request of `call`, and either refuses it or submits it to
         its replica.
 
@@ -115,28 +122,28 @@ class Waves:
             self._weight += _SECTION_WEIGHT
             self._unanswered += 1
             try:
-                partition = checked_partition(number, self._partition_count)
+                partition = validate_partition(number, self._partition_count)
                 if self._is_late:
-                    self.settle(slot, _LATE)
+                    self.settle(slot, _TIMED_OUT)
                 elif kind == pb.SECTION_KIND_WRITE:
-                    entered([await self._write(slot, partition, body)])
-                elif self._no_room is not None:
-                    self.settle(slot, self._no_room)
+                    on_submitted([await self._submit_write(slot, partition, body)])
+                elif self._response_full is not None:
+                    self.settle(slot, self._response_full)
                 else:
-                    entered([await self._read(slot, partition, kind, body)])
-            except (InvalidArgument, CodecError, Denied, Unavailable) as problem:
-                self.settle(slot, refusal_of(self._host, problem))
+                    on_submitted([await self._submit_read(slot, partition, kind, body)])
+            except (InvalidArgument, CodecError, OperationsDenied, Unavailable) as problem:
+                self.settle(slot, error_result(self._host, problem))
                 # Finding the fault may have cost as much as a whole section.
-                await self._pause(len(body) // _REFUSED_BYTES_PER_WEIGHT + 1)
+                await self._yield_if_due(len(body) // _REFUSED_BYTES_PER_WEIGHT + 1)
 
-    def settle(self, slot: int, answer: SectionResult) -> None:
+    def settle(self, slot: int, result: SectionResult) -> None:
         """Implements `Reply.settle`: forwards one partition's result to the reply for the whole
         batch."""
-        self._reply.settle(slot, answer)
-        given = self._reply.answers[slot]
-        if given is not None and given.status is Status.NO_ROOM:
-            self._no_room = given
-        self._until_pause -= len(answer.result) // _RESULT_BYTES_PER_WEIGHT
+        self._reply.settle(slot, result)
+        stored = self._reply.results[slot]
+        if stored is not None and stored.status is Status.NO_ROOM:
+            self._response_full = stored
+        self._work_until_yield -= len(result.result) // _RESULT_BYTES_PER_WEIGHT
         self._unanswered -= 1
         self._answered.set()
 
@@ -151,39 +158,41 @@ class Waves:
         self._in_wave.clear()
         self._is_late = self._ticks_left() <= 0
 
-    async def _pause(self, weight: int) -> None:
+    async def _yield_if_due(self, weight: int) -> None:
         """Counts validation work, and yields to other tasks once enough has accumulated."""
-        self._until_pause -= weight
-        if self._until_pause <= 0:
-            self._until_pause = _SLICE_WEIGHT
+        self._work_until_yield -= weight
+        if self._work_until_yield <= 0:
+            self._work_until_yield = _SLICE_WEIGHT
             await asyncio.sleep(0)
 
-    async def _read(self, slot: int, partition: PartitionId, kind: int, body: bytes) -> ReadRequest:
-        read = checked_read(
+    async def _submit_read(
+        self, slot: int, partition: PartitionId, kind: int, body: bytes
+    ) -> ReadRequest:
+        read = decode_read_request(
             self, slot, kind, body, self._partition_count, self._limits, self._rights
         )
         keys = len(read.names if isinstance(read, TransactionsRead) else read.keys)
         is_page = read.scan is not None or partition in self._in_wave
         self._weight += keys + _PAGE_WEIGHT * is_page
         self._in_wave.add(partition)
-        await self._pause(keys // _SIMPLE_PER_WEIGHT + _SECTION_WEIGHT * is_page)
-        enter_read(self._host, partition, read, self._ticks_left())
+        await self._yield_if_due(keys // _SIMPLE_PER_WEIGHT + _SECTION_WEIGHT * is_page)
+        submit_read(self._host, partition, read, self._ticks_left())
         return read
 
-    async def _write(self, slot: int, partition: PartitionId, body: bytes) -> WriteRequest:
+    async def _submit_write(self, slot: int, partition: PartitionId, body: bytes) -> WriteRequest:
         """Validates a write command in slices, and submits it. Operations beyond the work limit of
         one command are marked as postponed."""
-        command = command_in(body, self._limits)
+        command = decode_client_command(body, self._limits)
         weight, fitting = await self._weigh(command)
-        places: Sequence[int] = range(len(command.kinds))
+        positions: Sequence[int] = range(len(command.kinds))
         # Older nodes could not read a POSTPONE, and would take the whole command themselves.
         if (
-            fitting < len(places)
+            fitting < len(positions)
             and self._view.cluster_level >= OPERATIONS[OperationKind.POSTPONE].level
         ):
-            places = postpone_complex(command, fitting)
+            positions = postpone_complex(command, fitting)
             body = with_operations(body, command)
-        await self._check(command, places, partition)
+        await self._validate(command, positions, partition)
         if self._weight + weight > _WAVE_WEIGHT_MAX or partition in self._in_wave:
             await self._end_wave(still_open=1)
         self._weight += weight
@@ -201,38 +210,40 @@ class Waves:
         for first, part in _slices(command):
             more = weight_bound(part.kinds, part.arguments)
             if more != len(part.kinds):
-                await self._pause(more)
+                await self._yield_if_due(more)
                 more = sum(map(weight_of, part.kinds, part.arguments))
             if weight + more > limit:
                 return weight, first
             weight += more
         return weight, len(command.kinds)
 
-    async def _check(self, command: Command, places: Sequence[int], partition: PartitionId) -> None:
+    async def _validate(
+        self, command: Command, positions: Sequence[int], partition: PartitionId
+    ) -> None:
         """Validates the operations of `command` at `positions`, and the caller's permission for
         them. Raises InvalidArgument, CodecError or OperationsDenied."""
-        is_whole = len(places) == len(command.kinds)
+        is_whole = len(positions) == len(command.kinds)
         timed = command.is_timed and not is_whole
-        denied: dict[int, Forbidden] = {}
-        for first, part in _slices(command if is_whole else _operations_at(command, places)):
+        denied: dict[int, MissingPermission] = {}
+        for first, part in _slices(command if is_whole else _operations_at(command, positions)):
             cost = weight_bound(part.kinds, part.arguments)
             if not part.kinds.translate(None, SIMPLE_KINDS):
                 cost //= _SIMPLE_PER_WEIGHT
             timed |= check_slice(part, partition, self._partition_count, self._limits)
-            await self._pause(cost)
+            await self._yield_if_due(cost)
             if self._rights is not None:
-                found = denied_places(part, self._rights)
-                denied |= {places[first + place]: found[place] for place in found}
-                await self._pause(cost)
-        check_timed(command, timed)
-        deny_writes(command, denied)
+                found = denied_operations(part, self._rights)
+                denied |= {positions[first + position]: found[position] for position in found}
+                await self._yield_if_due(cost)
+        check_timed_flag(command, timed)
+        raise_if_denied(command, denied)
 
 
-def _operations_at(command: Command, places: Sequence[int]) -> Command:
+def _operations_at(command: Command, positions: Sequence[int]) -> Command:
     return Command(
-        bytes([command.kinds[place] for place in places]),
-        [command.keys[place] for place in places],
-        [command.arguments[place] for place in places],
+        bytes([command.kinds[position] for position in positions]),
+        [command.keys[position] for position in positions],
+        [command.arguments[position] for position in positions],
     )
 
 

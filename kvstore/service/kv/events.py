@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final
 
-from kvstore.client.watch.poll import NOBODY_CAN_WATCH
+from kvstore.client.watch.poll import WATCHES_DISABLED
 from kvstore.cluster import levels
 from kvstore.cluster.ids import GroupId, PartitionId, group_of
 from kvstore.codec.key_ranges import KeyRange
@@ -16,14 +16,14 @@ from kvstore.codec.limits import KEY_BYTES_MAX
 from kvstore.errors import InvalidArgument, ResourceExhausted, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import Code
-from kvstore.replica.watch.events_call import EventsCall, FoundEvents
+from kvstore.replica.watch.events_call import EventsCall, EventsResult
 from kvstore.replica.watch.feeds import WAIT_MS_MAX
-from kvstore.replica.watch.key_ranges import KeyRanges
-from kvstore.service.auth.caller_context import require_ranges
-from kvstore.service.kv.quotas import SMALL_BYTES, AnswerRoom
-from kvstore.service.kv.rollbacks import refusals
-from kvstore.service.kv.turnstile import Turnstile
-from kvstore.service.kv.watch_shares import CALL_BYTES, WatchShares
+from kvstore.replica.watch.key_ranges import WatchedRanges
+from kvstore.service.auth.caller_context import require_readable_ranges
+from kvstore.service.kv.quotas import SMALL_BYTES, ResponseQuota
+from kvstore.service.kv.rollbacks import find_positions_ahead
+from kvstore.service.kv.turnstile import PerTurnLimiter
+from kvstore.service.kv.watch_shares import CALL_BYTES, WatchLimiter
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import (
     Context,
@@ -47,13 +47,13 @@ class EventCalls:
     """Serves `Events`, the long poll behind watches: validates the request, waits for changes, and
     builds the response."""
 
-    def __init__(self, view: NodeView, room: AnswerRoom, tick_s: float) -> None:
+    def __init__(self, view: NodeView, quota: ResponseQuota, tick_s: float) -> None:
         """`quota` limits the memory of unread responses, and is shared by all calls of the node."""
         self._view = view
-        self._room = room
+        self._quota = quota
         self._tick_s = tick_s
-        self._calls = WatchShares(CALLS_MAX, "calls wait for changes")
-        self._turnstile = Turnstile(CALLS_PER_TURN)
+        self._calls = WatchLimiter(CALLS_MAX, "calls wait for changes")
+        self._per_turn_limiter = PerTurnLimiter(CALLS_PER_TURN)
 
     async def events(self, request: pb.EventsRequest, context: Context) -> pb.EventsResponse:
         """Returns the events of the requested partitions, waiting up to `wait_ms` for the first
@@ -65,28 +65,28 @@ class EventCalls:
         require_recovered(view.epoch, request.map_epoch)
         _require_history(view)
         groups = _groups(request.partition_ids, view.partitions)
-        ranges = _asked(request.ranges)
-        require_ranges(ranges)
-        check = _cached_ranges if request.ByteSize() <= CALL_BYTES else _checked_ranges
+        ranges = _requested_ranges(request.ranges)
+        require_readable_ranges(ranges)
+        check = _cached_ranges if request.ByteSize() <= CALL_BYTES else _validate_ranges
         with self._calls.waiting(request, context):
-            await self._turnstile.enter()
-            found = await self._found(request, groups, check(ranges), context)
+            await self._per_turn_limiter.enter()
+            found = await self._wait_for_events(request, groups, check(ranges), context)
         size = sum(len(events) for each in found for events in each.events)
-        if size > SMALL_BYTES and not self._room.take(context, size):
+        if size > SMALL_BYTES and not self._quota.try_reserve(context, size):
             raise ResourceExhausted("too many responses wait for their callers to read them")
         return pb.EventsResponse(
-            partitions=map(_message, found),
+            partitions=map(_events_message, found),
             map=view.newer_map(request.map_epoch),
             suggested_wait_ms=view.host.feeds.suggested_wait_ms(previous=request.previous),
         )
 
-    async def _found(
+    async def _wait_for_events(
         self,
         request: pb.EventsRequest,
         groups: Sequence[GroupId],
-        ranges: KeyRanges,
+        ranges: WatchedRanges,
         context: Context,
-    ) -> list[FoundEvents]:
+    ) -> list[EventsResult]:
         """Returns the events in `ranges` for each of `groups`, after waiting up to the request's
         `wait_ms` for the first event."""
         feeds = self._view.host.feeds
@@ -94,7 +94,7 @@ class EventCalls:
         if after and len(after) != len(groups):
             raise InvalidArgument("partition_ids and after_revisions must be parallel")
         positions = dict(zip(groups, after, strict=True)) if after else feeds.revisions(groups)
-        refused = await refusals(self._view.host, positions)
+        refused = await find_positions_ahead(self._view.host, positions)
         done = asyncio.Event()
         call = EventsCall(
             positions,
@@ -106,17 +106,19 @@ class EventCalls:
         wait_s = 0 if refused else min(request.wait_ms, WAIT_MS_MAX) / 1000
         if wait_s:
             wait_s = min(wait_s, time_left_s(context))
-        feeds.ask(call, math.ceil(wait_s / self._tick_s))
+        feeds.poll(call, math.ceil(wait_s / self._tick_s))
         try:
             await done.wait()
         finally:
             feeds.abandon(call)
         if not refused:
-            return call.answer
-        for group, found in zip(groups, call.answer, strict=True):
+            return call.response
+        for group, found in zip(groups, call.response, strict=True):
             if group in refused:
                 refused[group].since, refused[group].leader = found.since, found.leader
-        return [refused.get(group, found) for group, found in zip(groups, call.answer, strict=True)]
+        return [
+            refused.get(group, found) for group, found in zip(groups, call.response, strict=True)
+        ]
 
 
 def _require_history(view: NodeView) -> None:
@@ -127,7 +129,7 @@ def _require_history(view: NodeView) -> None:
         reason = "some nodes run an older release, which keeps no changes: upgrade all of them"
     else:
         return
-    raise Refusal(Code.FAILED_PRECONDITION, f"{NOBODY_CAN_WATCH}; {reason}")
+    raise Refusal(Code.FAILED_PRECONDITION, f"{WATCHES_DISABLED}; {reason}")
 
 
 def _groups(partition_ids: Sequence[int], partitions: int) -> list[GroupId]:
@@ -143,13 +145,13 @@ def _groups(partition_ids: Sequence[int], partitions: int) -> list[GroupId]:
     return [group_of(PartitionId(each)) for each in partition_ids]
 
 
-def _asked(ranges: Sequence[pb.KeyRange]) -> tuple[KeyRange, ...]:
+def _requested_ranges(ranges: Sequence[pb.KeyRange]) -> tuple[KeyRange, ...]:
     """Returns the requested key ranges. Raises InvalidArgument if they exceed a limit."""
     if len(ranges) > RANGES_MAX:
         raise InvalidArgument(
             f"{len(ranges)} ranges; the limit is {RANGES_MAX}: ask for some of them in another call"
         )
-    asked: list[KeyRange] = []
+    requested: list[KeyRange] = []
     for each in ranges:
         start, end = each.start, each.end
         if len(start) > _BOUND_BYTES_MAX or len(end) > _BOUND_BYTES_MAX:
@@ -157,26 +159,26 @@ def _asked(ranges: Sequence[pb.KeyRange]) -> tuple[KeyRange, ...]:
                 f"a range has a bound of {max(len(start), len(end))} bytes; the limit is "
                 f"{_BOUND_BYTES_MAX}, because no key is longer than {KEY_BYTES_MAX}"
             )
-        asked.append((start, end if each.HasField("end") else None))
-    return tuple(asked)
+        requested.append((start, end if each.HasField("end") else None))
+    return tuple(requested)
 
 
-def _checked_ranges(ranges: tuple[KeyRange, ...]) -> KeyRanges:
-    """Returns `ranges` as KeyRanges. Raises InvalidArgument unless they are disjoint, in order, and
-    not empty."""
+def _validate_ranges(ranges: tuple[KeyRange, ...]) -> WatchedRanges:
+    """Returns `ranges` as WatchedRanges. Raises InvalidArgument unless they are disjoint, in order,
+    and not empty."""
     before: bytes | None = b""
     for start, end in ranges:
         if before is None or start < before or (end is not None and end <= start):
             raise InvalidArgument("ranges must be disjoint, in order, and not empty")
         before = end
-    return KeyRanges(ranges)
+    return WatchedRanges(ranges)
 
 
-_cached_ranges: Final = lru_cache(maxsize=64)(_checked_ranges)
+_cached_ranges: Final = lru_cache(maxsize=64)(_validate_ranges)
 """Caches small requests, since a client polls the same ranges repeatedly."""
 
 
-def _message(found: FoundEvents) -> pb.PartitionEvents:
+def _events_message(found: EventsResult) -> pb.PartitionEvents:
     return pb.PartitionEvents(
         status=int(found.status),  # type: ignore[arg-type]  # what the enum field stores
         events=found.events,

@@ -9,24 +9,24 @@ from typing import Any, Final, TypeVar
 
 from kvstore.client import AsyncClient
 from kvstore.client.consistency import Receipt
-from kvstore.client.view import connected
+from kvstore.client.view import ensure_connected
 from kvstore.codec.limits import MESSAGE_BYTES_MAX, check_scan_bound
 from kvstore.errors import DeadlineExceeded, InvalidArgument, ResourceExhausted
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.kv.gateway_get_put import get_response, queue_get
 from kvstore.service.kv.gateway_messages import (
-    answer_to,
     compares_of,
     fence_of,
     level_of,
     operations_of,
-    part_answers,
     receipt_message,
     record_message,
+    response_for,
+    result_messages,
     set_receipt,
     write_of,
 )
-from kvstore.service.kv.quotas import AnswerRoom
+from kvstore.service.kv.quotas import ResponseQuota
 from kvstore.service.rpc.handlers import Context, time_left_s
 
 KEYS_MAX: Final = 10_000
@@ -46,22 +46,22 @@ class GatewayCalls:
     """Serves the single-operation RPCs for generic gRPC clients (Get, Put, Scan and so on), by
     forwarding each through a kvstore client that finds the partition's leader."""
 
-    __slots__ = ("_caller_client", "_room")
+    __slots__ = ("_caller_client", "_quota")
 
-    def __init__(self, caller_client: Callable[[], AsyncClient], room: AnswerRoom) -> None:
+    def __init__(self, caller_client: Callable[[], AsyncClient], quota: ResponseQuota) -> None:
         """`caller_client` returns the client that acts for the current caller. `quota` limits the
         memory of unread responses, and is shared by all calls of the node."""
         self._caller_client = caller_client
-        self._room = room
+        self._quota = quota
 
     # --- one key
 
     def get(self, request: pb.GetRequest, context: Context) -> Awaitable[pb.GetResponse]:
         """Reads one key, linearizably unless the request names another consistency level."""
-        return self._room.repeatable(self._get, request, context)
+        return self._quota.run_repeatable(self._get, request, context)
 
     async def _get(self, request: pb.GetRequest, timeout_s: float) -> pb.GetResponse:
-        dispatcher, deadline_s = await connected(self._caller_client(), timeout_s)
+        dispatcher, deadline_s = await ensure_connected(self._caller_client(), timeout_s)
         stored, receipt = await queue_get(dispatcher, request, deadline_s)
         return get_response(request.key, stored, receipt)
 
@@ -77,7 +77,7 @@ class GatewayCalls:
     def put(self, request: Any, context: Context) -> Awaitable[Any]:
         """Writes one key durably. The type of `request` selects the operation."""
         if getattr(request, "return_previous", False):
-            return self._room.once(self._write, request, context)
+            return self._quota.run_once(self._write, request, context)
         return self._write(request, time_left_s(context))
 
     delete = increment = append = touch = put
@@ -87,7 +87,7 @@ class GatewayCalls:
         write = getattr(self._caller_client(), kind.__name__.lower())
         receipts: list[Receipt] = []
         result = await write(**arguments, receipts=receipts, timeout_s=timeout_s)
-        response = answer_to(kind, arguments["key"], result)
+        response = response_for(kind, arguments["key"], result)
         for receipt in receipts:  # none if the leader's release predates receipts
             set_receipt(response.receipt, receipt)
             if isinstance(response, _WITH_INDEX):
@@ -100,7 +100,7 @@ class GatewayCalls:
         """Reads several keys, each linearizably unless the request names another consistency
         level."""
         count = max(1, len(request.keys))
-        return await self._room.repeatable(self._get_many, request, context, keys=count)
+        return await self._quota.run_repeatable(self._get_many, request, context, keys=count)
 
     async def _get_many(self, request: pb.GetManyRequest, timeout_s: float) -> pb.GetManyResponse:
         if len(request.keys) > KEYS_MAX:
@@ -134,15 +134,15 @@ class GatewayCalls:
     ) -> pb.TransactionResponse:
         """Runs an atomic transaction."""
         if any(each.HasField("get") for each in (*request.then, *request.otherwise)):
-            return await self._room.once(self._transaction, request, context)
+            return await self._quota.run_once(self._transaction, request, context)
         return await self._transaction(request, time_left_s(context))
 
     async def _transaction(
         self, request: pb.TransactionRequest, timeout_s: float
     ) -> pb.TransactionResponse:
-        then = await _in_turn(operations_of("then", request.then))
-        otherwise = await _in_turn(operations_of("otherwise", request.otherwise))
-        compares = await _in_turn(compares_of(request.compare))
+        then = await _yield_if_many(operations_of("then", request.then))
+        otherwise = await _yield_if_many(operations_of("otherwise", request.otherwise))
+        compares = await _yield_if_many(compares_of(request.compare))
         receipts: list[Receipt] = []
         result = await self._caller_client().transaction(
             compares,
@@ -154,7 +154,7 @@ class GatewayCalls:
         )
         return pb.TransactionResponse(
             succeeded=result.succeeded,
-            results=part_answers(then if result.succeeded else otherwise, result.results),
+            results=result_messages(then if result.succeeded else otherwise, result.results),
             receipt=receipt_message(receipts[-1]) if receipts else None,
         )
 
@@ -165,7 +165,7 @@ class GatewayCalls:
         if request.close:
             await self._caller_client().unpin(request.cursor, timeout_s=time_left_s(context))
             return pb.ScanResponse()
-        page = await self._room.once(self._scan, request, context)
+        page = await self._quota.run_once(self._scan, request, context)
         if page.next_cursor and not (request.reverse or request.cursor or request.consistent):
             page.next_start = page.records[-1].key + b"\0"
         return page
@@ -178,8 +178,8 @@ class GatewayCalls:
         limit = min(request.limit or _PAGE_KEYS_MAX, _PAGE_KEYS_MAX)
         receipts: list[Receipt] = []
         client = self._caller_client()
-        ask: Any = client.scan_keys if request.keys_only else client.scan_records
-        found = ask(
+        scan: Any = client.scan_keys if request.keys_only else client.scan_records
+        found = scan(
             **_range_of(request),
             limit=limit,
             reverse=request.reverse,
@@ -230,7 +230,7 @@ def _range_of(request: pb.ScanRequest | pb.CountRequest) -> dict[str, Any]:
     return {name: bound or None for name, bound in bounds.items()}
 
 
-async def _in_turn(parts: list[T]) -> list[T]:
+async def _yield_if_many(parts: list[T]) -> list[T]:
     """Returns `parts`, after yielding to the event loop if there are many."""
     if len(parts) > _PARTS_AT_ONCE:
         await asyncio.sleep(0)

@@ -13,7 +13,7 @@ from typing import Any, Final
 from kvstore.client import AsyncClient
 from kvstore.client.consistency import Consistency, Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.read_sections import kind_of_reads
+from kvstore.client.dispatch.read_sections import read_section_for
 from kvstore.client.values import value_of
 from kvstore.client.view import started_dispatcher
 from kvstore.codec.command import OperationKind
@@ -22,12 +22,12 @@ from kvstore.errors import CorruptionError, KVStoreError
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2.handler import PendingResponse
 from kvstore.service.kv.gateway_messages import level_of, set_receipt
-from kvstore.service.kv.quotas import AnswerRoom
+from kvstore.service.kv.quotas import ResponseQuota
 from kvstore.service.rpc.handlers import Context, as_status, time_left_s
 
 _PUT: Final = int(OperationKind.PUT)
 _LINEARIZABLE: Final = (pb.CONSISTENCY_UNSPECIFIED, pb.CONSISTENCY_LINEARIZABLE)
-_LINEARIZABLE_READS: Final = kind_of_reads(Consistency.LINEARIZABLE)
+_LINEARIZABLE_READS: Final = read_section_for(Consistency.LINEARIZABLE)
 
 
 def queue_get(dispatcher: Dispatcher, request: pb.GetRequest, deadline_s: float) -> Future[Any]:
@@ -38,12 +38,12 @@ def queue_get(dispatcher: Dispatcher, request: pb.GetRequest, deadline_s: float)
     kind, bound = _LINEARIZABLE_READS
     if request.consistency not in _LINEARIZABLE:
         level = level_of(request)
-        kind, bound = kind_of_reads(
+        kind, bound = read_section_for(
             level, request.min_index if level is Consistency.SESSION else None
         )
     key = request.key
     dispatcher.routing.limits.check_key(key)
-    return dispatcher.ask(kind, dispatcher.partition_of(key), key, deadline_s, bound)
+    return dispatcher.query(kind, dispatcher.partition_of(key), key, deadline_s, bound)
 
 
 def get_response(key: bytes, stored: bytes | None, receipt: Receipt) -> pb.GetResponse:
@@ -66,25 +66,25 @@ class GetPutCalls:
     """The fast path (`Handler.begin`) for gets of small values and for puts without options, which
     serves them without creating an asyncio task."""
 
-    __slots__ = ("_caller_client", "_room")
+    __slots__ = ("_caller_client", "_quota")
 
-    def __init__(self, caller_client: Callable[[], AsyncClient], room: AnswerRoom) -> None:
+    def __init__(self, caller_client: Callable[[], AsyncClient], quota: ResponseQuota) -> None:
         """`caller_client` returns the client that acts for the current caller. `quota` limits the
         memory of unread responses, and is shared by all calls of the node."""
         self._caller_client = caller_client
-        self._room = room
+        self._quota = quota
 
     def begin_get(self, request: pb.GetRequest, context: Context) -> PendingResponse | None:
         """Queues a get, and returns its pending response. Returns None to leave the call to the
         normal handler, for example if recent responses were large enough to need quota."""
         dispatcher = started_dispatcher(self._caller_client())
-        if dispatcher is None or not self._room.expects_small:
+        if dispatcher is None or not self._quota.expects_small:
             return None
         try:
             read = queue_get(dispatcher, request, dispatcher.loop.time() + time_left_s(context))
         except KVStoreError:
             return None
-        return _PendingGet(read, request.key, self._room)
+        return _PendingGet(read, request.key, self._quota)
 
     def begin_put(self, request: pb.PutRequest, context: Context) -> PendingResponse | None:
         """Queues a put that has only a key and a value, and returns its pending response. Returns
@@ -108,18 +108,18 @@ class GetPutCalls:
 class _PendingGet(PendingResponse):
     """A Get RPC, served without a task, that waits for its record."""
 
-    __slots__ = ("_key", "_room")
+    __slots__ = ("_key", "_quota")
 
-    def __init__(self, future: Future[Any], key: bytes, room: AnswerRoom) -> None:
+    def __init__(self, future: Future[Any], key: bytes, quota: ResponseQuota) -> None:
         super().__init__(future)
         self._key = key
-        self._room = room
+        self._quota = quota
 
     def response(self) -> pb.GetResponse | None:
         """Returns the response; None if the record is so large that it must wait for quota."""
         stored: bytes | None
         stored, receipt = _result_of(self.future)
-        if not self._room.note_response(0 if stored is None else len(self._key) + len(stored)):
+        if not self._quota.record_response(0 if stored is None else len(self._key) + len(stored)):
             return None
         return get_response(self._key, stored, receipt)
 

@@ -38,7 +38,7 @@ _OPERATIONS: Final[dict[type[Any], tuple[Any, dict[str, Any]]]] = {
     pb.TouchRequest: (Touch, {"key": b"", "ttl": None}),
 }
 """For each request type: its operation, and defaults for required arguments that protobuf omits."""
-_ANSWERS: Final[dict[type[Any], tuple[Any, str]]] = {
+_RESPONSES: Final[dict[type[Any], tuple[Any, str]]] = {
     Get: (pb.GetResponse, "record"),
     Put: (pb.PutResponse, "revision"),
     Delete: (pb.DeleteResponse, "deleted"),
@@ -47,7 +47,9 @@ _ANSWERS: Final[dict[type[Any], tuple[Any, str]]] = {
     Touch: (pb.TouchResponse, "touched"),
 }
 """For each operation: the response, and the field that has the result."""
-_TAKEN: Final = frozenset({"key", "value", "by", "initial", "suffix", "ttl_ms", "keep_ttl"})
+_TRANSACTION_FIELDS: Final = frozenset(
+    {"key", "value", "by", "initial", "suffix", "ttl_ms", "keep_ttl"}
+)
 """The fields that an operation may have inside a transaction."""
 _STALENESS_MS_MAX: Final = int(STALENESS_S_MAX * 1000)
 _RELATIONS: Final = {
@@ -76,8 +78,8 @@ def write_of(request: Any) -> tuple[Any, dict[str, Any]]:
 
     The client's method of the same name takes the same arguments, and also the `fence`.
     """
-    kind, least = _OPERATIONS[type(request)]
-    arguments = least.copy()
+    kind, defaults = _OPERATIONS[type(request)]
+    arguments = defaults.copy()
     for field, value in request.ListFields():
         name = field.name
         if name == "ttl_ms":
@@ -104,19 +106,19 @@ def operations_of(name: str, messages: Iterable[pb.Operation]) -> list[Operation
     operations: list[Operation] = []
     for position, each in enumerate(messages):
         try:
-            operations.append(_part_of(each))
+            operations.append(_operation_of(each))
         except InvalidArgument as problem:
             raise InvalidArgument(f"{name}[{position}]: {problem}") from problem
     return operations
 
 
-def _part_of(message: pb.Operation) -> Operation:
+def _operation_of(message: pb.Operation) -> Operation:
     which = message.WhichOneof("operation")
     if which is None:
         raise InvalidArgument("names no operation")
     request = getattr(message, which)
     for field, _ in request.ListFields():
-        if field.name not in _TAKEN:
+        if field.name not in _TRANSACTION_FIELDS:
             raise InvalidArgument(f"{field.name} is not supported in a transaction")
     if which == "get":
         return Get(request.key)
@@ -165,27 +167,29 @@ def level_of(request: pb.GetRequest | pb.GetManyRequest | pb.ScanRequest) -> Lev
 # --- responses
 
 
-def answer_to(
+def response_for(
     kind: type[Any], key: bytes | str, result: OperationResult | PutResult | DeleteResult
 ) -> Any:
     """Builds the response for the result of an operation of the class `kind` on `key`."""
-    response, name = _ANSWERS[kind]
-    answer = response()
+    response_type, name = _RESPONSES[kind]
+    response = response_type()
     if kind is not Get and result is not None:  # across partitions, a put has no revision yet
-        setattr(answer, name, getattr(result, name, result))
+        setattr(response, name, getattr(result, name, result))
     record = result if isinstance(result, Record) else getattr(result, "previous", None)
     if record is not None:
-        place = answer.record if kind is Get else answer.previous
-        set_record(place, key if isinstance(key, bytes) else key.encode(), record)
-    return answer
+        target = response.record if kind is Get else response.previous
+        set_record(target, key if isinstance(key, bytes) else key.encode(), record)
+    return response
 
 
-def part_answers(
+def result_messages(
     operations: Sequence[Operation], results: Sequence[OperationResult]
 ) -> list[pb.OperationResult]:
     """Converts the results of a transaction's operations to messages."""
     return [
-        pb.OperationResult(**{type(each).__name__.lower(): answer_to(type(each), each.key, result)})
+        pb.OperationResult(
+            **{type(each).__name__.lower(): response_for(type(each), each.key, result)}
+        )
         for each, result in zip(operations, results, strict=True)
     ]
 

@@ -17,10 +17,10 @@ from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.kv.gateway_messages import record_message
-from kvstore.service.kv.quotas import SMALL_BYTES, caller_of
-from kvstore.service.kv.turnstile import Turnstile
+from kvstore.service.kv.quotas import SMALL_BYTES, quota_owner
+from kvstore.service.kv.turnstile import PerTurnLimiter
 from kvstore.service.kv.watch_messages import UnreadMessages
-from kvstore.service.kv.watch_shares import WatchShares
+from kvstore.service.kv.watch_shares import WatchLimiter
 from kvstore.service.rpc.handlers import Context, time_left_s
 
 WATCHES_MAX: Final = 16_384
@@ -32,7 +32,7 @@ PROGRESS_S: Final = 30.0
 """An idle stream gets a message at this interval, even with an unchanged cursor, because proxies
 close silent streams.
 """
-TIMEOUT_S: Final = 2.0
+SEND_TIMEOUT_S: Final = 2.0
 """If a caller takes longer to read a message, its watch is closed until it reads again."""
 _STOPPING: Final = "this node is stopping: resume at another node, with the last cursor"
 _KINDS: Final = {
@@ -53,22 +53,24 @@ class WatchCalls:
         limits the total size of the large messages that callers have not read yet."""
         self._unread = UnreadMessages(unread_bytes)
         self._caller_client = caller_client
-        self._calls = WatchShares(WATCHES_MAX, "watches are open")
-        self._turnstile = Turnstile(STARTS_PER_TURN)
+        self._calls = WatchLimiter(WATCHES_MAX, "watches are open")
+        self._per_turn_limiter = PerTurnLimiter(STARTS_PER_TURN)
         self._open: dict[AsyncWatch[bytes], None] = {}
         self._is_stopping = False
 
     async def watch(self, request: pb.WatchRequest, context: Context) -> None:
         """Streams changes until the caller cancels."""
         with self._calls.waiting(request, context):
-            await self._turnstile.enter()
+            await self._per_turn_limiter.enter()
             if self._is_stopping:
                 raise Unavailable(_STOPPING)
-            cursor, size = await self._stream(self._begin(request, context), context)
+            cursor, size = await self._stream(self._open_watch(request, context), context)
             while True:
-                with self._unread.stalled(caller_of(context), size):
+                with self._unread.stalled(quota_owner(context), size):
                     await context.write(pb.WatchResponse(cursor=cursor))  # blocks until it is read
-                cursor, size = await self._stream(self._again(request, cursor, context), context)
+                cursor, size = await self._stream(
+                    self._resume_watch(request, cursor, context), context
+                )
 
     async def stop(self) -> None:
         """Ends all watches at shutdown, so that their callers resume at other nodes."""
@@ -76,19 +78,23 @@ class WatchCalls:
         for watch in list(self._open):
             await watch.aclose()
 
-    def _begin(self, request: pb.WatchRequest, context: Context) -> AsyncWatch[bytes]:
+    def _open_watch(self, request: pb.WatchRequest, context: Context) -> AsyncWatch[bytes]:
         if request.cursor:
-            wanted = _keys(request)
-            return self._again(request, request.cursor, context, **wanted)
+            wanted = _key_selection(request)
+            return self._resume_watch(request, request.cursor, context, **wanted)
         client = self._caller_client()
         begin: Any = client.snapshot_and_watch if request.snapshot else client.watch
-        watch: AsyncWatch[bytes] = begin(**_keys(request), **_how(request, context))
+        watch: AsyncWatch[bytes] = begin(
+            **_key_selection(request), **_watch_options(request, context)
+        )
         return watch
 
-    def _again(
+    def _resume_watch(
         self, request: pb.WatchRequest, cursor: str, context: Context, **keys: Any
     ) -> AsyncWatch[bytes]:
-        return self._caller_client().watch(cursor=cursor, **keys, **_how(request, context))
+        return self._caller_client().watch(
+            cursor=cursor, **keys, **_watch_options(request, context)
+        )
 
     async def _stream(self, watch: AsyncWatch[bytes], context: Context) -> tuple[str, int]:
         """Sends the changes of `watch` until the caller falls behind. Returns the cursor and the
@@ -100,10 +106,10 @@ class WatchCalls:
                 while not watch.is_closed:
                     cursor, size = watch.cursor, sum(map(_size, changes))
                     if size <= SMALL_BYTES:
-                        is_read = await _is_read(changes, cursor, context)
+                        is_read = await _send_changes(changes, cursor, context)
                     else:
-                        async with self._unread.sending(caller_of(context), size):
-                            is_read = await _is_read(changes, cursor, context)
+                        async with self._unread.sending(quota_owner(context), size):
+                            is_read = await _send_changes(changes, cursor, context)
                     if not is_read:
                         return cursor, size
                     changes.clear()  # do not keep large values while the stream is idle
@@ -113,12 +119,14 @@ class WatchCalls:
         raise Unavailable(_STOPPING)
 
 
-async def _is_read(changes: list[Change[bytes]], cursor: str, context: Context) -> bool:
+async def _send_changes(changes: list[Change[bytes]], cursor: str, context: Context) -> bool:
     """Sends `changes` and `cursor` as one message, and returns whether the caller accepted it
     within `SEND_TIMEOUT_S`."""
     try:
-        async with asyncio.timeout(TIMEOUT_S):
-            await context.write(pb.WatchResponse(changes=map(_message, changes), cursor=cursor))
+        async with asyncio.timeout(SEND_TIMEOUT_S):
+            await context.write(
+                pb.WatchResponse(changes=map(_change_message, changes), cursor=cursor)
+            )
     except TimeoutError:
         return False
     return True
@@ -129,7 +137,7 @@ def _size(change: Change[bytes]) -> int:
     return len(change.key) + len(change.value or b"") + len(previous)
 
 
-def _keys(request: pb.WatchRequest) -> dict[str, bytes]:
+def _key_selection(request: pb.WatchRequest) -> dict[str, bytes]:
     """Returns the client library's arguments that select the watched keys."""
     wanted = {
         "key": request.key,
@@ -140,7 +148,7 @@ def _keys(request: pb.WatchRequest) -> dict[str, bytes]:
     return {name: value for name, value in wanted.items() if value}
 
 
-def _how(request: pb.WatchRequest, context: Context) -> dict[str, Any]:
+def _watch_options(request: pb.WatchRequest, context: Context) -> dict[str, Any]:
     return {
         "previous": request.previous,
         "keys_only": request.keys_only,
@@ -148,7 +156,7 @@ def _how(request: pb.WatchRequest, context: Context) -> dict[str, Any]:
     }
 
 
-def _message(change: Change[bytes]) -> pb.KeyChange:
+def _change_message(change: Change[bytes]) -> pb.KeyChange:
     previous = change.previous
     return pb.KeyChange(
         kind=_KINDS[change.kind],

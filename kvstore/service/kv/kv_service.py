@@ -11,15 +11,15 @@ from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import InvalidArgument, KVStoreError, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import PUSHBACK_KEY, Code
-from kvstore.service.auth.caller_context import current_limits
-from kvstore.service.kv.batch import SECTIONS_MAX, enter
+from kvstore.service.auth.caller_context import current_restricted_rights
+from kvstore.service.kv.batch import SECTIONS_MAX, submit_sections
 from kvstore.service.kv.batch_call import BatchCall, with_newer_map
-from kvstore.service.kv.batch_waves import Waves, is_small
+from kvstore.service.kv.batch_waves import WaveSubmitter, is_small
 from kvstore.service.kv.events import EventCalls
 from kvstore.service.kv.gateway import GatewayCalls
 from kvstore.service.kv.gateway_get_put import GetPutCalls
 from kvstore.service.kv.gateway_watch import WatchCalls
-from kvstore.service.kv.quotas import AnswerRoom
+from kvstore.service.kv.quotas import ResponseQuota
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import (
     KV,
@@ -29,9 +29,9 @@ from kvstore.service.rpc.handlers import (
     as_status,
     require_cluster,
     require_recovered,
-    service,
+    service_methods,
     time_left_s,
-    with_begins,
+    with_begin_hooks,
 )
 
 
@@ -52,19 +52,19 @@ class KVService:
         """
         self._view = view
         self._tick_s = tick_ms / 1000
-        self._room = AnswerRoom(responses_bytes)
-        self._events = EventCalls(view, self._room, self._tick_s)
+        self._quota = ResponseQuota(responses_bytes)
+        self._events = EventCalls(view, self._quota, self._tick_s)
         # Gateway calls are forwarded in batches. If both shared a quota, unread gateway responses
         # would block the batches, and with them the small reads of all other callers.
-        gateway_quota = AnswerRoom(responses_bytes // 2)
-        self._plain = GatewayCalls(caller_client, gateway_quota)
+        gateway_quota = ResponseQuota(responses_bytes // 2)
+        self._gateway = GatewayCalls(caller_client, gateway_quota)
         self._get_put = GetPutCalls(caller_client, gateway_quota)
         self._watches = WatchCalls(caller_client, responses_bytes)
 
     def handler(self, *others: object) -> Methods:
         """Returns the service's methods for a server, including those that `others` handle."""
-        methods = with_begins(
-            service(KV, self, self._events, self._plain, self._watches, *others),
+        methods = with_begin_hooks(
+            service_methods(KV, self, self._events, self._gateway, self._watches, *others),
             Batch=self.begin_batch,
             Get=self._get_put.begin_get,
             Put=self._get_put.begin_put,
@@ -116,8 +116,10 @@ class KVService:
                 self._submit(call, request, context)
             else:
                 ticks_left = partial(self._ticks_until, call.began_s + time_left_s(context))
-                waves = Waves(self._view, call.reply, ticks_left, current_limits())
-                await waves.enter(request, call.on_submitted)
+                waves = WaveSubmitter(
+                    self._view, call.reply, ticks_left, current_restricted_rights()
+                )
+                await waves.submit(request, call.on_submitted)
             await call.future
         except BaseException:
             call.abandon()
@@ -140,17 +142,19 @@ class KVService:
         """Counts a request of `size` bytes against the node's admission limits, and returns the
         admitted call. Raises Refusal, with a retry delay, if a limit is reached."""
         admission, peer = self._view.host.admission, context.peer()
-        full = admission.enter(peer, len(request.bodies), size)
-        if full is not None:
-            self._view.load.turned_away += 1
-            again_ms = round(admission.drains_in_ticks() * self._tick_s * 1000)
-            hint = ((PUSHBACK_KEY, str(again_ms)),)
-            raise Refusal(Code.RESOURCE_EXHAUSTED, full, hint)
-        return BatchCall(self._view, request, peer, size, self._room.taker(context))
+        rejection = admission.admit(peer, len(request.bodies), size)
+        if rejection is not None:
+            self._view.load.rejected_calls += 1
+            retry_after_ms = round(admission.drains_in_ticks() * self._tick_s * 1000)
+            hint = ((PUSHBACK_KEY, str(retry_after_ms)),)
+            raise Refusal(Code.RESOURCE_EXHAUSTED, rejection, hint)
+        return BatchCall(self._view, request, peer, size, self._quota.reserver_for(context))
 
     def _submit(self, call: BatchCall, request: pb.BatchRequest, context: Context) -> None:
         ticks = int(time_left_s(context) / self._tick_s)
-        call.on_submitted(enter(self._view, request, call.reply, ticks, current_limits()))
+        call.on_submitted(
+            submit_sections(self._view, request, call.reply, ticks, current_restricted_rights())
+        )
 
     def _ticks_until(self, deadline_s: float) -> int:
         return int((deadline_s - self._view.host.monotonic_s()) / self._tick_s)

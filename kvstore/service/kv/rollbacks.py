@@ -13,39 +13,45 @@ from typing import Final
 from kvstore.cluster.ids import GroupId
 from kvstore.replica.host import Host
 from kvstore.replica.requests import SectionResult, StaleRead, Status
-from kvstore.replica.watch.events_call import EventsStatus, FoundEvents
+from kvstore.replica.watch.events_call import EventsResult, EventsStatus
 
 _WAIT_TICKS: Final = 20
 
 
-class _Reply:
+class _FutureReply:
     """A `Reply` that delivers the result of one read through a future."""
 
     def __init__(self) -> None:
-        self.answer: asyncio.Future[SectionResult] = asyncio.get_running_loop().create_future()
+        self.result: asyncio.Future[SectionResult] = asyncio.get_running_loop().create_future()
 
-    def settle(self, slot: int, answer: SectionResult) -> None:
+    def settle(self, slot: int, result: SectionResult) -> None:
         """Implements `Reply.settle`: completes the future with the result."""
-        if not self.answer.done():
-            self.answer.set_result(answer)
+        if not self.result.done():
+            self.result.set_result(result)
 
 
-async def refusals(host: Host, positions: Mapping[GroupId, int]) -> dict[GroupId, FoundEvents]:
+async def find_positions_ahead(
+    host: Host, positions: Mapping[GroupId, int]
+) -> dict[GroupId, EventsResult]:
     """Finds the partitions whose revision is below a watch's revision in `positions`, and returns
     an error result for each.
 
     The status is GONE (with the partition's revision) if the leader confirms that the watch is
     ahead, or ELSEWHERE if this node cannot find out.
     """
-    here = host.feeds.revisions(positions)
-    replies = {group: _Reply() for group, position in positions.items() if position > here[group]}
+    local_revisions = host.feeds.revisions(positions)
+    replies = {
+        group: _FutureReply()
+        for group, position in positions.items()
+        if position > local_revisions[group]
+    }
     for group, reply in replies.items():
         host.read_anywhere(group, StaleRead(reply, 0, [], 0.0), _WAIT_TICKS)
-    found: dict[GroupId, FoundEvents] = {}
+    found: dict[GroupId, EventsResult] = {}
     for group, reply in replies.items():
-        answer = await reply.answer
+        answer = await reply.result
         if answer.status is not Status.OK:
-            found[group] = FoundEvents(EventsStatus.ELSEWHERE)
+            found[group] = EventsResult(EventsStatus.ELSEWHERE)
         elif answer.revision < positions[group]:
-            found[group] = FoundEvents(EventsStatus.GONE, through=answer.revision)
+            found[group] = EventsResult(EventsStatus.GONE, through=answer.revision)
     return found

@@ -18,8 +18,8 @@ from kvstore.errors import InvalidArgument, PermissionDenied, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.reads.cluster_snapshots import PAUSE_S_MAX, LocalSnapshot
 from kvstore.replica.requests import ReadRequest, SectionResult, Status
-from kvstore.service.auth.caller_context import current_limits, current_user
-from kvstore.service.kv.batch import BatchReply, checked_partition
+from kvstore.service.auth.caller_context import current_restricted_rights, current_user
+from kvstore.service.kv.batch import BatchReply, validate_partition
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import Context, require_cluster, time_left_s
 
@@ -49,7 +49,7 @@ class SnapshotCalls:
             case pb.SNAPSHOT_STEP_RESUME:
                 await self._resume(user, request, left_s)
             case pb.SNAPSHOT_STEP_KEEP:
-                self._snapshots.keep(user, request.snapshot_id)
+                self._snapshots.keep_alive(user, request.snapshot_id)
             case pb.SNAPSHOT_STEP_CLOSE:
                 self._snapshots.release(user, request.snapshot_id)
             case _:
@@ -58,7 +58,7 @@ class SnapshotCalls:
 
     def _groups(self, request: pb.SnapshotRequest) -> list[GroupId]:
         """Returns the groups to pause. Raises PermissionDenied and InvalidArgument."""
-        rights = current_limits()
+        rights = current_restricted_rights()
         if rights is not None and rights.reads.is_empty:
             raise PermissionDenied(
                 f"user {current_user()} may read no keys, so may not take a snapshot"
@@ -66,18 +66,18 @@ class SnapshotCalls:
         numbers, partitions = request.partition_ids, self._view.partitions
         if not numbers or len(set(numbers)) < len(numbers):
             raise InvalidArgument("partition_ids must name one partition or more, each once")
-        return [group_of(checked_partition(number, partitions)) for number in numbers]
+        return [group_of(validate_partition(number, partitions)) for number in numbers]
 
     async def _check(self, user: str, groups: list[GroupId], left_s: float) -> pb.SnapshotResponse:
         """Reports whatever would make the snapshot fail on this node, before the client pauses any
         writes."""
-        self._snapshots.require_room(user)
-        answers = await self._read_indexes(groups, left_s)
+        self._snapshots.require_capacity(user)
+        results = await self._confirm_leaderships(groups, left_s)
         me = self._view.me
         return pb.SnapshotResponse(
-            leaders=[me if each.status is Status.OK else each.leader or 0 for each in answers],
-            problem=_first_problem(answers),
-            wait_ms=math.ceil(self._snapshots.rest_s(user) * 1000),
+            leaders=[me if each.status is Status.OK else each.leader or 0 for each in results],
+            problem=_first_problem(results),
+            wait_ms=math.ceil(self._snapshots.cooldown_s(user) * 1000),
         )
 
     async def _pause(self, user: str, request: pb.SnapshotRequest) -> pb.SnapshotResponse:
@@ -85,17 +85,19 @@ class SnapshotCalls:
         applied. The response has a random ticket that identifies this pause in later steps."""
         ticket = self._random.getrandbits(64)
         snapshot = self._snapshots.pause(user, request.snapshot_id, ticket, self._groups(request))
-        await self._applied(snapshot, [replica.core.last_index for replica in snapshot.replicas])
+        await self._wait_until_applied(
+            snapshot, [replica.core.last_index for replica in snapshot.replicas]
+        )
         return pb.SnapshotResponse(ticket=ticket)
 
     async def _open(self, user: str, request: pb.SnapshotRequest) -> pb.SnapshotResponse:
         """Applies the multi-partition transactions that have committed, and then opens a
         point-in-time view of each paused partition."""
         host, pause = self._view.host, (user, request.snapshot_id, request.ticket)
-        snapshot = self._snapshots.paused(*pause)
+        snapshot = self._snapshots.require_paused(*pause)
         resolved_at = await self._resolver.resolve_committed(snapshot.replicas, PAUSE_S_MAX)
-        await self._applied(snapshot, resolved_at)
-        self._snapshots.open_views(self._snapshots.paused(*pause))
+        await self._wait_until_applied(snapshot, resolved_at)
+        self._snapshots.open_views(self._snapshots.require_paused(*pause))
         views = [snapshot.views[replica.group] for replica in snapshot.replicas]
         return pb.SnapshotResponse(
             indexes=[view.applied_index for view in views],
@@ -105,22 +107,24 @@ class SnapshotCalls:
 
     async def _resume(self, user: str, request: pb.SnapshotRequest, left_s: float) -> None:
         """Resumes writes, and confirms that no other leader can have written during the pause."""
-        snapshot = self._snapshots.paused(user, request.snapshot_id, request.ticket)
+        snapshot = self._snapshots.require_paused(user, request.snapshot_id, request.ticket)
         self._snapshots.resume(snapshot)
         groups = [replica.group for replica in snapshot.replicas]
-        _require_ok(await self._read_indexes(groups, left_s))
+        _require_ok(await self._confirm_leaderships(groups, left_s))
         if not snapshot.has_same_terms:
             raise Unavailable("a leader changed while the snapshot was taken")
 
-    async def _read_indexes(
-        self, groups: Sequence[GroupId], within_s: float
+    async def _confirm_leaderships(
+        self, groups: Sequence[GroupId], timeout_s: float
     ) -> list[SectionResult]:
         """Confirms with a majority that this node leads each of `groups` (ReadIndex), and returns
         one result per group."""
-        read, ticks = self._view.host.read, self._ticks(within_s)
-        return await _answers(len(groups), lambda each: read(groups[each.slot], each, ticks))
+        read, ticks = self._view.host.read, self._ticks(timeout_s)
+        return await _run_empty_reads(
+            len(groups), lambda each: read(groups[each.slot], each, ticks)
+        )
 
-    async def _applied(self, snapshot: LocalSnapshot, indexes: Sequence[Index]) -> None:
+    async def _wait_until_applied(self, snapshot: LocalSnapshot, indexes: Sequence[Index]) -> None:
         """Waits until each replica of `snapshot` has applied the log up to its entry in `indexes`.
         Raises Unavailable."""
 
@@ -128,26 +132,28 @@ class SnapshotCalls:
             replica, index = snapshot.replicas[request.slot], indexes[request.slot]
             self._snapshots.await_applied(replica, index, request, self._ticks(PAUSE_S_MAX))
 
-        _require_ok(await _answers(len(indexes), submit))
+        _require_ok(await _run_empty_reads(len(indexes), submit))
 
     def _ticks(self, seconds: float) -> int:
         return math.ceil(seconds * 1000 / self._view.tick_ms)
 
 
-async def _answers(count: int, submit: Callable[[ReadRequest], None]) -> list[SectionResult]:
+async def _run_empty_reads(
+    count: int, submit: Callable[[ReadRequest], None]
+) -> list[SectionResult]:
     """Creates `count` reads without keys, passes each to `submit`, and waits for their results."""
     reply = BatchReply(asyncio.get_running_loop().create_future(), count)
     for slot in range(count):
         submit(ReadRequest(reply, slot, []))
     await reply.done
-    return [answer for answer in reply.answers if answer is not None]
+    return [answer for answer in reply.results if answer is not None]
 
 
-def _first_problem(answers: Sequence[SectionResult]) -> str:
-    refusals = (each for each in answers if each.status is not Status.OK)
+def _first_problem(results: Sequence[SectionResult]) -> str:
+    refusals = (each for each in results if each.status is not Status.OK)
     return next((each.detail or "a partition has another leader now" for each in refusals), "")
 
 
-def _require_ok(answers: Sequence[SectionResult]) -> None:
-    if problem := _first_problem(answers):
+def _require_ok(results: Sequence[SectionResult]) -> None:
+    if problem := _first_problem(results):
         raise Unavailable(problem)

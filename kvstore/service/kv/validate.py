@@ -16,8 +16,8 @@ from kvstore.codec.change import (
     INTEGER_MAX,
     Action,
     Mutation,
-    append_of,
     decode_change,
+    unpack_append,
 )
 from kvstore.codec.command import (
     CLIENT_KINDS,
@@ -59,12 +59,12 @@ def check_command(body: bytes, partition: PartitionId, partitions: int, limits: 
 
     A large command goes through the same checks in slices (`batch_waves.py`).
     """
-    command = command_in(body, limits)
-    check_timed(command, check_slice(command, partition, partitions, limits))
+    command = decode_client_command(body, limits)
+    check_timed_flag(command, check_slice(command, partition, partitions, limits))
     return command
 
 
-def command_in(body: bytes, limits: Limits) -> Command:
+def decode_client_command(body: bytes, limits: Limits) -> Command:
     """Decodes a command, and checks its size and its header."""
     if len(body) > limits.batch_bytes_max:
         raise InvalidArgument(
@@ -93,7 +93,7 @@ def check_slice(command: Command, partition: PartitionId, partitions: int, limit
     return False
 
 
-def check_timed(command: Command, timed: bool) -> None:
+def check_timed_flag(command: Command, timed: bool) -> None:
     """Raises InvalidArgument unless the `is_timed` flag of `command` equals `timed`, which says
     whether any of its operations needs the leader's clock."""
     if timed is not command.is_timed:
@@ -197,7 +197,7 @@ def _check_change(change: Mutation, limits: Limits) -> bool:
     if change.action is Action.PUT:
         limits.check_value(change.operand)
     elif change.action is Action.APPEND:
-        bytes_max, suffix = append_of(change.operand)
+        bytes_max, suffix = unpack_append(change.operand)
         limits.check_value(suffix)
         if bytes_max > limits.value_bytes_max:
             raise InvalidArgument(
@@ -219,16 +219,16 @@ def _check_change(change: Mutation, limits: Limits) -> bool:
     return change.ttl_ms is not None
 
 
-def query_of(kind: int, body: bytes, limits: Limits) -> list[bytes] | Scan:
+def decode_read_query(kind: int, body: bytes, limits: Limits) -> list[bytes] | Scan:
     """Decodes the body of a read request for one partition into keys or a scan."""
     if kind == pb.SECTION_KIND_SCAN:
         return decode_scan(body)
     if kind not in (pb.SECTION_KIND_READ, pb.SECTION_KIND_LIFETIMES):
         raise InvalidArgument(f"section kind {kind} is not known here")
-    return keys_in(body, limits)
+    return decode_read_keys(body, limits)
 
 
-def keys_in(body: bytes, limits: Limits) -> list[bytes]:
+def decode_read_keys(body: bytes, limits: Limits) -> list[bytes]:
     """Decodes and checks a request body that is a list of keys."""
     keys, end = decode_list(body, 0, SECTION_OPERATIONS_MAX)
     if end != len(body) or not keys:
@@ -238,11 +238,11 @@ def keys_in(body: bytes, limits: Limits) -> list[bytes]:
     return keys
 
 
-def names_in(body: bytes) -> list[bytes]:
+def decode_transaction_ids(body: bytes) -> list[bytes]:
     """Decodes and checks a request body that is a list of transaction ids."""
-    names, end = decode_list(body, 0, SECTION_OPERATIONS_MAX)
-    if end != len(body) or not names or any(len(each) != ID_BYTES for each in names):
+    ids, end = decode_list(body, 0, SECTION_OPERATIONS_MAX)
+    if end != len(body) or not ids or any(len(each) != ID_BYTES for each in ids):
         raise CodecError(
             "a request for transaction statuses is a list of their ids, and nothing else"
         )
-    return names
+    return ids

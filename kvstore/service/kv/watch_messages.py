@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, contextmanager
 from weakref import WeakValueDictionary
 
 from kvstore.errors import ResourceExhausted
-from kvstore.service.kv.quotas import SMALL_BYTES, Shares
+from kvstore.service.kv.quotas import SMALL_BYTES, FairShareBudget
 
 
 class UnreadMessages:
@@ -21,8 +21,8 @@ class UnreadMessages:
 
     def __init__(self, bytes_max: int) -> None:
         """Each quota gets half of `bytes_max`."""
-        self._sending = Shares(bytes_max // 2)
-        self._stalled = Shares(bytes_max // 2)
+        self._sending = FairShareBudget(bytes_max // 2)
+        self._stalled = FairShareBudget(bytes_max // 2)
         self._queues: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._freed = asyncio.Event()
 
@@ -31,12 +31,12 @@ class UnreadMessages:
         """Waits until `caller` can reserve `size` bytes for a message that is being sent, and holds
         them during the `with` block."""
         async with self._queues.setdefault(caller, asyncio.Lock()):
-            while not self._sending.take(caller, size):
+            while not self._sending.try_reserve(caller, size):
                 await self._freed.wait()
         try:
             yield
         finally:
-            self._sending.leave(caller, size)
+            self._sending.release(caller, size)
             freed, self._freed = self._freed, asyncio.Event()
             freed.set()
 
@@ -47,7 +47,7 @@ class UnreadMessages:
         if size <= SMALL_BYTES:
             yield
             return
-        if not self._stalled.take(caller, size):
+        if not self._stalled.try_reserve(caller, size):
             raise ResourceExhausted(
                 f"this stream is not being read, and the node already keeps {self._stalled.bytes}"
                 " bytes for such streams: resume with the last cursor"
@@ -55,4 +55,4 @@ class UnreadMessages:
         try:
             yield
         finally:
-            self._stalled.leave(caller, size)
+            self._stalled.release(caller, size)

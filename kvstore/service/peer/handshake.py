@@ -28,21 +28,21 @@ from kvstore.cluster.addresses import AddressBook
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.net.wire.peer import Introduction
+from kvstore.net.wire.peer import PeerHandshake
 
-_INITIAL: Final = "initial-"
+_INITIAL_PREFIX: Final = "initial-"
 
 
 @dataclass(frozen=True, slots=True)
-class Objection:
+class HandshakeRejection:
     """The reason why this node rejects a peer's handshake, and thereby its Raft stream."""
 
-    sentence: str
-    is_final: bool = False
+    message: str
+    is_permanent: bool = False
     """Whether the refusal is permanent, so that the sender must stop."""
 
 
-class Introductions:
+class PeerHandshakes:
     """Builds the handshake that this node sends with its batches of Raft messages, checks its
     peers' handshakes, and learns the peers' addresses from them."""
 
@@ -56,8 +56,8 @@ class Introductions:
         addresses: AddressBook,
         initial_nodes: Mapping[str, str],
         cluster_id: Callable[[], str],
-        is_heard: Callable[[ReplicaId], bool],
-        on_unknown: Callable[[str], None],
+        has_recent_contact: Callable[[ReplicaId], bool],
+        on_incarnation_mismatch: Callable[[str], None],
     ) -> None:
         """`incarnation` is the random id of this node's data, and `process` that of this process.
 
@@ -70,37 +70,37 @@ class Introductions:
         self._level = level
         self._process = process
         self._addresses = addresses
-        self._is_heard = is_heard
+        self._has_recent_contact = has_recent_contact
         self._cluster_id = cluster_id
-        self._on_unknown = on_unknown
+        self._on_incarnation_mismatch = on_incarnation_mismatch
         self._map: ClusterMap | None = None
         # Sent with every round, and cached until the map changes.
-        self._own: dict[ReplicaId, Introduction] = {}
+        self._own: dict[ReplicaId, PeerHandshake] = {}
         self.version = 0
         """Increases whenever accepted streams must be checked again."""
         nodes = repr(sorted(initial_nodes.items()))
-        self._initial = _INITIAL + sha256(nodes.encode()).hexdigest()[:32]
-        self.met: Final[dict[ReplicaId, Introduction]] = {me: self.own(me)}
+        self._initial_cluster_id = _INITIAL_PREFIX + sha256(nodes.encode()).hexdigest()[:32]
+        self.by_replica: Final[dict[ReplicaId, PeerHandshake]] = {me: self.handshake_for(me)}
         """The latest accepted handshake of each peer, and this node's own, by replica id."""
 
-    def follow(self, cluster_map: ClusterMap) -> None:
+    def update_map(self, cluster_map: ClusterMap) -> None:
         """Switches to a new cluster map, and has all accepted streams checked against it."""
         self._map = cluster_map
-        self.renew()
+        self.rebuild_own()
         self.version += 1
 
-    def renew(self) -> None:
+    def rebuild_own(self) -> None:
         """Rebuilds this node's handshake, whose content may have changed."""
         self._own.clear()
-        self.met[self._me] = self.own(self._me)
+        self.by_replica[self._me] = self.handshake_for(self._me)
 
-    def own(self, to: ReplicaId) -> Introduction:
+    def handshake_for(self, to: ReplicaId) -> PeerHandshake:
         """Returns this node's handshake for the peer `to`."""
-        cluster = self._cluster_id() or self._initial
+        cluster = self._cluster_id() or self._initial_cluster_id
         own = self._own.get(to)
         if own is None or own.cluster != cluster:
             node = None if self._map is None else self._map.replica(to)
-            own = self._own[to] = Introduction(
+            own = self._own[to] = PeerHandshake(
                 cluster=cluster,
                 incarnation=self._incarnation,
                 receiver_incarnation=0 if node is None else node.incarnation,
@@ -110,84 +110,95 @@ class Introductions:
             )
         return own
 
-    def meet(self, sender: ReplicaId, said: Introduction) -> None:
+    def record_accepted(self, sender: ReplicaId, handshake: PeerHandshake) -> None:
         """Stores the `handshake` of an accepted stream from `sender`, and the address in it."""
-        self._addresses.hear(sender, said.address)
-        before = self.met.get(sender)
-        if before is not None and before.process != said.process:
+        self._addresses.record_announced(sender, handshake.address)
+        before = self.by_replica.get(sender)
+        if before is not None and before.process != handshake.process:
             self.version += 1  # the previous process may only be paused, and resume
-        self.met[sender] = said
+        self.by_replica[sender] = handshake
 
-    def objection(self, sender: ReplicaId, to: ReplicaId, said: Introduction) -> Objection | None:
+    def check_peer(
+        self, sender: ReplicaId, to: ReplicaId, handshake: PeerHandshake
+    ) -> HandshakeRejection | None:
         """Checks the `handshake` of a stream from `sender` to `to`. Returns why the stream is
         rejected, or None if it is accepted."""
         known = self._cluster_id()
-        has_begun = not said.cluster.startswith(_INITIAL)
+        has_cluster_id = not handshake.cluster.startswith(_INITIAL_PREFIX)
         # A node without a cluster id trusts a peer that has one: it may be the last to learn it.
-        if said.cluster not in (known, self._initial) and not (has_begun and not known):
-            return Objection(
-                f"this node belongs to another cluster than the sender's, {said.cluster}"
+        if handshake.cluster not in (known, self._initial_cluster_id) and not (
+            has_cluster_id and not known
+        ):
+            return HandshakeRejection(
+                f"this node belongs to another cluster than the sender's, {handshake.cluster}"
             )
         if self._map is not None and self._map.has_replaced(sender):
             # This holds even if the sender addresses another replica. A wiped node may know only
             # the founders, all of which may have been replaced.
-            return self._objection_to_incarnation(sender, said)
-        if to != self._me or sender == self._me or not self._may_be_peer(sender, has_begun):
+            return self._check_incarnation(sender, handshake)
+        if to != self._me or sender == self._me or not self._may_be_peer(sender, has_cluster_id):
             has_moved = self._map is not None and self._map.level >= ELASTIC
             reason = "nodes were started with different --initial-nodes"
-            return Objection(
+            return HandshakeRejection(
                 f"this is replica {self._me} and rejects messages from {sender} for {to}:"
                 f" {'that node has another address now' if has_moved else reason}"
             )
-        if said.receiver_incarnation not in (0, self._incarnation):
-            sentence = f"cluster {said.cluster} knows replica {to} by another incarnation"
-            self._on_unknown(sentence)
-            return Objection(sentence)
-        return self._objection_to_incarnation(sender, said) or self._objection_to_process(
-            sender, said
-        )
+        if handshake.receiver_incarnation not in (0, self._incarnation):
+            message = f"cluster {handshake.cluster} knows replica {to} by another incarnation"
+            self._on_incarnation_mismatch(message)
+            return HandshakeRejection(message)
+        return self._check_incarnation(sender, handshake) or self._check_process(sender, handshake)
 
-    def objection_to_this_node(self) -> str | None:
+    def check_own_incarnation(self) -> str | None:
         """Returns an error message if the cluster map shows that this node's replica was replaced,
         or records another id (incarnation) for its data. Returns None otherwise."""
-        own = self.own(self._me)
-        wrong = self._objection_to_incarnation(self._me, own)
-        return None if wrong is None else wrong.sentence
+        own = self.handshake_for(self._me)
+        rejection = self._check_incarnation(self._me, own)
+        return None if rejection is None else rejection.message
 
-    def _may_be_peer(self, sender: ReplicaId, has_begun: bool) -> bool:
+    def _may_be_peer(self, sender: ReplicaId, has_cluster_id: bool) -> bool:
         if self._map is None:
-            return self._addresses.knows(sender) or has_begun
-        return sender < self._map.next_replica or has_begun
+            return self._addresses.is_known(sender) or has_cluster_id
+        return sender < self._map.next_replica or has_cluster_id
 
-    def _objection_to_process(self, sender: ReplicaId, said: Introduction) -> Objection | None:
+    def _check_process(
+        self, sender: ReplicaId, handshake: PeerHandshake
+    ) -> HandshakeRejection | None:
         """Rejects a sender whose release is too old for the cluster, or whose data are in use by
         another running process. Returns None otherwise."""
-        if self._map is not None and said.level < self._map.level:
-            return Objection(
-                f"cluster {said.cluster} has feature level {self._map.level}, and the release of"
-                f" replica {sender} supports only {said.level}: start a newer release there"
+        if self._map is not None and handshake.level < self._map.level:
+            return HandshakeRejection(
+                f"cluster {handshake.cluster} has feature level {self._map.level}, and the release"
+                f" of replica {sender} supports only {handshake.level}: start a newer release"
+                " there"
             )
-        before = self.met.get(sender)
-        if before is not None and before.process != said.process and self._is_heard(sender):
-            return Objection(
+        before = self.by_replica.get(sender)
+        if (
+            before is not None
+            and before.process != handshake.process
+            and self._has_recent_contact(sender)
+        ):
+            return HandshakeRejection(
                 f"replica {sender} is running in another process: a process with the same data"
                 f" must wait until that one has stopped"
             )
         return None
 
-    def _objection_to_incarnation(self, sender: ReplicaId, said: Introduction) -> Objection | None:
+    def _check_incarnation(
+        self, sender: ReplicaId, handshake: PeerHandshake
+    ) -> HandshakeRejection | None:
         """Permanently rejects a sender that was replaced, or whose data have another id
         (incarnation) than the cluster map records. Returns None otherwise."""
         cluster_map = self._map
         if cluster_map is None:
             return None
         if cluster_map.has_replaced(sender):
-            sentence = f"cluster {cluster_map.cluster_id} has replaced replica {sender} by another"
-            return Objection(sentence, is_final=True)
+            message = f"cluster {cluster_map.cluster_id} has replaced replica {sender} by another"
+            return HandshakeRejection(message, is_permanent=True)
         node = cluster_map.replica(sender)
-        if node is not None and node.incarnation not in (0, said.incarnation):
-            sentence = (
+        if node is not None and node.incarnation not in (0, handshake.incarnation):
+            message = (
                 f"cluster {cluster_map.cluster_id} knows replica {sender} by another incarnation"
             )
-            return Objection(sentence, is_final=True)
+            return HandshakeRejection(message, is_permanent=True)
         return None

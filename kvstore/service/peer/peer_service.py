@@ -11,13 +11,13 @@ from kvstore.errors import InvalidArgument
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
 from kvstore.net.methods import Method
 from kvstore.net.status import Code
-from kvstore.net.wire.peer import Introduction, decode_introduction, decode_round, is_introduced_as
-from kvstore.service.peer.handshake import Introductions
-from kvstore.service.rpc.handlers import PEER, Context, Methods, Refusal, service
+from kvstore.net.wire.peer import PeerHandshake, decode_handshake, decode_round, matches_handshake
+from kvstore.service.peer.handshake import PeerHandshakes
+from kvstore.service.rpc.handlers import PEER, Context, Methods, Refusal, service_methods
 from kvstore.system.environment import GroupMessage
 
 ROUNDS: Final = Method(pb.Round, pb.RoundsSummary)
-REFUSED_FOR_GOOD: Final = Code.DATA_LOSS
+REFUSED_PERMANENTLY: Final = Code.DATA_LOSS
 """The status for a sender whose incarnation the cluster has rejected permanently."""
 _REFUSED: Final = Code.FAILED_PRECONDITION
 
@@ -28,52 +28,56 @@ class PeerService:
 
     def __init__(
         self,
-        introductions: Introductions,
-        meet: Callable[[ReplicaId, Introduction], None],
+        handshakes: PeerHandshakes,
+        on_accepted: Callable[[ReplicaId, PeerHandshake], None],
         receive: Callable[[ReplicaId, list[GroupMessage]], None],
     ) -> None:
-        self._introductions = introductions
-        self._meet = meet
+        self._handshakes = handshakes
+        self._on_accepted = on_accepted
         self._receive = receive
 
     def handler(self) -> Methods:
         """Returns the service's methods for a server."""
-        return service(PEER, self)
+        return service_methods(PEER, self)
 
     async def rounds(self, _requests: object, context: Context) -> pb.RoundsSummary:
         """Receives message batches until the sender ends the stream or is refused."""
-        introduced: tuple[ReplicaId, Introduction] | None = None
+        accepted: tuple[ReplicaId, PeerHandshake] | None = None
         version = 0
 
-        def take(message: pb.Round) -> None:
-            nonlocal introduced, version
+        def on_batch(message: pb.Round) -> None:
+            nonlocal accepted, version
             sender = ReplicaId(message.sender_replica_id)
             if (
-                introduced is None
-                or introduced[0] != sender
-                or version != self._introductions.version
-                or not is_introduced_as(message, introduced[1])
+                accepted is None
+                or accepted[0] != sender
+                or version != self._handshakes.version
+                or not matches_handshake(message, accepted[1])
             ):
-                introduced = self._introduced(message, introduced)
-                version = self._introductions.version
+                accepted = self._check_handshake(message, accepted)
+                version = self._handshakes.version
             try:
                 messages = decode_round(message)
             except CodecError as problem:
                 raise InvalidArgument(str(problem)) from None
             self._receive(sender, messages)
 
-        await context.take_all(take)
+        await context.for_each_message(on_batch)
         return pb.RoundsSummary()
 
-    def _introduced(
-        self, message: pb.Round, before: tuple[ReplicaId, Introduction] | None
-    ) -> tuple[ReplicaId, Introduction]:
+    def _check_handshake(
+        self, message: pb.Round, before: tuple[ReplicaId, PeerHandshake] | None
+    ) -> tuple[ReplicaId, PeerHandshake]:
         """Checks the handshake in `message`, and returns the sender and its handshake. `before` is
         the stream's previous result, if any. Raises Refusal if the handshake is rejected."""
-        sender, said = ReplicaId(message.sender_replica_id), decode_introduction(message)
-        wrong = self._introductions.objection(sender, ReplicaId(message.receiver_replica_id), said)
-        if wrong is not None:
-            raise Refusal(REFUSED_FOR_GOOD if wrong.is_final else _REFUSED, wrong.sentence)
-        if before is None or (sender, said.address) != (before[0], before[1].address):
-            self._meet(sender, said)
-        return sender, said
+        sender, handshake = ReplicaId(message.sender_replica_id), decode_handshake(message)
+        rejection = self._handshakes.check_peer(
+            sender, ReplicaId(message.receiver_replica_id), handshake
+        )
+        if rejection is not None:
+            raise Refusal(
+                REFUSED_PERMANENTLY if rejection.is_permanent else _REFUSED, rejection.message
+            )
+        if before is None or (sender, handshake.address) != (before[0], before[1].address):
+            self._on_accepted(sender, handshake)
+        return sender, handshake

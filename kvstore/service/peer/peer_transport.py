@@ -18,13 +18,13 @@ import structlog
 
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.raft.messages import AppendRequest
-from kvstore.codec.peer.host_messages import StateChunk
+from kvstore.codec.peer.host_messages import SnapshotChunk
 from kvstore.net.http2.calls import ClientLink, MessageStream
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.status import Code
-from kvstore.net.wire.peer import Introduction, encode_messages, encode_round
-from kvstore.security.tls import Credentials
-from kvstore.service.peer.peer_service import REFUSED_FOR_GOOD, ROUNDS
+from kvstore.net.wire.peer import PeerHandshake, encode_messages, encode_round
+from kvstore.security.tls import TlsCredentials
+from kvstore.service.peer.peer_service import REFUSED_PERMANENTLY, ROUNDS
 from kvstore.system.environment import GroupMessage
 
 _QUEUE_BYTES_MAX: Final = 32 << 20
@@ -33,14 +33,14 @@ _ROUND_BYTES_MAX: Final = 8 << 20
 _MESSAGE_OVERHEAD_BYTES: Final = 64
 _CONNECT_TIMEOUT_S: Final = 2.0
 _IDLE_S: Final = 5.0
-ANSWER_S: Final = 3.0
+PING_TIMEOUT_S: Final = 3.0
 """The timeout of a keepalive ping, which detects dead connections (`Link.keep_alive`)."""
 _BACKOFF_S_MIN: Final = 0.05
 _BACKOFF_S_MAX: Final = 0.25
 """The longest reconnect delay. Short, so that a returning peer is reached quickly; four attempts a
 second cost almost nothing."""
 
-Introduce = Callable[[ReplicaId], Introduction]
+HandshakeFactory = Callable[[ReplicaId], PeerHandshake]
 """Returns this node's handshake for a peer."""
 
 _log = structlog.get_logger(__name__)
@@ -53,27 +53,27 @@ class PeerStream:
         self,
         me: ReplicaId,
         to: ReplicaId,
-        ways: Sequence[str],
+        addresses: Sequence[str],
         *,
-        introduce: Introduce,
+        handshake_for: HandshakeFactory,
         on_refused: Callable[[str], None],
         random: Random,
-        tls: Credentials | None = None,
+        tls: TlsCredentials | None = None,
     ) -> None:
         self._tls = tls
         self._me = me
         self._to = to
-        self.ways = ways
+        self.addresses = addresses
         """The peer's addresses, to be tried in turn."""
-        self._address = ways[0]
-        self._introduce = introduce
+        self._address = addresses[0]
+        self._handshake_for = handshake_for
         self._on_refused = on_refused
         self._random = random
         self._queue: list[GroupMessage] = []
-        self._has_round = False
-        self._introduction: Introduction | None = None
+        self._has_pending_batch = False
+        self._handshake: PeerHandshake | None = None
         self._header = b""
-        """The encoded start of every batch, up to and including `_introduction`."""
+        """The encoded start of every batch, up to and including `_handshake`."""
         self.queued_bytes = 0
         self._dialer: Dialer | None = None
         self._link: ClientLink | None = None
@@ -85,7 +85,7 @@ class PeerStream:
     def send(self, messages: Sequence[GroupMessage]) -> None:
         """Writes `messages` as one batch, or queues them while the link is down or full. An empty
         sequence sends an empty batch."""
-        self._has_round = True
+        self._has_pending_batch = True
         self._queue.extend(messages)
         for message in messages:
             self.queued_bytes += _size(message)
@@ -107,14 +107,14 @@ class PeerStream:
     async def _run(self) -> None:
         backoff_s = _BACKOFF_S_MIN
         while True:
-            for address in tuple(self.ways):
+            for address in tuple(self.addresses):
                 self._address = address
-                if await self._use(address):
+                if await self._stream_to(address):
                     backoff_s = _BACKOFF_S_MIN
                 await asyncio.sleep(backoff_s * self._random.uniform(0.5, 1.0))
             backoff_s = min(2 * backoff_s, _BACKOFF_S_MAX)
 
-    async def _use(self, address: str) -> bool:
+    async def _stream_to(self, address: str) -> bool:
         """Sends batches to `address`, reconnecting until an attempt fails or a stream ends at once.
 
         Returns whether any stream stayed up for a while.
@@ -125,51 +125,53 @@ class PeerStream:
             backoff_s_min=0.0,
             backoff_s_max=0.0,
             idle_s=_IDLE_S,
-            answer_s=ANSWER_S,
+            ping_timeout_s=PING_TIMEOUT_S,
             tls=self._tls,
             is_peer=True,
         )
         has_lasted = False
         while await dialer.connected(_CONNECT_TIMEOUT_S) and dialer.link is not None:
-            if not await self._carry(dialer.link):
+            if not await self._run_stream(dialer.link):
                 break
             has_lasted = True
-            self._forget_queue()
+            self._clear_queue()
         else:
-            self._report(dialer.problem or f"no connection within {_CONNECT_TIMEOUT_S:g} s")
-        self._forget_queue()
+            self._log_reachability(
+                dialer.problem or f"no connection within {_CONNECT_TIMEOUT_S:g} s"
+            )
+        self._clear_queue()
         await dialer.close()
         return has_lasted
 
-    def _forget_queue(self) -> None:
+    def _clear_queue(self) -> None:
         self._queue.clear()
         self.queued_bytes = 0
 
-    async def _carry(self, link: ClientLink) -> bool:
+    async def _run_stream(self, link: ClientLink) -> bool:
         """Writes batches until the stream breaks. Returns whether the stream stayed up for a while:
         a peer that refuses a stream ends it at once."""
         loop = asyncio.get_running_loop()
-        over: asyncio.Future[tuple[Code, str]] = loop.create_future()
+        closed: asyncio.Future[tuple[Code, str]] = loop.create_future()
 
-        def on_over(code: Code, reason: str) -> None:
-            if not over.done():
-                over.set_result((code, reason))
+        def on_closed(code: Code, reason: str) -> None:
+            if not closed.done():
+                closed.set_result((code, reason))
 
-        self._stream = link.open_stream(ROUNDS.path, on_over)
+        self._stream = link.open_stream(ROUNDS.path, on_closed)
         self._link = link
-        link.outflow.on_room = self._write
-        lasting = loop.call_later(_BACKOFF_S_MAX, self._report, None)
+        link.outflow.on_writable = self._write
+        stable_timer = loop.call_later(_BACKOFF_S_MAX, self._log_reachability, None)
         try:
-            if self._has_round:
+            if self._has_pending_batch:
                 self._write()
-            code, reason = await over
+            code, reason = await closed
         finally:
-            lasting.cancel()
+            stable_timer.cancel()
             self._link = None
             self._stream.cancel()
-        has_lasted = loop.time() >= lasting.when()
-        self._report(reason or code.name)
-        if code is REFUSED_FOR_GOOD:
+        has_lasted = loop.time() >= stable_timer.when()
+        self._log_reachability(reason or code.name)
+        if code is REFUSED_PERMANENTLY:
             self._on_refused(reason)
         return has_lasted
 
@@ -177,22 +179,25 @@ class PeerStream:
         """Writes the queued messages, usually as one batch, as far as the link has capacity."""
         link, stream = self._link, self._stream
         while (
-            self._has_round and link is not None and stream is not None and not link.outflow.is_full
+            self._has_pending_batch
+            and link is not None
+            and stream is not None
+            and not link.outflow.is_full
         ):
-            introduction = self._introduce(self._to)
-            if introduction is not self._introduction:
-                self._introduction = introduction
-                header = encode_round(self._me, self._to, introduction, ())
+            handshake = self._handshake_for(self._to)
+            if handshake is not self._handshake:
+                self._handshake = handshake
+                header = encode_round(self._me, self._to, handshake, ())
                 self._header = header.SerializeToString()
-            stream.write(self._header + encode_messages(self._take()).SerializeToString())
+            stream.write(self._header + encode_messages(self._pop_batch()).SerializeToString())
 
-    def _take(self) -> list[GroupMessage]:
+    def _pop_batch(self) -> list[GroupMessage]:
         """Takes the messages of the next batch: the whole queue, if it fits."""
         queue = self._queue
         if self.queued_bytes <= _ROUND_BYTES_MAX:
             self._queue = []
             self.queued_bytes = 0
-            self._has_round = False
+            self._has_pending_batch = False
             return queue
         size = count = 0
         for message in queue:
@@ -202,10 +207,10 @@ class PeerStream:
             count += 1
         self._queue = queue[count:]
         self.queued_bytes = sum(map(_size, self._queue))
-        self._has_round = bool(self._queue)
+        self._has_pending_batch = bool(self._queue)
         return queue[:count]
 
-    def _report(self, reason: str | None) -> None:
+    def _log_reachability(self, reason: str | None) -> None:
         """Logs a change in the peer's reachability, rather than every attempt. `reason` says why
         the peer is unreachable, or is None if it was reached."""
         address = self._address
@@ -225,11 +230,11 @@ class PeerTransport:
     def __init__(
         self,
         me: ReplicaId,
-        introduce: Introduce,
+        handshake_for: HandshakeFactory,
         on_refused: Callable[[str], None],
         random: Random,
         peer_routes: Mapping[str, str] = MappingProxyType({}),
-        tls: Credentials | None = None,
+        tls: TlsCredentials | None = None,
     ) -> None:
         """`handshake_for` returns this node's handshake for a peer. `on_refused` is called if a
         peer rejects this node permanently.
@@ -238,25 +243,30 @@ class PeerTransport:
         is encrypted.
         """
         self._peer_routes = peer_routes
-        self._make = partial(
-            PeerStream, me, introduce=introduce, on_refused=on_refused, random=random, tls=tls
+        self._create_stream = partial(
+            PeerStream,
+            me,
+            handshake_for=handshake_for,
+            on_refused=on_refused,
+            random=random,
+            tls=tls,
         )
         self._streams: dict[ReplicaId, PeerStream] = {}
         self._closing: dict[asyncio.Task[None], None] = {}
 
-    def follow(self, ways: Mapping[ReplicaId, Sequence[str]]) -> None:
+    def set_peers(self, peers: Mapping[ReplicaId, Sequence[str]]) -> None:
         """Opens and closes streams so that there is one to each of `peers`, which maps a peer to
         its addresses.
 
         A stream is reopened if its peer's first address has changed.
         """
         before, self._streams = self._streams, {}
-        for replica, known_at in ways.items():
-            addresses = [self._peer_routes.get(address, address) for address in known_at]
+        for replica, announced in peers.items():
+            addresses = [self._peer_routes.get(address, address) for address in announced]
             stream = before.get(replica)
-            if stream is None or stream.ways[0] != addresses[0]:
-                stream = self._make(to=replica, ways=addresses)
-            stream.ways = addresses
+            if stream is None or stream.addresses[0] != addresses[0]:
+                stream = self._create_stream(to=replica, addresses=addresses)
+            stream.addresses = addresses
             self._streams[replica] = stream
         kept = set(map(id, self._streams.values()))
         for stream in before.values():
@@ -285,6 +295,6 @@ def _size(message: GroupMessage) -> int:
     body = message[1]
     if isinstance(body, AppendRequest):
         return _MESSAGE_OVERHEAD_BYTES + sum([len(entry.data) + 8 for entry in body.entries])
-    if isinstance(body, StateChunk):
+    if isinstance(body, SnapshotChunk):
         return _MESSAGE_OVERHEAD_BYTES + len(body.data)
     return _MESSAGE_OVERHEAD_BYTES

@@ -37,11 +37,11 @@ from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2, recovery_pb2
 from kvstore.net.http2.handler import Handler
 from kvstore.net.methods import python_name
 from kvstore.net.status import (
-    DENIED,
     NUMBER_KEY,
     OUTCOME_KEY,
+    PERMISSION_DENIED_REASON,
     REASON_KEY,
-    STRANGER,
+    UNAUTHENTICATED_REASON,
     CallFailed,
     Code,
 )
@@ -80,8 +80,8 @@ _CODES: Final[tuple[tuple[type[KVStoreError], Code], ...]] = (
 )
 _REASONS: Final[Mapping[type[KVStoreError], str]] = {
     NotANumber: "not-a-number",
-    Unauthenticated: STRANGER,
-    PermissionDenied: DENIED,
+    Unauthenticated: UNAUTHENTICATED_REASON,
+    PermissionDenied: PERMISSION_DENIED_REASON,
 }
 
 
@@ -99,7 +99,7 @@ class Context(Protocol):
     def headers(self) -> Mapping[str, str]: ...  # noqa: D102
 
     @property
-    def callers(self) -> dict[Any, Any]: ...  # noqa: D102
+    def caller_cache(self) -> dict[Any, Any]: ...  # noqa: D102
 
     def peer(self) -> str: ...  # noqa: D102
 
@@ -111,7 +111,7 @@ class Context(Protocol):
 
     async def read(self) -> Any: ...  # noqa: D102
 
-    async def take_all(self, take: Callable[[Any], None], /) -> None: ...  # noqa: D102
+    async def for_each_message(self, take: Callable[[Any], None], /) -> None: ...  # noqa: D102
 
     async def write(self, message: Any, /) -> None: ...  # noqa: D102
 
@@ -119,31 +119,31 @@ class Context(Protocol):
 class Refusal(KVStoreError):
     """A call was refused, without any effect, with a specific gRPC status code."""
 
-    def __init__(self, code: Code, sentence: str, metadata: Metadata = ()) -> None:
-        super().__init__(sentence)
+    def __init__(self, code: Code, message: str, metadata: Metadata = ()) -> None:
+        super().__init__(message)
         self.code = code
         self.metadata = metadata
 
 
-def service(descriptor: ServiceDescriptor, *rooms: object) -> Methods:
+def service_methods(descriptor: ServiceDescriptor, *implementations: object) -> Methods:
     """Returns the handlers of a gRPC service, by method path. Each RPC is handled by the first of
     `implementations` that has a method of its name in snake case. Other RPCs are unimplemented."""
     methods: dict[str, Handler] = {}
     for method in descriptor.methods:
         name = python_name(method.name)
-        answer = next((getattr(room, name) for room in rooms if hasattr(room, name)), None)
-        if answer is not None:
+        serve = next((getattr(each, name) for each in implementations if hasattr(each, name)), None)
+        if serve is not None:
             methods[f"/{descriptor.full_name}/{method.name}"] = Handler(
-                with_status(answer),
+                with_error_status(serve),
                 GetMessageClass(method.input_type).FromString,
                 GetMessageClass(method.output_type).SerializeToString,
-                reads_many=method.client_streaming,
-                writes_many=method.server_streaming,
+                is_client_streaming=method.client_streaming,
+                is_server_streaming=method.server_streaming,
             )
     return methods
 
 
-def with_begins(methods: Methods, **begins: Any) -> Methods:
+def with_begin_hooks(methods: Methods, **begins: Any) -> Methods:
     """Returns `methods` with fast paths that need no task (`Handler.begin`). The keywords in
     `begins` are RPC names, such as `Get`."""
     return {
@@ -152,25 +152,25 @@ def with_begins(methods: Methods, **begins: Any) -> Methods:
     }
 
 
-def with_status(answer: Callable[[Any, Context], Awaitable[Any]]) -> Any:
-    """Wraps the handler `answer`, so that a KVStoreError ends the call with a gRPC status."""
+def with_error_status(serve: Callable[[Any, Context], Awaitable[Any]]) -> Any:
+    """Wraps the handler `serve`, so that a KVStoreError ends the call with a gRPC status."""
 
     async def call(request: Any, context: Context) -> Any:
         try:
-            return await answer(request, context)
+            return await serve(request, context)
         except CorruptionError:
             raise  # corruption stops the node, and the outcome of the call is unknown
-        except KVStoreError as end:
-            raise as_status(end) from None
+        except KVStoreError as error:
+            raise as_status(error) from None
 
     return call
 
 
-def as_status(end: KVStoreError) -> CallFailed:
+def as_status(error: KVStoreError) -> CallFailed:
     """Converts a KVStoreError to a gRPC status, whose trailers say whether a write may have been
     applied."""
-    code, metadata = _status_of(end)
-    return CallFailed(code, str(end), {OUTCOME_KEY: end.outcome.value, **dict(metadata)})
+    code, metadata = _status_of(error)
+    return CallFailed(code, str(error), {OUTCOME_KEY: error.outcome.value, **dict(metadata)})
 
 
 def _status_of(problem: KVStoreError) -> tuple[Code, Metadata]:
@@ -190,17 +190,19 @@ def _status_of(problem: KVStoreError) -> tuple[Code, Metadata]:
     return code, ()
 
 
-def require_cluster(own: str, asked: str) -> None:
+def require_cluster(own: str, requested: str) -> None:
     """Raises Refusal unless the cluster id `requested` by a call is empty or equals this node's
     `own`."""
-    if asked and asked != own:
-        raise Refusal(Code.FAILED_PRECONDITION, f"this node belongs to cluster {own}, not {asked}")
+    if requested and requested != own:
+        raise Refusal(
+            Code.FAILED_PRECONDITION, f"this node belongs to cluster {own}, not {requested}"
+        )
 
 
-def require_recovered(own_epoch: int, asked_epoch: int) -> None:
+def require_recovered(own_epoch: int, client_epoch: int) -> None:
     """Raises Unavailable if the client's cluster map is from after a disaster recovery that this
     node missed."""
-    if has_missed_recovery(own_epoch, asked_epoch):
+    if has_missed_recovery(own_epoch, client_epoch):
         raise Unavailable("this node's data are from before the cluster was recovered")
 
 

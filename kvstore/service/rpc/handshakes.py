@@ -15,7 +15,7 @@ WAIT_S_MAX: Final = 5.0
 """A connection that has waited this long is dropped. Its client has probably given up."""
 
 
-class HandshakeQueue:
+class TlsHandshakeQueue:
     """A lock that serializes TLS handshakes. It serves other nodes before clients, and the newest
     connection first."""
 
@@ -24,7 +24,7 @@ class HandshakeQueue:
         self._peers: deque[tuple[float, asyncio.Future[bool]]] = deque()
         self._clients: deque[tuple[float, asyncio.Future[bool]]] = deque()
 
-    async def enter(self, *, is_peer: bool) -> bool:
+    async def acquire(self, *, is_peer: bool) -> bool:
         """Waits until this connection may start its TLS handshake; call `release` afterwards.
         Returns False if the connection waited too long and must be dropped."""
         if not self._is_busy:
@@ -35,20 +35,20 @@ class HandshakeQueue:
         (self._peers if is_peer else self._clients).append((loop.time(), turn))
         return await turn
 
-    def leave(self) -> None:
+    def release(self) -> None:
         """Releases the lock, drops connections that have waited too long, and wakes the next
         one."""
         too_old_s = asyncio.get_running_loop().time() - WAIT_S_MAX
         for waiting in (self._peers, self._clients):
             while waiting and waiting[0][0] < too_old_s:
-                _settle(waiting.popleft()[1], is_served=False)
+                _wake(waiting.popleft()[1], is_served=False)
         while waiting := self._peers or self._clients:
-            if _settle(waiting.pop()[1], is_served=True):
+            if _wake(waiting.pop()[1], is_served=True):
                 return
         self._is_busy = False
 
 
-def _settle(turn: asyncio.Future[bool], *, is_served: bool) -> bool:
+def _wake(turn: asyncio.Future[bool], *, is_served: bool) -> bool:
     """Wakes a waiting connection, to be served or dropped. Returns False if its task was
     cancelled."""
     if turn.done():

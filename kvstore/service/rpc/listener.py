@@ -36,7 +36,7 @@ _RESERVED_MAX: Final = 2048
 _QUIET_S: Final = 60.0
 _PEEKED_BYTES: Final = 2048
 """Enough for the first message of a TLS handshake."""
-_HOSTS_TOLD_MAX: Final = 100
+_HOSTS_LOGGED_MAX: Final = 100
 
 _log = structlog.get_logger(__name__)
 
@@ -44,10 +44,10 @@ _log = structlog.get_logger(__name__)
 def bind(listen: str, flag: str = "--listen") -> socket.socket:
     """Returns a socket that listens on `listen` ("host:port"). On failure, raises
     ConfigurationError with a message that names the command-line option `flag`."""
-    host, _, said = listen.rpartition(":")
+    host, _, port_text = listen.rpartition(":")
     host = host.strip("[]")
     try:
-        port = int(said)
+        port = int(port_text)
         if not 0 <= port <= _PORT_MAX:
             raise ValueError(f"there is no port {port}")
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -72,7 +72,7 @@ class Listener:
         self._socket = listening
         self._on_accepted: Callable[[socket.socket], None]
         self._pause: asyncio.TimerHandle | None = None
-        self._is_short = False
+        self._is_exhausted = False
 
     def start(self, on_accepted: Callable[[socket.socket], None]) -> None:
         """Hands each connection to `on_accepted` from now on."""
@@ -101,22 +101,22 @@ class Listener:
             except ConnectionError:
                 continue  # the client gave up while it was queued
             except OSError as problem:
-                self._rest(problem)
+                self._pause_accepting(problem)
                 return
-            self._is_short = False
+            self._is_exhausted = False
             self._on_accepted(accepted)
 
-    def _rest(self, problem: OSError) -> None:
+    def _pause_accepting(self, problem: OSError) -> None:
         """Pauses accepting: no descriptor or memory is left, so an immediate retry would fail."""
-        if not self._is_short:
+        if not self._is_exhausted:
             _log.warning("no connection can be accepted now", reason=str(problem))
-        self._is_short = True
+        self._is_exhausted = True
         loop = asyncio.get_running_loop()
         loop.remove_reader(self._socket)
         self._pause = loop.call_later(_PAUSE_S, self._listen)
 
 
-def raise_limit() -> None:
+def raise_open_files_limit() -> None:
     """Raises the soft limit on open files as far as is useful and allowed without privileges."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _FILES_WANTED if hard == resource.RLIM_INFINITY else min(hard, _FILES_WANTED)
@@ -132,20 +132,20 @@ def files_max() -> int:
     return _FILES_WANTED if soft == resource.RLIM_INFINITY else min(soft, _FILES_WANTED)
 
 
-def _reserved() -> int:
+def _reserved_descriptors() -> int:
     return min(files_max() // _RESERVED_SHARE, _RESERVED_MAX)
 
 
-def has_room_for_client(descriptor: int) -> bool:
+def can_accept_client(descriptor: int) -> bool:
     """Returns whether enough file descriptors remain to keep a client's new connection. Its
     `descriptor` number shows how many are in use."""
-    return descriptor < files_max() - _reserved()
+    return descriptor < files_max() - _reserved_descriptors()
 
 
-def has_room_for_peer(descriptor: int) -> bool:
+def can_accept_peer(descriptor: int) -> bool:
     """Returns whether enough file descriptors remain to keep a new connection from another node.
     Peers may use half of the descriptors that clients may not; the rest is for files."""
-    return descriptor < files_max() - _reserved() // 2
+    return descriptor < files_max() - _reserved_descriptors() // 2
 
 
 class SilentConnections:
@@ -157,23 +157,23 @@ class SilentConnections:
     async def first_bytes(self, accepted: socket.socket) -> bytes:
         """Peeks at a connection's first bytes. Returns empty bytes on timeout or error."""
         loop = asyncio.get_running_loop()
-        heard: asyncio.Future[None] = loop.create_future()
-        self._waiting[heard] = None
+        readable: asyncio.Future[None] = loop.create_future()
+        self._waiting[readable] = None
         accepted.setblocking(False)
-        loop.add_reader(accepted, _complete, heard)
+        loop.add_reader(accepted, _complete, readable)
         try:
-            await asyncio.wait((heard,), timeout=_TIMEOUT_S)
+            await asyncio.wait((readable,), timeout=_TIMEOUT_S)
             return accepted.recv(_PEEKED_BYTES, socket.MSG_PEEK)
         except OSError:
             return b""
         finally:
             loop.remove_reader(accepted)
-            del self._waiting[heard]
+            del self._waiting[readable]
 
     def close(self) -> None:
         """Stops waiting on all connections."""
-        for heard in self._waiting:
-            _complete(heard)
+        for readable in self._waiting:
+            _complete(readable)
 
 
 def _complete(future: asyncio.Future[None]) -> None:
@@ -181,54 +181,54 @@ def _complete(future: asyncio.Future[None]) -> None:
         future.set_result(None)
 
 
-class RejectedCallers:
+class RejectedCallerLog:
     """Logs callers rejected for their protocol or certificate, once a minute per host, so that the
     log cannot fill the disk.
     """
 
     def __init__(self) -> None:
-        self._told: dict[str, None] = {}
+        self._logged_hosts: dict[str, None] = {}
         self._since_s = 0.0
 
-    def note(self, peer: str, reason: str) -> None:
+    def record(self, peer: str, reason: str) -> None:
         """Logs that `peer` was rejected for `reason`, unless its host was logged recently."""
         now_s = time.monotonic()
         if now_s - self._since_s > _QUIET_S:
-            self._told.clear()
+            self._logged_hosts.clear()
             self._since_s = now_s
         host = peer.rpartition(":")[0]
-        if host not in self._told and len(self._told) < _HOSTS_TOLD_MAX:
-            self._told[host] = None
+        if host not in self._logged_hosts and len(self._logged_hosts) < _HOSTS_LOGGED_MAX:
+            self._logged_hosts[host] = None
             _log.warning("a caller is rejected", peer=peer, reason=reason)
 
 
-class Refusals:
+class ConnectionLimitLog:
     """Logs once when the node starts refusing clients for lack of file descriptors, and once when
     it stops."""
 
     def __init__(self) -> None:
         self._count = 0
-        self._end: asyncio.TimerHandle | None = None
+        self._recovery_timer: asyncio.TimerHandle | None = None
 
-    def note(self) -> None:
+    def record_refusal(self) -> None:
         """Records that a client was refused."""
-        if self._end is None:
+        if self._recovery_timer is None:
             _log.warning(
                 "clients are refused: too many files are open; raise the limit of open files"
                 " (ulimit -n, or LimitNOFILE= of the service)",
                 files_max=files_max(),
             )
         else:
-            self._end.cancel()
+            self._recovery_timer.cancel()
         self._count += 1
-        self._end = asyncio.get_running_loop().call_later(_QUIET_S, self._over)
+        self._recovery_timer = asyncio.get_running_loop().call_later(_QUIET_S, self._log_recovery)
 
     def close(self) -> None:
         """Cancels the pending log message."""
-        if self._end is not None:
-            self._end.cancel()
+        if self._recovery_timer is not None:
+            self._recovery_timer.cancel()
 
-    def _over(self) -> None:
+    def _log_recovery(self) -> None:
         _log.info("clients are accepted again", refused=self._count)
         self._count = 0
-        self._end = None
+        self._recovery_timer = None

@@ -17,31 +17,31 @@ from typing import Final, Protocol
 from kvstore.cluster.ids import Index
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.command import BLIND_KINDS, HEAD_KINDS, Command, decode_command
+from kvstore.codec.command import BLIND_KINDS, HEADER_ONLY_KINDS, Command, decode_command
 from kvstore.codec.peer.scrub import is_mark
 from kvstore.codec.record import HEADER, HEADER_BYTES, RECORD_FORMAT
 from kvstore.codec.results import CommandOutcome, encode_refusal
 from kvstore.errors import CorruptionError, InvariantViolation
 from kvstore.storage.apply.changes import PartitionChanges
-from kvstore.storage.apply.header_cache import HeadCache, head_of
+from kvstore.storage.apply.header_cache import HeaderCache, pack_header
 from kvstore.storage.apply.simple_writes import SimpleWrites
 from kvstore.storage.engine.engine import Engine, WriteBatch
 from kvstore.storage.state.history import HistoryChanges
-from kvstore.storage.state.intents import meets_intent
+from kvstore.storage.state.intents import must_refuse_for_intent
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.position import encode_position
 
 RoundWork = Sequence[tuple[PartitionState, Sequence[Entry]]]
 """The committed entries to apply, in order, by partition. Each partition appears at most once."""
 
-READ_AT_ONCE: Final = 256
+RECORDS_PER_READ: Final = 256
 """Records per engine read. The read also returns their values, which may be large."""
 ROUND_WORK_BYTES = 8 << 20
 """Once a round's commands have done this much work, the round applies no further entry. Even a
 small command can reach the limit: it may rewrite large values, check ranges, or resolve intents."""
 
 
-class _Way(Protocol):
+class _ApplyPath(Protocol):
     """An apply path, fast or general, for the commands of one partition in one engine write."""
 
     revision: int
@@ -59,7 +59,7 @@ class _Way(Protocol):
         """Adds any remaining changes to `batch`, and returns the user keys that they change."""
 
 
-class _Part:
+class _PartitionBatch:
     """The decoded entries of one partition in the batch that is being applied."""
 
     __slots__ = ("commands", "engine_keys", "entries", "is_simple", "state")
@@ -76,7 +76,8 @@ class _Part:
         self.commands = commands
         """The decoded command of each entry; None for an entry without a command."""
         self.is_simple = is_simple
-        """Whether the fast path applies: only HEAD_KINDS, no intents, no previous values wanted."""
+        """Whether the fast path applies: only HEADER_ONLY_KINDS, no intents, no previous values
+        wanted."""
         self.engine_keys: list[list[bytes]] = []
         """On the fast path, the prefixed keys of each entry, parallel to the entries."""
         if is_simple:
@@ -87,7 +88,7 @@ class _Part:
 
 
 def apply_round(
-    engine: Engine, work: RoundWork, heads: HeadCache | None = None
+    engine: Engine, work: RoundWork, headers: HeaderCache | None = None
 ) -> list[list[bytes]]:
     """Applies the entries in `work` with one engine write, and returns the result of each entry, by
     partition.
@@ -102,23 +103,23 @@ def apply_round(
     index, or if a command does not decode, which no leader proposes. After an error nothing was
     applied.
     """
-    if heads is None:
-        heads = HeadCache(0)
+    if headers is None:
+        headers = HeaderCache(0)
     parts = _plan(work)
     try:
-        return _apply(engine, parts, heads)
+        return _apply(engine, parts, headers)
     except BaseException:
-        heads.clear()
+        headers.clear()
         for part in parts:
             part.state.roll_back()
         raise
 
 
-def _apply(engine: Engine, parts: list[_Part], heads: HeadCache) -> list[list[bytes]]:
-    _load_heads(engine, parts, heads)
+def _apply(engine: Engine, parts: list[_PartitionBatch], headers: HeaderCache) -> list[list[bytes]]:
+    _load_headers(engine, parts, headers)
     batch = engine.new_batch()
     results: list[list[bytes]] = []
-    done: list[tuple[_Part, _Way, HistoryChanges | None]] = []
+    done: list[tuple[_PartitionBatch, _ApplyPath, HistoryChanges | None]] = []
     changed: list[bytes] = []
     work_bytes = 0
     for part in parts:
@@ -126,30 +127,30 @@ def _apply(engine: Engine, parts: list[_Part], heads: HeadCache) -> list[list[by
             break
         state = part.state
         history: HistoryChanges | None = None
-        way: _Way
+        path: _ApplyPath
         if part.is_simple:
             if state.history.head is not None:
                 history = HistoryChanges(state.history, batch)
-            way = SimpleWrites(batch, state, part.engine_keys, heads.young)
+            path = SimpleWrites(batch, state, part.engine_keys, headers.young)
         else:
             history = HistoryChanges(state.history, batch)
-            way = PartitionChanges(state, history)
-        results.append(_apply_entries(part, way, history, ROUND_WORK_BYTES - work_bytes))
+            path = PartitionChanges(state, history)
+        results.append(_apply_entries(part, path, history, ROUND_WORK_BYTES - work_bytes))
         if len(results[-1]) < len(part.entries):
             part.entries = part.entries[: len(results[-1])]
-        changed += [state.data_prefix + key for key in way.write(batch)]
+        changed += [state.data_prefix + key for key in path.write(batch)]
         state.write_tables(batch)
-        batch.put(state.state_key, _position_after(part, way))
+        batch.put(state.state_key, _position_after(part, path))
         configuration = latest_configuration(part.entries)
         if configuration is not None:
             batch.put(state.configuration_key, configuration)
-        done.append((part, way, history))
-        work_bytes += way.work_bytes
+        done.append((part, path, history))
+        work_bytes += path.work_bytes
     engine.write(batch)
-    heads.forget(changed)
-    heads.trim()
-    for part, way, history in done:
-        _advance(part, way)
+    headers.forget(changed)
+    headers.trim()
+    for part, path, history in done:
+        _advance(part, path)
         if history is not None:
             part.state.history.commit(history)
     return results
@@ -164,11 +165,11 @@ def latest_configuration(entries: Sequence[Entry]) -> bytes | None:
     return configuration
 
 
-def _plan(work: RoundWork) -> list[_Part]:
+def _plan(work: RoundWork) -> list[_PartitionBatch]:
     """Decodes the commands, checks their indexes, and chooses each partition's apply path."""
     if len({state.group for state, _ in work}) != len(work):
         raise InvariantViolation("a partition appears twice in one round")
-    parts: list[_Part] = []
+    parts: list[_PartitionBatch] = []
     for state, entries in work:
         expected = state.applied_index
         commands: list[Command | None] = []
@@ -192,9 +193,9 @@ def _plan(work: RoundWork) -> list[_Part]:
                     f"group {state.group}: the command at {index} does not decode: {problem}"
                 ) from problem
             commands.append(command)
-            is_simple = is_simple and not command.kinds.translate(None, HEAD_KINDS)
+            is_simple = is_simple and not command.kinds.translate(None, HEADER_ONLY_KINDS)
         is_simple = is_simple and not _may_delete_expired_key(state, commands)
-        parts.append(_Part(state, entries, commands, is_simple))
+        parts.append(_PartitionBatch(state, entries, commands, is_simple))
     return parts
 
 
@@ -203,35 +204,35 @@ def _may_delete_expired_key(state: PartitionState, commands: list[Command | None
 
     Such a key must expire first, which the fast apply path cannot do.
     """
-    clock_ms, looks = state.clock_ms, False
+    clock_ms, reads_keys = state.clock_ms, False
     for command in commands:
         if command is not None:
             clock_ms = max(clock_ms, command.clock_ms)
-            looks = looks or (
+            reads_keys = reads_keys or (
                 command.rules > 0 and bool(command.kinds.translate(None, BLIND_KINDS))
             )
-    return looks and state.expiries.may_be_due(clock_ms)
+    return reads_keys and state.expiries.may_be_due(clock_ms)
 
 
-def _load_heads(engine: Engine, parts: list[_Part], heads: HeadCache) -> None:
+def _load_headers(engine: Engine, parts: list[_PartitionBatch], headers: HeaderCache) -> None:
     """Loads the record headers that the fast path needs, reading cache misses from the engine."""
     unknown: list[bytes] = []
     for part in parts:
         for keys in part.engine_keys:
-            unknown.extend(heads.load(keys))
-    for start in range(0, len(unknown), READ_AT_ONCE):
-        some = unknown[start : start + READ_AT_ONCE]
-        for key, record in zip(some, engine.get_many(some), strict=True):
+            unknown.extend(headers.load(keys))
+    for start in range(0, len(unknown), RECORDS_PER_READ):
+        chunk = unknown[start : start + RECORDS_PER_READ]
+        for key, record in zip(chunk, engine.get_many(chunk), strict=True):
             if record is None:
                 continue
             if len(record) < HEADER_BYTES or record[0] != RECORD_FORMAT:
                 raise CorruptionError(f"the record under engine key {key!r} is unreadable")
             _, version, create_revision, _, expiry_ms = HEADER.unpack_from(record)
-            heads.young[key] = head_of(version, create_revision, expiry_ms)
+            headers.young[key] = pack_header(version, create_revision, expiry_ms)
 
 
 def _apply_entries(
-    part: _Part, way: _Way, history: HistoryChanges | None, work_bytes_max: int
+    part: _PartitionBatch, path: _ApplyPath, history: HistoryChanges | None, work_bytes_max: int
 ) -> list[bytes]:
     """Applies one partition's commands, skipping retries, and returns one result per entry.
 
@@ -240,48 +241,52 @@ def _apply_entries(
     """
     state, entries = part.state, part.entries
     results: list[bytes] = []
-    for place, command in enumerate(part.commands):
+    for position, command in enumerate(part.commands):
         if command is None:
             results.append(b"")
             continue
-        entry, request_id = entries[place], command.request_id
+        entry, request_id = entries[position], command.request_id
         if request_id is not None:
-            known = state.sessions.answer(request_id, Index(entry.index - 1))
-            if known is None and len(state.intents) and meets_intent(state.intents, command):
+            known = state.sessions.lookup(request_id, Index(entry.index - 1))
+            if (
+                known is None
+                and len(state.intents)
+                and must_refuse_for_intent(state.intents, command)
+            ):
                 known = encode_refusal(CommandOutcome.WINDOW_FULL, entry.index - 1)
             if known is not None:
                 results.append(known)
                 continue
-        before = way.revision
-        result = way.apply(command, entry.index)
-        if history is not None and history.head is not None and way.revision != before:
-            history.add(before, way.revision, way.events(command, entry.data, result))
+        before = path.revision
+        result = path.apply(command, entry.index)
+        if history is not None and history.head is not None and path.revision != before:
+            history.add(before, path.revision, path.events(command, entry.data, result))
         if request_id is not None:
-            state.sessions.keep(request_id, entry.index, result)
+            state.sessions.store(request_id, entry.index, result)
         results.append(result)
-        if way.work_bytes >= work_bytes_max:
+        if path.work_bytes >= work_bytes_max:
             break
     return results
 
 
-def _position_after(part: _Part, way: _Way) -> bytes:
+def _position_after(part: _PartitionBatch, path: _ApplyPath) -> bytes:
     state, entries = part.state, part.entries
     return encode_position(
         state.applied_index + len(entries),
-        way.revision,
+        path.revision,
         entries[-1].term if entries else state.term,
-        way.clock_ms,
+        path.clock_ms,
         state.forgotten_through,
     )
 
 
-def _advance(part: _Part, way: _Way) -> None:
+def _advance(part: _PartitionBatch, path: _ApplyPath) -> None:
     """Advances the partition's in-memory state after the engine write has succeeded."""
     state, entries = part.state, part.entries
     state.applied_index = Index(state.applied_index + len(entries))
-    state.revision, state.clock_ms = way.revision, way.clock_ms
+    state.revision, state.clock_ms = path.revision, path.clock_ms
     state.term = entries[-1].term if entries else state.term
     state.commit_tables()
-    if isinstance(way, PartitionChanges):
-        for expiry_ms in way.expiries():
-            state.expiries.note(expiry_ms)
+    if isinstance(path, PartitionChanges):
+        for expiry_ms in path.expiries():
+            state.expiries.record(expiry_ms)

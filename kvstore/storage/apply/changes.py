@@ -16,23 +16,23 @@ from kvstore.cluster.ids import Index
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import (
     Action,
-    ChangeAnswer,
+    ChangeResult,
     ChangeStatus,
     Mutation,
-    changed_value,
+    apply_change,
     decode_change,
-    encode_answer,
+    encode_change_result,
     keeps_expiry,
 )
 from kvstore.codec.command import (
     BLIND_KINDS,
     BODY_AT,
     CLIENT_KINDS,
-    HEAD_KINDS,
+    HEADER_ONLY_KINDS,
     OPERATIONS,
     STEP_KINDS,
     Command,
-    Keys,
+    KeyUsage,
     OperationKind,
 )
 from kvstore.codec.floors import ALL_LOCKS, Floors, decode_floors
@@ -41,25 +41,25 @@ from kvstore.codec.record import (
     decode_record,
     encode_record,
     record_expiry_ms,
-    record_origin,
+    version_and_create_revision,
 )
 from kvstore.codec.results import REVISIONS_AT, encode_results, has_extras
-from kvstore.codec.steps import StepAnswer, StepStatus, encode_step_answer, keys_of
+from kvstore.codec.steps import StepResult, StepStatus, encode_step_result, keys_of
 from kvstore.codec.transaction import (
     Branch,
+    BranchResult,
     Operations,
     Transaction,
-    TransactionAnswer,
     decode_transaction,
-    encode_transaction_answer,
+    encode_branch_result,
 )
 from kvstore.codec.watch.events import events_of_command
-from kvstore.codec.watch.history import decode_order
-from kvstore.codec.weight import postponed_answer
-from kvstore.storage.apply.journal import Journal
+from kvstore.codec.watch.history import decode_retention
+from kvstore.codec.weight import postponed_result
+from kvstore.storage.apply.journal import EventJournal
 from kvstore.storage.apply.overlay import Overlay
 from kvstore.storage.apply.range_checks import KEY_COST_BYTES, RangeChecker
-from kvstore.storage.apply.two_phase import Pass, Steps
+from kvstore.storage.apply.two_phase import RunMode, TwoPhaseApplier
 from kvstore.storage.engine.engine import WriteBatch
 from kvstore.storage.state.expiry import expiry_key
 from kvstore.storage.state.history import HistoryChanges
@@ -69,9 +69,9 @@ WORK_BYTES_MAX: Final = 32 << 20
 """The limit on the stored bytes that one command may rewrite or return."""
 
 _U64: Final = Struct("<Q")
-_HELD: Final = ChangeAnswer(ChangeStatus.HELD)
+_LOCKED: Final = ChangeResult(ChangeStatus.HELD)
 _STEPS: Final = STEP_KINDS + bytes((OperationKind.YIELD,))
-_WRITES_ONE: Final = bytes([kind for kind in CLIENT_KINDS if OPERATIONS[kind].keys is Keys.OWN])
+_WRITES_ONE: Final = bytes([kind for kind in CLIENT_KINDS if OPERATIONS[kind].keys is KeyUsage.OWN])
 
 
 class PartitionChanges:
@@ -104,12 +104,12 @@ class PartitionChanges:
     def __init__(self, state: PartitionState, history: HistoryChanges) -> None:
         self._state = state
         self._history = history
-        self._journal = Journal(state.group)
+        self._journal = EventJournal(state.group)
         self._records = Overlay[bytes](state.get_many)
         self._fences = Overlay[int](state.fence_tokens)
         self._intents = state.intents
         self._ranges = RangeChecker(state, self._records)
-        self._steps = Steps(
+        self._steps = TwoPhaseApplier(
             state.intents, state.txn_statuses, self._journal, self._attempt, self._check_ranges
         )
         self._index = Index(0)
@@ -141,7 +141,7 @@ class PartitionChanges:
             self._expire_named_keys(command)
         self._has_expired = self.revision != before
         operations = Operations(command.kinds, command.keys, command.arguments)
-        revisions, extras, _ = self._do_all(operations)
+        revisions, extras, _ = self._apply_operations(operations)
         self.work_bytes += WORK_BYTES_MAX - self._budget
         return encode_results(revisions, extras if any(extras) else None)
 
@@ -156,7 +156,7 @@ class PartitionChanges:
         if not len(self._journal):
             return b""
         keeps_previous = self._history.head is not None and self._history.head.previous
-        is_simple = not self._has_expired and not command.kinds.translate(None, HEAD_KINDS)
+        is_simple = not self._has_expired and not command.kinds.translate(None, HEADER_ONLY_KINDS)
         if keeps_previous or has_extras(result) or not is_simple:
             return self._journal.encoded(keeps_previous=keeps_previous)
         return events_of_command(result[REVISIONS_AT:], data[BODY_AT:])
@@ -188,9 +188,9 @@ class PartitionChanges:
 
     # --- operations
 
-    def _do_all(
-        self, operations: Operations, *, stops: bool = False
-    ) -> tuple[list[int], list[bytes | None], ChangeAnswer | None]:
+    def _apply_operations(
+        self, operations: Operations, *, stop_on_failure: bool = False
+    ) -> tuple[list[int], list[bytes | None], ChangeResult | None]:
         """Applies `operations` in order; returns their revisions, their results and any failure.
 
         The revision is 0 for an operation that changed nothing. With `stop_on_failure`, the first
@@ -203,44 +203,44 @@ class PartitionChanges:
         parts = zip(operations.kinds, operations.keys, operations.arguments, strict=True)
         for kind, key, argument in parts:
             before = self.revision
-            extra, failure = self._do(kind, key, argument)
-            if stops and failure is not None:
+            extra, failure = self._apply_operation(kind, key, argument)
+            if stop_on_failure and failure is not None:
                 return revisions, extras, failure
             extras.append(extra)
             revisions.append(self.revision if self.revision != before else 0)
         return revisions, extras, None
 
-    def _do(
+    def _apply_operation(
         self, kind: int, key: bytes, argument: bytes
-    ) -> tuple[bytes | None, ChangeAnswer | None]:
+    ) -> tuple[bytes | None, ChangeResult | None]:
         """Applies one operation; returns its result, and its failure if it failed."""
         if kind in _STEPS:
             step = self._steps.apply(kind, argument, self._index, self.clock_ms, self._rules)
-            return encode_step_answer(step), None
-        if len(self._intents) and not self._is_prepared and self._is_held(kind, key):
-            return encode_answer(_HELD), _HELD
+            return encode_step_result(step), None
+        if len(self._intents) and not self._is_prepared and self._is_locked(kind, key):
+            return encode_change_result(_LOCKED), _LOCKED
         extra: bytes | None = None
         if kind == OperationKind.PUT:
             self._put(key, argument, 0)
         elif kind == OperationKind.DELETE:
             self._delete(key)
         elif kind == OperationKind.CHANGE:
-            answer = self._change(key, decode_change(argument))
-            is_done = answer.status in (ChangeStatus.DONE, ChangeStatus.ABSENT)
-            return encode_answer(answer), None if is_done else answer
+            result = self._apply_mutation(key, decode_change(argument))
+            is_done = result.status in (ChangeStatus.DONE, ChangeStatus.ABSENT)
+            return encode_change_result(result), None if is_done else result
         elif kind == OperationKind.TRANSACTION:
-            extra = self._transaction(argument)
+            extra = self._apply_transaction(argument)
         elif kind == OperationKind.POSTPONE:
-            extra = postponed_answer(argument)
+            extra = postponed_result(argument)
         elif kind == OperationKind.GET:
             stored = self._records.get(key)
             self._budget -= len(stored or b"")
-            return stored, ChangeAnswer(ChangeStatus.BUSY) if self._budget < 0 else None
+            return stored, ChangeResult(ChangeStatus.BUSY) if self._budget < 0 else None
         else:
-            self._do_for_leader(kind, key, argument)
+            self._apply_internal_operation(kind, key, argument)
         return extra, None
 
-    def _do_for_leader(self, kind: int, key: bytes, argument: bytes) -> None:
+    def _apply_internal_operation(self, kind: int, key: bytes, argument: bytes) -> None:
         """Applies an operation that only leaders propose, and that has no result."""
         if kind == OperationKind.EXPIRE:
             self._expire(key, _U64.unpack(argument)[0])
@@ -249,11 +249,11 @@ class PartitionChanges:
         elif kind == OperationKind.RAISE_FLOORS:
             self._raise_floors(decode_floors(argument))
         elif kind == OperationKind.HISTORY:
-            self._history.follow(decode_order(argument), self.revision, self.clock_ms)
+            self._history.apply_retention(decode_retention(argument), self.revision, self.clock_ms)
         else:
             raise CodecError(f"operation {kind} is not known here")
 
-    def _is_held(self, kind: int, key: bytes) -> bool:
+    def _is_locked(self, kind: int, key: bytes) -> bool:
         """Whether a prepared transaction's lock (intent) on `key` blocks an operation of this
         `kind`."""
         if kind == OperationKind.GET:
@@ -263,20 +263,22 @@ class PartitionChanges:
     def _put(self, key: bytes, value: bytes, expiry_ms: int) -> None:
         stored = self._records.get(key)
         self.revision += 1
-        version, created = (0, self.revision) if stored is None else record_origin(stored)
+        version, created = (
+            (0, self.revision) if stored is None else version_and_create_revision(stored)
+        )
         record = encode_record(value, version + 1, created, self.revision, expiry_ms)
         self._records.set(key, record)
         if stored is None:
             self._ranges.created.append(key)
         self._has_set_ttl = self._has_set_ttl or expiry_ms > 0
-        self._journal.note(self.revision, OperationKind.PUT, key, value, stored)
+        self._journal.record(self.revision, OperationKind.PUT, key, value, stored)
 
     def _delete(self, key: bytes, kind: OperationKind = OperationKind.DELETE) -> None:
         stored = self._records.get(key)
         if stored is not None:
             self.revision += 1
             self._records.set(key, None)
-            self._journal.note(self.revision, kind, key, b"", stored)
+            self._journal.record(self.revision, kind, key, b"", stored)
 
     def _expire_named_keys(self, command: Command) -> None:
         """Removes the expired keys that `command` names. Readers may already have seen them as
@@ -306,34 +308,34 @@ class PartitionChanges:
 
     # --- changes
 
-    def _change(self, key: bytes, change: Mutation) -> ChangeAnswer:
+    def _apply_mutation(self, key: bytes, change: Mutation) -> ChangeResult:
         stored, old, fence = self._records.get(key), self._record(key), change.fence
-        refusal = None if self._is_prepared else self._refusal(change, old)
+        refusal = None if self._is_prepared else self._check_preconditions(change, old)
         if refusal is not None:
             return refusal
-        if not self._afford(change, stored):
-            return ChangeAnswer(ChangeStatus.BUSY)
-        answer = self._act(key, change, old)
-        is_done = answer.status is ChangeStatus.DONE
+        if not self._charge_budget(change, stored):
+            return ChangeResult(ChangeStatus.BUSY)
+        result = self._write_mutation(key, change, old)
+        is_done = result.status is ChangeStatus.DONE
         # The caller learns that the key is absent, and relies on that as it would on its own write.
-        is_absent = self._rules > 0 and answer.status is ChangeStatus.ABSENT
+        is_absent = self._rules > 0 and result.status is ChangeStatus.ABSENT
         if fence is not None and (is_done or is_absent):
-            self._fences.set(fence.lock, max(fence.token, self._token_seen(fence.lock)))
+            self._fences.set(fence.lock, max(fence.token, self._highest_token(fence.lock)))
         if not is_done:
-            return answer
+            return result
         previous = stored if change.returns_previous else None
-        return ChangeAnswer(ChangeStatus.DONE, answer.number, previous)
+        return ChangeResult(ChangeStatus.DONE, result.number, previous)
 
-    def _refusal(self, change: Mutation, old: Record | None) -> ChangeAnswer | None:
+    def _check_preconditions(self, change: Mutation, old: Record | None) -> ChangeResult | None:
         fence = change.fence
         if fence is not None:
-            seen = self._token_seen(fence.lock)
+            seen = self._highest_token(fence.lock)
             if seen > fence.token:
-                return ChangeAnswer(ChangeStatus.FENCED, seen)
+                return ChangeResult(ChangeStatus.FENCED, seen)
             if self._intents.is_fenced(fence.lock, fence.token):
-                return _HELD
+                return _LOCKED
             if self._rules and self._intents.has_other_token(fence.lock, fence.token):
-                return _HELD
+                return _LOCKED
         is_met = (
             not (change.if_absent and old is not None)
             and change.if_revision in (None, 0 if old is None else old.mod_revision)
@@ -341,18 +343,18 @@ class PartitionChanges:
         )
         if is_met:
             return None
-        return ChangeAnswer(ChangeStatus.CONDITION_FAILED, 0 if old is None else old.mod_revision)
+        return ChangeResult(ChangeStatus.CONDITION_FAILED, 0 if old is None else old.mod_revision)
 
-    def _token_seen(self, lock: bytes) -> int:
+    def _highest_token(self, lock: bytes) -> int:
         self._fences.fetch([lock, ALL_LOCKS])
         return max(self._fences.get(lock) or 0, self._fences.get(ALL_LOCKS) or 0)
 
     def _raise_floors(self, floors: Floors) -> None:
         self.revision = max(self.revision, floors.revision)
-        if floors.token > self._token_seen(ALL_LOCKS):
+        if floors.token > self._highest_token(ALL_LOCKS):
             self._fences.set(ALL_LOCKS, floors.token)
 
-    def _afford(self, change: Mutation, stored: bytes | None) -> bool:
+    def _charge_budget(self, change: Mutation, stored: bytes | None) -> bool:
         """Charges `change` to the command's work budget; returns False if it does not fit."""
         cost = 0 if stored is None else len(stored)
         rewrites = change.action in (Action.APPEND, Action.TOUCH)
@@ -362,47 +364,47 @@ class PartitionChanges:
         self._budget -= cost
         return True
 
-    def _act(self, key: bytes, change: Mutation, old: Record | None) -> ChangeAnswer:
-        answer, value = changed_value(change, None if old is None else old.value)
-        if answer.status is not ChangeStatus.DONE:
-            return answer
+    def _write_mutation(self, key: bytes, change: Mutation, old: Record | None) -> ChangeResult:
+        result, value = apply_change(change, None if old is None else old.value)
+        if result.status is not ChangeStatus.DONE:
+            return result
         if value is None:
             self._delete(key)
-            return answer
+            return result
         expiry_ms = 0 if change.ttl_ms is None else self.clock_ms + change.ttl_ms
         if old is not None and keeps_expiry(change):
             expiry_ms = old.expiry_ms
         self._put(key, value, expiry_ms)
-        return answer
+        return result
 
     # --- transactions
 
-    def _transaction(self, argument: bytes) -> bytes:
+    def _apply_transaction(self, argument: bytes) -> bytes:
         transaction = decode_transaction(argument)
         keys = [each.key for each in transaction.comparisons]
         self._records.fetch(keys)
         if len(self._intents) and any(self._intents.writer(key) is not None for key in keys):
-            return _refused(encode_answer(_HELD))
+            return _failed_transaction(encode_change_result(_LOCKED))
         if self._intents.written_in(transaction.ranges) is not None:
-            return _refused(encode_answer(_HELD))
+            return _failed_transaction(encode_change_result(_LOCKED))
         changed = self._check_ranges(transaction)
         if changed is not None and changed.status is StepStatus.FAILED:
-            return _refused(changed.rest)
+            return _failed_transaction(changed.rest)
         is_met = changed is None and all(
             each.holds_for(self._record(each.key)) for each in transaction.comparisons
         )
         operations = transaction.then if is_met else transaction.otherwise
         first = len(self._journal)
-        revisions, extras, failure = self._do_all_or_none(operations, keeps=True)
+        revisions, extras, failure = self._apply_atomically(operations, keep_changes=True)
         if failure is None:
-            self._journal.note_transaction(first)
+            self._journal.record_transaction(first)
             branch = Branch.THEN if is_met else Branch.ELSE
-            answer = TransactionAnswer(branch, 0, encode_results(revisions, extras))
+            result = BranchResult(branch, 0, encode_results(revisions, extras))
         else:
-            answer = TransactionAnswer(Branch.FAILED, len(revisions), encode_answer(failure))
-        return encode_transaction_answer(answer)
+            result = BranchResult(Branch.FAILED, len(revisions), encode_change_result(failure))
+        return encode_branch_result(result)
 
-    def _check_ranges(self, transaction: Transaction) -> StepAnswer | None:
+    def _check_ranges(self, transaction: Transaction) -> StepResult | None:
         """Returns a failure if a range that `transaction` has read has changed, or is too costly to
         check.
 
@@ -412,20 +414,22 @@ class PartitionChanges:
         if not transaction.ranges:
             return None
         before, checker = self.revision, self._ranges
-        place = checker.first_failure(transaction.ranges, self.clock_ms, self._budget, self._expire)
+        position = checker.first_failure(
+            transaction.ranges, self.clock_ms, self._budget, self._expire
+        )
         self._budget = max(0, checker.budget)
-        if place is None:
+        if position is None:
             return None
         # If expired keys used up the budget, the client's next attempt gets further.
         if checker.budget < 0 and self.revision == before:
-            return StepAnswer(
-                StepStatus.FAILED, rest=encode_answer(ChangeAnswer(ChangeStatus.BUSY))
+            return StepResult(
+                StepStatus.FAILED, rest=encode_change_result(ChangeResult(ChangeStatus.BUSY))
             )
-        return StepAnswer(StepStatus.CHANGED, len(transaction.comparisons) + place)
+        return StepResult(StepStatus.CHANGED, len(transaction.comparisons) + position)
 
-    def _do_all_or_none(
-        self, operations: Operations, *, keeps: bool
-    ) -> tuple[list[int], list[bytes | None], ChangeAnswer | None]:
+    def _apply_atomically(
+        self, operations: Operations, *, keep_changes: bool
+    ) -> tuple[list[int], list[bytes | None], ChangeResult | None]:
         """Applies `operations` atomically; returns their revisions, their results and any failure.
 
         All changes are rolled back if an operation fails, or if `keep_changes` is false.
@@ -433,46 +437,48 @@ class PartitionChanges:
         revision, events = self.revision, len(self._journal)
         self._records.begin()
         self._fences.begin()
-        revisions, extras, failure = self._do_all(operations, stops=True)
-        if failure is None and keeps:
+        revisions, extras, failure = self._apply_operations(operations, stop_on_failure=True)
+        if failure is None and keep_changes:
             self._records.commit()
             self._fences.commit()
         else:
             self.revision = revision
             self._records.rollback()
             self._fences.rollback()
-            self._journal.take_back(events)
+            self._journal.truncate_from(events)
         return revisions, extras, failure
 
-    def _attempt(self, transaction: Transaction, reason: Pass, clock_ms: int) -> StepAnswer:
+    def _attempt(self, transaction: Transaction, mode: RunMode, clock_ms: int) -> StepResult:
         """Runs this partition's share of a transaction at the time `clock_ms`.
 
         Implements `two_phase.Attempt`. The writes are kept only for a commit or a resolve.
         """
-        is_prepared = reason is Pass.REPEAT or reason is Pass.RESOLVE
-        keeps = reason is Pass.COMMIT or reason is Pass.RESOLVE
+        is_prepared = mode is RunMode.REPEAT or mode is RunMode.RESOLVE
+        keep_changes = mode is RunMode.COMMIT or mode is RunMode.RESOLVE
         comparisons = () if is_prepared else transaction.comparisons
         self._records.fetch([*transaction.then.keys, *(each.key for each in comparisons)])
-        for place, each in enumerate(comparisons):
+        for position, each in enumerate(comparisons):
             if not each.holds_for(self._record(each.key)):
-                return StepAnswer(StepStatus.CHANGED, place)
+                return StepResult(StepStatus.CHANGED, position)
         # A resolve must succeed, however much of the budget its command has used.
         granted = WORK_BYTES_MAX - self._budget
-        if reason is Pass.RESOLVE or (keeps and not self._rules):
+        if mode is RunMode.RESOLVE or (keep_changes and not self._rules):
             self._budget += granted
         now_ms, self.clock_ms, self._is_prepared = self.clock_ms, clock_ms, is_prepared
-        revisions, extras, failure = self._do_all_or_none(transaction.then, keeps=keeps)
+        revisions, extras, failure = self._apply_atomically(
+            transaction.then, keep_changes=keep_changes
+        )
         self.clock_ms, self._is_prepared = now_ms, False
-        if reason is Pass.RESOLVE:
+        if mode is RunMode.RESOLVE:
             self.work_bytes += sum(
                 [KEY_COST_BYTES + len(each) for each in transaction.then.arguments]
             )
-        if reason is Pass.RESOLVE and self._rules:
+        if mode is RunMode.RESOLVE and self._rules:
             self._budget = max(0, self._budget - granted)
         if failure is not None:
-            return StepAnswer(StepStatus.FAILED, len(revisions), rest=encode_answer(failure))
+            return StepResult(StepStatus.FAILED, len(revisions), rest=encode_change_result(failure))
         writes = sum(map(bool, revisions))
-        return StepAnswer(StepStatus.DONE, 0, writes, rest=encode_results(revisions, extras))
+        return StepResult(StepStatus.DONE, 0, writes, rest=encode_results(revisions, extras))
 
     def _record(self, key: bytes) -> Record | None:
         stored = self._records.get(key)
@@ -484,10 +490,10 @@ class PartitionChanges:
         return known[1]
 
 
-def _refused(answer: bytes) -> bytes:
+def _failed_transaction(result: bytes) -> bytes:
     """Returns the encoded result of a transaction that never ran. `result` is the encoded
     reason."""
-    return encode_transaction_answer(TransactionAnswer(Branch.FAILED, 0, answer))
+    return encode_branch_result(BranchResult(Branch.FAILED, 0, result))
 
 
 def _expiry_of(stored: bytes | None) -> int:

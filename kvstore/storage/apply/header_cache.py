@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NewType
 
-Head = NewType("Head", int)
-ABSENT: Final = Head(0)
+PackedHeader = NewType("PackedHeader", int)
+ABSENT: Final = PackedHeader(0)
 """The header of a missing key. No record has version 0."""
 
-HEADS_BYTES_MAX_DEFAULT: Final = 64 << 20
+HEADER_CACHE_BYTES_DEFAULT: Final = 64 << 20
 _ENTRY_BYTES: Final = 144
 """The approximate overhead per entry, besides the key: objects and their share of the dict."""
 
@@ -24,35 +24,35 @@ _SHORT_VERSION_MAX: Final = (1 << 24) - 1
 _U64_MAX: Final = (1 << 64) - 1
 
 
-def head_of(version: int, create_revision: int, expiry_ms: int) -> Head:
+def pack_header(version: int, create_revision: int, expiry_ms: int) -> PackedHeader:
     """Packs a record's header into one integer. `expiry_ms` is 0 for a record without a TTL."""
     if not expiry_ms and version <= _SHORT_VERSION_MAX:
-        return Head(create_revision << 25 | version << 1)
-    return Head(((expiry_ms << 64 | create_revision) << 64 | version) << 1 | 1)
+        return PackedHeader(create_revision << 25 | version << 1)
+    return PackedHeader(((expiry_ms << 64 | create_revision) << 64 | version) << 1 | 1)
 
 
-def parts_of(head: Head) -> tuple[int, int, int]:
+def unpack_header(header: PackedHeader) -> tuple[int, int, int]:
     """Unpacks a header into version, create revision and expiry ms; all 0 for ABSENT."""
-    if not head & 1:
-        return head >> 1 & _SHORT_VERSION_MAX, head >> 25, 0
-    return head >> 1 & _U64_MAX, head >> 65 & _U64_MAX, head >> 129
+    if not header & 1:
+        return header >> 1 & _SHORT_VERSION_MAX, header >> 25, 0
+    return header >> 1 & _U64_MAX, header >> 65 & _U64_MAX, header >> 129
 
 
-def rewritten(head: Head, revision: int) -> tuple[int, int, int, Head]:
+def header_after_put(header: PackedHeader, revision: int) -> tuple[int, int, int, PackedHeader]:
     """Computes the effect of a put at `revision` on the record with `header`.
 
     Returns the new version, the create revision, the old expiry time (0 if none) and the new
     header.
     """
-    if not head:
-        return 1, revision, 0, Head(revision << 25 | 2)
-    if not head & 1 and head >> 1 & _SHORT_VERSION_MAX < _SHORT_VERSION_MAX:  # common case
-        return (head >> 1 & _SHORT_VERSION_MAX) + 1, head >> 25, 0, Head(head + 2)
-    version, create_revision, expiry_ms = parts_of(head)
-    return version + 1, create_revision, expiry_ms, head_of(version + 1, create_revision, 0)
+    if not header:
+        return 1, revision, 0, PackedHeader(revision << 25 | 2)
+    if not header & 1 and header >> 1 & _SHORT_VERSION_MAX < _SHORT_VERSION_MAX:  # common case
+        return (header >> 1 & _SHORT_VERSION_MAX) + 1, header >> 25, 0, PackedHeader(header + 2)
+    version, create_revision, expiry_ms = unpack_header(header)
+    return version + 1, create_revision, expiry_ms, pack_header(version + 1, create_revision, 0)
 
 
-class HeadCache:
+class HeaderCache:
     """The headers of recently written keys, by full engine key.
 
     The cache stays correct because only the applier writes data: it updates the headers together
@@ -63,12 +63,12 @@ class HeadCache:
     half. A key that is written in between moves back to the young half.
     """
 
-    def __init__(self, bytes_max: int = HEADS_BYTES_MAX_DEFAULT) -> None:
+    def __init__(self, bytes_max: int = HEADER_CACHE_BYTES_DEFAULT) -> None:
         self._half_bytes_max = bytes_max // 2
-        self.young: dict[bytes, Head] = {}
+        self.young: dict[bytes, PackedHeader] = {}
         """The newer half of the cache. A round uses it directly, between `load` and `trim`."""
         self._young_bytes = 0
-        self._old: dict[bytes, Head] = {}
+        self._old: dict[bytes, PackedHeader] = {}
 
     def __len__(self) -> int:
         return len(self.young.keys() | self._old.keys())
@@ -87,11 +87,11 @@ class HeadCache:
             if key in young:
                 continue
             self._young_bytes += _ENTRY_BYTES + len(key)
-            head = old.get(key)
-            if head is None:
+            header = old.get(key)
+            if header is None:
                 unknown.append(key)
-                head = ABSENT
-            young[key] = head
+                header = ABSENT
+            young[key] = header
         return unknown
 
     def trim(self) -> None:

@@ -22,7 +22,7 @@ class _Event(NamedTuple):
     previous: bytes | None
 
 
-class Journal:
+class EventJournal:
     """Collects the events of the current command, and groups them by transaction."""
 
     def __init__(self, group: GroupId) -> None:
@@ -38,13 +38,13 @@ class Journal:
         self._events = []
         self._transactions = []
 
-    def note(
+    def record(
         self, revision: int, kind: int, key: bytes, argument: bytes, previous: bytes | None
     ) -> None:
         """Records a write to `key` that replaced the record `previous`."""
         self._events.append(_Event(revision, kind, key, argument, previous))
 
-    def note_transaction(self, first: int, name: bytes = b"", writes: int = 0) -> None:
+    def record_transaction(self, first: int, name: bytes = b"", writes: int = 0) -> None:
         """Marks the events from position `first` on as one transaction.
 
         A multi-partition transaction has a `name`, and `writes` is its total number of writes in
@@ -56,7 +56,7 @@ class Journal:
             name = name or _TRANSACTION_ID.pack(self._group, self._events[-1].revision)
             self._transactions.append(TransactionEvents(first, count, writes or count, name))
 
-    def take_back(self, first: int) -> None:
+    def truncate_from(self, first: int) -> None:
         """Discards the events from position `first` on."""
         del self._events[first:]
 

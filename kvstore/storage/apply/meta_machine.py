@@ -28,7 +28,7 @@ from kvstore.security.access_format import (
 )
 from kvstore.storage.apply.applier import latest_configuration
 from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import Keyspace, section_prefix
+from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
 from kvstore.storage.state.position import encode_position, load_position
 
 _ACCESS: Final = b"access"
@@ -37,7 +37,7 @@ change of users, so until then the state has the same bytes as in release 0.1.0.
 """
 
 
-class MetaMachine:
+class MetaStateMachine:
     """Applies the meta group's entries. `map` is None until the cluster is bootstrapped."""
 
     def __init__(self, engine: Engine) -> None:
@@ -60,7 +60,7 @@ class MetaMachine:
         The entries must follow the applied index. Engine errors propagate, and then nothing was
         applied.
         """
-        cluster_map, access = self.after(entries)
+        cluster_map, access = self.preview(entries)
         applied_index = entries[-1].index
         batch = self._engine.new_batch()
         batch.put(self._key(Keyspace.STATE), encode_position(applied_index, 0, entries[-1].term))
@@ -77,7 +77,7 @@ class MetaMachine:
         self.map, self.access = cluster_map, access
         return changed
 
-    def after(self, entries: Iterable[Entry]) -> tuple[ClusterMap | None, Access]:
+    def preview(self, entries: Iterable[Entry]) -> tuple[ClusterMap | None, Access]:
         """Returns the cluster map and the users as they would be after `entries`, without applying
         them."""
         cluster_map, access = self.map, self.access
@@ -106,8 +106,8 @@ class MetaMachine:
         self._engine.write(batch)
         self.reload()
 
-    def _key(self, section: Keyspace) -> bytes:
-        return section_prefix(META_GROUP, self._generation, section)
+    def _key(self, keyspace: Keyspace) -> bytes:
+        return keyspace_prefix(META_GROUP, self._generation, keyspace)
 
 
 def _apply_command(cluster_map: ClusterMap | None, entry: Entry) -> ClusterMap | None:
@@ -121,6 +121,6 @@ def _apply_command(cluster_map: ClusterMap | None, entry: Entry) -> ClusterMap |
 
 def _apply_access_change(access: Access, entry: Entry) -> Access:
     try:
-        return access.changed(decode_access_change(entry.data))
+        return access.with_change(decode_access_change(entry.data))
     except CodecError as problem:
         raise InvariantViolation(f"meta entry {entry.index} is not a user change") from problem

@@ -18,16 +18,16 @@ class Overlay(Generic[T]):
         """`read` returns the underlying value of each key."""
         self._read = read
         self._before: dict[bytes, T | None] = {}
-        self._now: dict[bytes, T | None] = {}
-        self._part: dict[bytes, T | None] | None = None
+        self._changes: dict[bytes, T | None] = {}
+        self._since_savepoint: dict[bytes, T | None] | None = None
 
     def fetch(self, keys: Sequence[bytes]) -> None:
         """Loads any of `keys` that are not loaded yet. Must precede `get` of these keys."""
         before = self._before
         unknown = list(dict.fromkeys(key for key in keys if key not in before))
         for start in range(0, len(unknown), _FETCH_MAX):
-            some = unknown[start : start + _FETCH_MAX]
-            before.update(zip(some, self._read(some), strict=True))
+            chunk = unknown[start : start + _FETCH_MAX]
+            before.update(zip(chunk, self._read(chunk), strict=True))
 
     def preload(self, keys: Sequence[bytes], values: Sequence[T]) -> None:
         """Caches the underlying `values` that the caller has already read, in place of `fetch`."""
@@ -35,31 +35,31 @@ class Overlay(Generic[T]):
 
     def get(self, key: bytes) -> T | None:
         """Returns the current value of `key`, which must have been fetched."""
-        part = self._part
-        if part is not None and key in part:
-            return part[key]
-        return self._now[key] if key in self._now else self._before[key]
+        since_savepoint = self._since_savepoint
+        if since_savepoint is not None and key in since_savepoint:
+            return since_savepoint[key]
+        return self._changes[key] if key in self._changes else self._before[key]
 
     def set(self, key: bytes, value: T | None) -> None:
         """Sets the value of `key`; None deletes the key."""
-        (self._now if self._part is None else self._part)[key] = value
+        (self._changes if self._since_savepoint is None else self._since_savepoint)[key] = value
 
     def begin(self) -> None:
         """Sets a savepoint. Later changes are kept by `commit` or discarded by `rollback`."""
-        self._part = {}
+        self._since_savepoint = {}
 
     def commit(self) -> None:
         """Keeps the changes since `begin`."""
-        self._now.update(self._part or {})
-        self._part = None
+        self._changes.update(self._since_savepoint or {})
+        self._since_savepoint = None
 
     def rollback(self) -> None:
         """Discards the changes since `begin`."""
-        self._part = None
+        self._since_savepoint = None
 
     def changes(self) -> Iterator[tuple[bytes, T | None, T | None]]:
         """Yields the key, the old value and the new value of each changed key."""
-        for key, now in self._now.items():
+        for key, now in self._changes.items():
             before = self._before[key]
             if now != before:
                 yield key, before, now

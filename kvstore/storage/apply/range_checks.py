@@ -59,12 +59,12 @@ class RangeChecker:
         self._remember(self.created)
         self.created.clear()
         self.budget = budget
-        for place, check in enumerate(checks):
-            if not self._holds(check, clock_ms, expire):
-                return place
+        for position, check in enumerate(checks):
+            if not self._is_unchanged(check, clock_ms, expire):
+                return position
         return None
 
-    def _holds(self, check: RangeCheck, clock_ms: int, expire: Expire) -> bool:
+    def _is_unchanged(self, check: RangeCheck, clock_ms: int, expire: Expire) -> bool:
         self.budget -= RANGE_COST_BYTES + KEY_COST_BYTES * check.count
         start, count, highest = check.start, 0, 0
         while self.budget >= 0:
@@ -94,7 +94,7 @@ class RangeChecker:
         while True:
             at = bisect_left(keys, start)
             known = min(keys[at], end) if at < len(keys) else end
-            low, high = self._loaded.first_part(start, end)
+            low, high = self._loaded.first_gap(start, end)
             if low < known:
                 self._load(low, high, min(max(expected, _PAGE_KEYS_MIN), _PAGE_KEYS_MAX))
             elif known == end:

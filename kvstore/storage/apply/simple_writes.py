@@ -10,7 +10,7 @@ from kvstore.codec.command import BODY_AT, Command, OperationKind
 from kvstore.codec.record import HEADER, RECORD_FORMAT
 from kvstore.codec.results import REVISIONS_AT, encode_results
 from kvstore.codec.watch.events import events_of_command
-from kvstore.storage.apply.header_cache import ABSENT, Head, parts_of, rewritten
+from kvstore.storage.apply.header_cache import ABSENT, PackedHeader, header_after_put, unpack_header
 from kvstore.storage.engine.engine import WriteBatch
 from kvstore.storage.state.expiry import expiry_key
 from kvstore.storage.state.partition_state import PartitionState
@@ -26,14 +26,22 @@ class SimpleWrites:
     It needs only the headers of the records that it replaces, not their values.
     """
 
-    __slots__ = ("_batch", "_engine_keys", "_known", "_state", "clock_ms", "revision", "work_bytes")
+    __slots__ = (
+        "_batch",
+        "_engine_keys",
+        "_headers",
+        "_state",
+        "clock_ms",
+        "revision",
+        "work_bytes",
+    )
 
     def __init__(
         self,
         batch: WriteBatch,
         state: PartitionState,
         engine_keys: list[list[bytes]],
-        known: dict[bytes, Head],
+        headers: dict[bytes, PackedHeader],
     ) -> None:
         """`engine_keys` holds the keys of each entry in the batch that is being applied.
 
@@ -41,7 +49,7 @@ class SimpleWrites:
         """
         self._batch = batch
         self._engine_keys = engine_keys
-        self._known = known
+        self._headers = headers
         self._state = state
         self.revision = state.revision
         self.clock_ms = state.clock_ms
@@ -55,17 +63,19 @@ class SimpleWrites:
         if command.is_timed:
             self.clock_ms = max(self.clock_ms, command.clock_ms)
         put, delete, pack = self._batch.put, self._batch.delete, HEADER.pack
-        known, revision, kinds = self._known, self.revision, command.kinds
+        headers, revision, kinds = self._headers, self.revision, command.kinds
         revisions: list[int] = []
-        for place, key in enumerate(self._engine_keys[index - self._state.applied_index - 1]):
-            kind, value = kinds[place], command.arguments[place]
+        for position, key in enumerate(self._engine_keys[index - self._state.applied_index - 1]):
+            kind, value = kinds[position], command.arguments[position]
             if kind == _PUT:
                 revision += 1
-                version, create_revision, expiry_ms, known[key] = rewritten(known[key], revision)
+                version, create_revision, expiry_ms, headers[key] = header_after_put(
+                    headers[key], revision
+                )
                 put(key, pack(RECORD_FORMAT, version, create_revision, revision, 0) + value)
                 revisions.append(revision)
             else:
-                version, _, expiry_ms = parts_of(known[key])
+                version, _, expiry_ms = unpack_header(headers[key])
                 is_early = kind == _EXPIRE and (
                     # The key has since got another TTL, or is gone.
                     expiry_ms != _U64.unpack(value)[0] or expiry_ms > self.clock_ms
@@ -74,11 +84,11 @@ class SimpleWrites:
                     revisions.append(0)
                     continue
                 revision += 1
-                known[key] = ABSENT
+                headers[key] = ABSENT
                 delete(key)
                 revisions.append(revision)
             if expiry_ms:
-                delete(expiry_key(self._state.expiries.prefix, expiry_ms, command.keys[place]))
+                delete(expiry_key(self._state.expiries.prefix, expiry_ms, command.keys[position]))
         self.revision = revision
         return encode_results(revisions)
 

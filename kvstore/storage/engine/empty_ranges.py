@@ -47,16 +47,16 @@ class EmptyRanges:
             end = bounds[last]
         self._replace(first, last, [(start, end)], 0)
 
-    def note_puts(self, keys: Iterable[bytes]) -> None:
+    def record_puts(self, keys: Iterable[bytes]) -> None:
         """Removes `keys` from the empty ranges, because they have values now."""
         bounds = self._bounds
         for key in keys:
-            place = bisect_right(bounds, key)
-            if place % 2:
-                start, end = bounds[place - 1], bounds[place]
+            position = bisect_right(bounds, key)
+            if position % 2:
+                start, end = bounds[position - 1], bounds[position]
                 splits = self._splits[start] + 1
                 pieces = [(start, key), (key + b"\0", end)] if splits <= SPLITS_MAX else []
-                self._replace(place, place, pieces, splits)
+                self._replace(position, position, pieces, splits)
 
     def forget(self, start: bytes, end: bytes) -> None:
         """Forgets the ranges that overlap [start, end)."""
@@ -66,39 +66,39 @@ class EmptyRanges:
         """Forgets all ranges."""
         self._replace(0, len(self._bounds), [], 0)
 
-    def first_part(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
+    def first_gap(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
         """Returns the first subrange of [start, end) that is not known to be empty.
 
         If there is none, the returned start is at or above the returned end.
         """
         bounds = self._bounds
-        place = bisect_right(bounds, start)
-        if place % 2:
-            start = bounds[place]
-            place += 1
-        return start, min(end, bounds[place]) if place < len(bounds) else end
+        position = bisect_right(bounds, start)
+        if position % 2:
+            start = bounds[position]
+            position += 1
+        return start, min(end, bounds[position]) if position < len(bounds) else end
 
-    def last_part(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
+    def last_gap(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
         """Returns the last subrange of [start, end) that is not known to be empty.
 
         If there is none, the returned start is at or above the returned end.
         """
         bounds = self._bounds
-        place = bisect_left(bounds, end)
-        if place % 2:
-            place -= 1
-            end = bounds[place]
-        return max(start, bounds[place - 1]) if place else start, end
+        position = bisect_left(bounds, end)
+        if position % 2:
+            position -= 1
+            end = bounds[position]
+        return max(start, bounds[position - 1]) if position else start, end
 
-    def parts(self, start: bytes, end: bytes, count_max: int) -> list[tuple[bytes, bytes]]:
+    def gaps(self, start: bytes, end: bytes, count_max: int) -> list[tuple[bytes, bytes]]:
         """Returns the subranges of [start, end) that are not known to be empty.
 
         The last ones are merged, so that there are at most `count_max`.
         """
         parts: list[tuple[bytes, bytes]] = []
-        end = self.last_part(start, end)[1]
+        end = self.last_gap(start, end)[1]
         while start < end:
-            low, high = self.first_part(start, end)
+            low, high = self.first_gap(start, end)
             start = high if len(parts) + 1 < count_max else end
             parts.append((low, start))
         return parts

@@ -130,7 +130,7 @@ class Engine(Protocol):
     def approximate_bytes(self) -> int:
         """Returns the approximate size of the data, in memory and on disk."""
 
-    def number(self, name: str, /) -> int:
+    def int_property(self, name: str, /) -> int:
         """Returns RocksDB's integer property rocksdb.NAME, for operators; 0 if there is none."""
 
     def close(self) -> None:
@@ -146,7 +146,7 @@ class ViewPages:
         self._keys_max = keys_max
         self._next_key = prefix
         self.prefix: Final = prefix
-        self.is_read = False
+        self.is_exhausted = False
         """Whether the last page has been read."""
 
     def next(self, bytes_max: int) -> EnginePage:
@@ -155,7 +155,7 @@ class ViewPages:
         Raises InvariantViolation on a key without the prefix.
         """
         page = self.next_before(None, self._keys_max, bytes_max)
-        self.is_read = not page.more
+        self.is_exhausted = not page.more
         return page
 
     def next_before(self, end: bytes | None, keys_max: int, bytes_max: int) -> EnginePage:

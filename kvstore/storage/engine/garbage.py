@@ -41,7 +41,7 @@ class TableFile:
 
 
 @dataclass(frozen=True, slots=True)
-class Deletes:
+class PendingDeletes:
     """The deletes in start ≤ key < end that no compaction has seen yet."""
 
     start: bytes
@@ -50,10 +50,10 @@ class Deletes:
     values: int
     """How many of the tombstones may hide a user's value, which can be of any size."""
 
-    def joined(self, other: Deletes) -> Deletes:
+    def merged(self, other: PendingDeletes) -> PendingDeletes:
         """Returns the deletes of this range and of `other` combined, in one range that
         covers both."""
-        return Deletes(
+        return PendingDeletes(
             min(self.start, other.start),
             max(self.end, other.end),
             self.tombstones + other.tombstones,
@@ -64,7 +64,7 @@ class Deletes:
 _NO_FILE: Final = TableFile(level=0, first=b"", last=b"", size=0, entries=0, tombstones=0)
 
 
-class Garbage:
+class GarbageTracker:
     """Tracks the deletes that await a compaction, and picks the next key range to compact.
 
     Keeps at most one range for each table file.
@@ -74,15 +74,15 @@ class Garbage:
         """Starts with the tombstones that an earlier process has left in `files`."""
         self._files: list[TableFile] = []
         self._firsts: list[bytes] = []
-        self._deletes: dict[int, Deletes] = {}
+        self._deletes: dict[int, PendingDeletes] = {}
         """The pending deletes, by the position of their file in `_files`."""
         self._all_bytes = self._all_values = 0
         """Totals over the files of all levels."""
         self.set_files(files)
         for file in files:
             end = file.last + b"\0"
-            if file.tombstones >= len(self._cut(file.first, end)):
-                self.add(Deletes(file.first, end, file.tombstones, file.tombstones))
+            if file.tombstones >= len(self._split_by_file(file.first, end)):
+                self.add(PendingDeletes(file.first, end, file.tombstones, file.tombstones))
 
     def __len__(self) -> int:
         return len(self._deletes)
@@ -100,17 +100,20 @@ class Garbage:
         for deletes in known.values():
             self.add(deletes)
 
-    def add(self, deletes: Deletes) -> None:
+    def add(self, deletes: PendingDeletes) -> None:
         """Records `deletes`, divided equally among the table files that their range overlaps."""
-        parts = self._cut(deletes.start, deletes.end)
+        parts = self._split_by_file(deletes.start, deletes.end)
         tombstones, values = (
             ceil(deletes.tombstones / len(parts)),
             ceil(deletes.values / len(parts)),
         )
         for start, end in parts:
-            place, share = self._place(start), Deletes(start, end, tombstones, values)
-            known = self._deletes.get(place)
-            self._deletes[place] = share if known is None else known.joined(share)
+            position, share = (
+                self._file_position(start),
+                PendingDeletes(start, end, tombstones, values),
+            )
+            known = self._deletes.get(position)
+            self._deletes[position] = share if known is None else known.merged(share)
 
     def add_keys(self, deleted: Sequence[bytes]) -> None:
         """Counts the `deleted` keys toward the files that hold them. A key may be given by a
@@ -118,58 +121,58 @@ class Garbage:
         keys = sorted(deleted)
         at = 0
         while at < len(keys):
-            following = self._place(keys[at]) + 1
+            following = self._file_position(keys[at]) + 1
             is_last = following == len(self._firsts)
             until = len(keys) if is_last else bisect_left(keys, self._firsts[following])
             values = sum(map(is_data_key, keys[at:until]))
-            self.add(Deletes(keys[at], keys[until - 1] + b"\xff", until - at, values))
+            self.add(PendingDeletes(keys[at], keys[until - 1] + b"\xff", until - at, values))
             at = until
 
     def add_range(self, start: bytes, end: bytes) -> None:
         """Counts a deleted range. A file that the range covers only partly counts as one deleted
         value."""
-        for low, high in self._cut(start, end):
-            file = self._files[self._place(low)]
+        for low, high in self._split_by_file(start, end):
+            file = self._files[self._file_position(low)]
             count = file.entries if low <= file.first and file.last < high else 1
-            self.add(Deletes(low, high, count, count))
+            self.add(PendingDeletes(low, high, count, count))
 
-    def take_profitable(self, bytes_max: int, *, needs_space: bool) -> Deletes | None:
+    def take_profitable(self, bytes_max: int, *, needs_space: bool) -> PendingDeletes | None:
         """Removes and returns the next range that is worth compacting; None if there is none.
 
         The range spans neighboring files with at most about `bytes_max` of live data. If the disk
         `needs_space`, or much of the engine is garbage, any deleted value is worth a compaction.
         """
-        takes_all = needs_space or self._is_much()
-        taken: Deletes | None = None
+        takes_all = needs_space or self._is_full_compaction_profitable()
+        taken: PendingDeletes | None = None
         kept_bytes = following = 0
-        for place in sorted(self._deletes):
-            size, freed = self._files[place].size, self._freed_bytes(place)
-            is_needed = takes_all and self._deletes[place].values > 0
+        for position in sorted(self._deletes):
+            size, freed = self._files[position].size, self._freed_bytes(position)
+            is_needed = takes_all and self._deletes[position].values > 0
             kept = max(size - freed, size // REWRITE_RATIO_MAX)  # the estimate may be wrong
-            fits = kept_bytes + kept <= bytes_max and (taken is None or place == following)
+            fits = kept_bytes + kept <= bytes_max and (taken is None or position == following)
             if fits and (is_needed or _is_profitable(freed, size)):
-                deletes = self._deletes.pop(place)
-                taken = deletes if taken is None else taken.joined(deletes)
-                kept_bytes, following = kept_bytes + kept, place + 1
+                deletes = self._deletes.pop(position)
+                taken = deletes if taken is None else taken.merged(deletes)
+                kept_bytes, following = kept_bytes + kept, position + 1
             elif taken is not None:
                 break
         return taken
 
-    def take_largest(self) -> Deletes | None:
+    def take_largest(self) -> PendingDeletes | None:
         """Removes and returns the range with the most garbage; None if no range is worth
         compacting."""
-        places = [
-            place
-            for place, deletes in self._deletes.items()
+        positions = [
+            position
+            for position, deletes in self._deletes.items()
             if deletes.values or deletes.tombstones >= TOMBSTONES_MIN
         ]
-        return self._deletes.pop(max(places, key=self._freed_bytes)) if places else None
+        return self._deletes.pop(max(positions, key=self._freed_bytes)) if positions else None
 
     def estimated_bytes(self, values: int) -> int:
         """Estimates the space of `values` values of the engine's average size."""
         return self._all_bytes * min(values, self._all_values) // max(1, self._all_values)
 
-    def _is_much(self) -> bool:
+    def _is_full_compaction_profitable(self) -> bool:
         """Whether so much of the engine is garbage that compacting all of it would pay off.
 
         Deleted values count even if they have not reached the deepest level yet.
@@ -177,19 +180,19 @@ class Garbage:
         values = sum([deletes.values for deletes in self._deletes.values()])
         return _is_profitable(self.estimated_bytes(values), self._all_bytes)
 
-    def _freed_bytes(self, place: int) -> int:
+    def _freed_bytes(self, position: int) -> int:
         """Estimates the space freed, assuming deleted values have their file's average size."""
-        deletes, file = self._deletes[place], self._files[place]
+        deletes, file = self._deletes[position], self._files[position]
         value_bytes = file.size // max(1, file.entries)
         return deletes.tombstones * TOMBSTONE_BYTES + deletes.values * value_bytes
 
-    def _place(self, key: bytes) -> int:
+    def _file_position(self, key: bytes) -> int:
         """Returns the position of the file with `key`, or else of the nearest file below it."""
         return max(0, bisect_right(self._firsts, key) - 1)
 
-    def _cut(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
+    def _split_by_file(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
         """Splits a range at the boundaries between files."""
-        cuts = self._firsts[self._place(start) + 1 : bisect_left(self._firsts, end)]
+        cuts = self._firsts[self._file_position(start) + 1 : bisect_left(self._firsts, end)]
         return list(zip([start, *cuts], [*cuts, end], strict=True))
 
 

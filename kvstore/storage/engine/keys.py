@@ -69,20 +69,20 @@ def quarantine_key(group: GroupId) -> bytes:
     return _NODE_KEY.pack(_NODE, NodeRecord.QUARANTINE, group)
 
 
-def section_prefix(group: GroupId, generation: int, section: Keyspace) -> bytes:
+def keyspace_prefix(group: GroupId, generation: int, keyspace: Keyspace) -> bytes:
     """Returns the engine key prefix of one kind of a group's records (`keyspace`).
 
     For a kind that has a single record, the prefix is the whole key.
     """
-    return _PARTITION_KEY.pack(_PARTITION, group, generation, section)
+    return _PARTITION_KEY.pack(_PARTITION, group, generation, keyspace)
 
 
-def section_end(group: GroupId, generation: int, section: Keyspace) -> bytes:
+def keyspace_end(group: GroupId, generation: int, keyspace: Keyspace) -> bytes:
     """Returns the first engine key after one kind of a group's records (`keyspace`)."""
-    return _PARTITION_KEY.pack(_PARTITION, group, generation, section + 1)
+    return _PARTITION_KEY.pack(_PARTITION, group, generation, keyspace + 1)
 
 
-def section_of(key: bytes) -> bytes:
+def keyspace_prefix_of(key: bytes) -> bytes:
     """Returns the prefix of an engine `key` that names its group, copy and kind of record."""
     return key[: _PARTITION_KEY.size]
 

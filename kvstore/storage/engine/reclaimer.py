@@ -19,10 +19,10 @@ from typing import Final, Protocol
 import structlog
 
 from kvstore.errors import KVStoreError
-from kvstore.storage.engine.garbage import Deletes, Garbage, TableFile
+from kvstore.storage.engine.garbage import GarbageTracker, PendingDeletes, TableFile
 from kvstore.storage.engine.keys import is_data_key
 
-LOOK_S: Final = 5.0
+CHECK_INTERVAL_S: Final = 5.0
 """The minimum time between checks for work."""
 PAUSE_S_MAX: Final = 30.0
 """The maximum time between checks for work."""
@@ -55,7 +55,7 @@ class Compactable(Protocol):
     def compact(self, start: bytes, end: bytes) -> None:
         """Rewrites the files that overlap the range, without deleted keys. Blocks until done."""
 
-    def ask_to_reopen(self) -> None:
+    def request_reopen(self) -> None:
         """Makes the next `flush` raise EngineStopped, so that the node reopens the engine."""
 
 
@@ -74,7 +74,7 @@ class Reclaimer:
         self._free_bytes = free_bytes
         self._reserve_bytes = reserve_bytes
         self._monotonic_s = monotonic_s
-        self._garbage = Garbage(engine.table_files())
+        self._garbage = GarbageTracker(engine.table_files())
         # The writer's thread appends to these two, and the reclaimer's thread empties them.
         self._keys: deque[bytes] = deque(maxlen=_WAITING_MAX)
         self._ranges: deque[tuple[bytes, bytes]] = deque(maxlen=_WAITING_MAX)
@@ -83,12 +83,12 @@ class Reclaimer:
         self._values_deleted = 0
         """The number of values deleted since the last successful step."""
         self._files_due_s = 0.0
-        self._step_due_s = monotonic_s() + LOOK_S
+        self._step_due_s = monotonic_s() + CHECK_INTERVAL_S
         self._unprofitable_from_s = monotonic_s() + UNPROFITABLE_PAUSE_S
         self._stopping = Event()
         self._thread = Thread(target=self._run, name="kvstore-reclaim", daemon=True)
 
-    def note(self, keys: Iterable[bytes], ranges: Iterable[tuple[bytes, bytes]]) -> None:
+    def record_deletes(self, keys: Iterable[bytes], ranges: Iterable[tuple[bytes, bytes]]) -> None:
         """Queues the keys and ranges that a write has deleted, to estimate the space to reclaim."""
         self._keys.extend([key[:_KEY_BYTES_MAX] for key in keys])
         self._ranges.extend(ranges)
@@ -123,7 +123,7 @@ class Reclaimer:
     def _count(self) -> None:
         waiting, now_s = len(self._keys), self._monotonic_s()
         if (waiting or self._ranges) and now_s >= self._files_due_s:
-            self._files_due_s = now_s + LOOK_S
+            self._files_due_s = now_s + CHECK_INTERVAL_S
             self._garbage.set_files(self._engine.table_files())
         for first in range(0, waiting, _COUNTED_AT_ONCE):
             count = min(_COUNTED_AT_ONCE, waiting - first)
@@ -141,13 +141,13 @@ class Reclaimer:
         deletes = self._take_due(began_s) if len(self._garbage) else None
         if deletes is None:
             worked_s, self._worked_s = self._worked_s, 0.0
-            return min(PAUSE_S_MAX, max(LOOK_S, worked_s * _PAUSE_RATIO))
+            return min(PAUSE_S_MAX, max(CHECK_INTERVAL_S, worked_s * _PAUSE_RATIO))
         try:
             self._engine.compact(deletes.start, deletes.end)
         except (KVStoreError, OSError):
             self._garbage.add(deletes)
             if self._is_worth_reopening():
-                self._engine.ask_to_reopen()
+                self._engine.request_reopen()
             raise
         self._values_deleted = 0
         self._garbage.set_files(self._engine.table_files())
@@ -170,7 +170,7 @@ class Reclaimer:
         reserve = self._reserve_bytes
         return deleted_bytes >= reserve // 2 and self._free_bytes() < reserve + reserve // 4
 
-    def _take_due(self, now_s: float) -> Deletes | None:
+    def _take_due(self, now_s: float) -> PendingDeletes | None:
         free = self._free_bytes()
         if free < self._reserve_bytes // 2:
             return None  # a compaction writes new files before it removes the old ones

@@ -64,7 +64,7 @@ from kvstore.errors import (
 from kvstore.storage.engine.empty_ranges import RANGES_MAX, EmptyRanges
 from kvstore.storage.engine.engine import EnginePage, EngineStopped, WriteBatch
 from kvstore.storage.engine.garbage import TableFile
-from kvstore.storage.engine.keys import is_data_key, section_of
+from kvstore.storage.engine.keys import is_data_key, keyspace_prefix_of
 from kvstore.storage.engine.reclaimer import Reclaimer, free_bytes_at
 from kvstore.storage.engine.rocks_errors import EngineRecovery, opening_error, operating_error
 from kvstore.storage.engine.rocks_pages import PageReader
@@ -114,7 +114,7 @@ class RocksBatch:
         self.put: Callable[[bytes, bytes], None] = native.put
         if lists_puts:
             self.put_keys = []
-            self.put = _listing(native.put, self.put_keys.append)
+            self.put = _recording_put(native.put, self.put_keys.append)
 
     def delete(self, key: bytes, /) -> None:
         """Removes `key` if it exists, and lists it for the reclaimer."""
@@ -136,14 +136,14 @@ class RocksBatch:
         return self.native.size_in_bytes()
 
 
-def _listing(
-    put: Callable[[bytes, bytes], None], note: Callable[[bytes], None]
+def _recording_put(
+    put: Callable[[bytes, bytes], None], record: Callable[[bytes], None]
 ) -> Callable[[bytes, bytes], None]:
-    def put_and_note(key: bytes, value: bytes) -> None:
+    def put_and_record(key: bytes, value: bytes) -> None:
         put(key, value)
-        note(key)
+        record(key)
 
-    return put_and_note
+    return put_and_record
 
 
 class RocksView:
@@ -175,15 +175,15 @@ class RocksView:
         if self._engine.is_closed or self._iterators is None:
             raise InvariantViolation("a view was used after it or its engine was closed")
         reader = PageReader(limit=limit, bytes_max=bytes_max, keys_only=keys_only, reverse=reverse)
-        places = range(len(self._parts))
+        positions = range(len(self._parts))
         try:
-            for place in reversed(places) if reverse else places:
-                low, high = self._parts[place]
+            for position in reversed(positions) if reverse else positions:
+                low, high = self._parts[position]
                 until = None if end is None or end >= high else end
                 if start < high and (end is None or low < end) and not reader.more:
-                    reader.read(self._iterators[place], max(start, low), until)
+                    reader.read(self._iterators[position], max(start, low), until)
         except Exception as problem:
-            raise self._engine.error(problem) from problem.with_traceback(None)
+            raise self._engine.translate_error(problem) from problem.with_traceback(None)
         return reader.page
 
     def close(self) -> None:
@@ -227,7 +227,7 @@ class RocksEngine:
         access = AccessType.read_only() if read_only else AccessType.read_write()
         try:
             if not read_only:
-                _close_to_others(path)
+                _make_private_directory(path)
             database = Rdict(path, options, {"default": options}, access)
         except Exception as problem:
             raise opening_error(path, problem) from problem
@@ -257,7 +257,7 @@ class RocksEngine:
         try:
             return self._get(keys)
         except Exception as problem:
-            raise self.error(problem) from problem
+            raise self.translate_error(problem) from problem
 
     def scan(
         self,
@@ -274,7 +274,7 @@ class RocksEngine:
         try:
             self._read(reader, start, end)
         except Exception as problem:
-            raise self.error(problem) from problem.with_traceback(None)
+            raise self.translate_error(problem) from problem.with_traceback(None)
         return reader.page
 
     def _read(self, reader: PageReader, start: bytes, end: bytes | None) -> None:
@@ -285,7 +285,7 @@ class RocksEngine:
             raise DbClosedError
         while self._compacted:
             self._empty.forget(*self._compacted.popleft())
-        reader.read_around(self._empty, self._iterator, start, end)
+        reader.read_skipping_empty(self._empty, self._iterator, start, end)
 
     @contextlib.contextmanager
     def _iterator(self, end: bytes, skipped_max: int) -> Iterator[RdictIter]:
@@ -299,9 +299,9 @@ class RocksEngine:
             self.scan(start, end, limit=1, bytes_max=0, keys_only=True)
             self.scan(start, end, limit=1, bytes_max=0, keys_only=True, reverse=True)
         try:
-            view = RocksView(self, self._database, self._empty.parts(start, end, _VIEW_PARTS_MAX))
+            view = RocksView(self, self._database, self._empty.gaps(start, end, _VIEW_PARTS_MAX))
         except Exception as problem:
-            raise self.error(problem) from problem
+            raise self.translate_error(problem) from problem
         self._views.add(view)
         return view
 
@@ -318,7 +318,7 @@ class RocksEngine:
         if not isinstance(batch, RocksBatch):
             raise TypeError("a batch is written by the engine that made it")
         if batch.put_keys is not None:
-            self._empty.note_puts(batch.put_keys)
+            self._empty.record_puts(batch.put_keys)
         elif len(self._empty):  # a scan has found the first range since the batch was made
             self._empty.clear()
         try:
@@ -326,7 +326,7 @@ class RocksEngine:
         except Exception as problem:
             raise self._write_error(problem) from problem
         if self._reclaimer is not None:
-            self._reclaimer.note(batch.deleted_keys, batch.deleted_ranges)
+            self._reclaimer.record_deletes(batch.deleted_keys, batch.deleted_ranges)
         self._deleted += batch.deleted_keys
         if len(self._deleted) >= _DELETED_MAX:
             self._find_tombstones()
@@ -337,7 +337,7 @@ class RocksEngine:
         This spares the first reader after a large deletion from walking over all of them.
         """
         deleted, self._deleted = sorted(filter(is_data_key, self._deleted)), []
-        for prefix, group in groupby(deleted, section_of):
+        for prefix, group in groupby(deleted, keyspace_prefix_of):
             keys = list(group)
             if len(keys) >= _DELETED_MIN:
                 with contextlib.suppress(KVStoreError, OSError):  # the write itself has succeeded
@@ -357,7 +357,7 @@ class RocksEngine:
                 " give back the space of deleted keys otherwise"
             )
 
-    def ask_to_reopen(self) -> None:
+    def request_reopen(self) -> None:
         """Makes the next `flush` raise EngineStopped, so that the node reopens the engine."""
         self._wants_reopening = True
 
@@ -382,16 +382,18 @@ class RocksEngine:
         # Otherwise a file that is moved unchanged to the deepest level keeps its tombstones.
         options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
         self._wants_reopening = False
-        errors = self.number("background-errors")
+        errors = self.int_property("background-errors")
         self.flush()
         self._database.compact_range(start, end, options)
-        if self.number("background-errors") > errors:  # rocksdict drops the status
+        if self.int_property("background-errors") > errors:  # rocksdict drops the status
             raise ResourceExhausted(f"a compaction failed; the file LOG in {self._path} says why")
         self._compacted.append((start, end))
 
     def approximate_bytes(self) -> int:
         """Returns the size of the live SST files and the memtables."""
-        return self.number("live-sst-files-size") + self.number("cur-size-all-mem-tables")
+        return self.int_property("live-sst-files-size") + self.int_property(
+            "cur-size-all-mem-tables"
+        )
 
     def close(self) -> None:
         """Stops the reclaimer, and closes all engine snapshots and the database. Idempotent."""
@@ -404,7 +406,7 @@ class RocksEngine:
             try:
                 self._database.close()
             except Exception as problem:
-                error = self.error(problem)
+                error = self.translate_error(problem)
                 # Closing tries to flush, which may fail harmlessly: the commit log has everything.
                 # Corruption is already known, as compactions and writes already fail. RocksDB
                 # also refuses this flush once the reclaimer has been interrupted.
@@ -417,24 +419,24 @@ class RocksEngine:
         """Whether `close` was called."""
         return self._closed
 
-    def number(self, name: str, /) -> int:
+    def int_property(self, name: str, /) -> int:
         """Returns the integer property rocksdb.NAME; 0 if there is none."""
         try:
             return self._database.property_int_value(f"rocksdb.{name}") or 0
         except Exception as problem:
-            raise self.error(problem) from problem
+            raise self.translate_error(problem) from problem
 
     def _write_error(self, problem: Exception) -> Exception:
         """Translates an exception from a rocksdict write; to EngineStopped if reopening helps."""
-        error = self.error(problem)
-        if isinstance(error, ResourceExhausted) and self._recovery.is_over(str(problem)):
+        error = self.translate_error(problem)
+        if isinstance(error, ResourceExhausted) and self._recovery.should_reopen(str(problem)):
             return EngineStopped(
                 f"the engine in {self._path} has to be reopened: it has space again, but cannot"
                 f" recover from this error: {problem}"
             )
         return error
 
-    def error(self, problem: Exception) -> Exception:
+    def translate_error(self, problem: Exception) -> Exception:
         """Returns the kvstore error for a rocksdict exception, which is classified by its text."""
         message = str(problem)
         if isinstance(problem, DbClosedError):
@@ -453,7 +455,7 @@ def _write_table(path: str) -> None:
     writer.finish()
 
 
-def _close_to_others(path: str) -> None:
+def _make_private_directory(path: str) -> None:
     """Creates the directory if needed, and makes it private: RocksDB's files are world-readable.
 
     Leaves a directory that belongs to another user unchanged.
@@ -477,14 +479,14 @@ def _options(block_cache_bytes: int, flush_bytes: int) -> Options:
     options = Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_paranoid_checks(True)
-    _bound_cache(options, block_cache_bytes)
-    _bound_memtables(options, flush_bytes)
-    _bound_stalls(options)
-    _bound_files(options)
+    _configure_cache(options, block_cache_bytes)
+    _configure_memtables(options, flush_bytes)
+    _configure_stalls(options)
+    _configure_files(options)
     return options
 
 
-def _bound_cache(options: Options, cache_bytes: int) -> None:
+def _configure_cache(options: Options, cache_bytes: int) -> None:
     table = BlockBasedOptions()
     # With large data, most reads evict a block. That is cheaper in a clock cache than in an LRU.
     table.set_block_cache(Cache.new_hyper_clock_cache(cache_bytes, _BLOCK_BYTES))
@@ -504,7 +506,7 @@ def _bound_cache(options: Options, cache_bytes: int) -> None:
     options.set_max_open_files(_OPEN_FILES_MAX)
 
 
-def _bound_memtables(options: Options, flush_bytes: int) -> None:
+def _configure_memtables(options: Options, flush_bytes: int) -> None:
     memtable_bytes = flush_bytes // MEMTABLES_PER_FLUSH
     options.set_write_buffer_size(memtable_bytes)
     # A memtable counts a whole arena block at once, and the node reports that as data.
@@ -518,7 +520,7 @@ def _bound_memtables(options: Options, flush_bytes: int) -> None:
     options.set_memtable_whole_key_filtering(True)
 
 
-def _bound_stalls(options: Options) -> None:
+def _configure_stalls(options: Options) -> None:
     """Makes write stalls rare, since a stalled write is refused (`no_slowdown`) and retried.
 
     The stall thresholds are far above any backlog that builds while compaction keeps up. Writes are
@@ -529,7 +531,7 @@ def _bound_stalls(options: Options) -> None:
     options.set_level_zero_stop_writes_trigger(_LEVEL0_STOP_FILES)
 
 
-def _bound_files(options: Options) -> None:
+def _configure_files(options: Options) -> None:
     options.set_compression_type(DBCompressionType.lz4())
     options.set_level_compaction_dynamic_level_bytes(True)
     options.set_target_file_size_base(_TABLE_FILE_BYTES)

@@ -10,12 +10,12 @@ from typing import Final
 import structlog
 
 from kvstore.errors import ConfigurationError, CorruptionError, KVStoreError, ResourceExhausted
-from kvstore.system.file_errors import advice, number_in, refusal
+from kvstore.system.file_errors import advice_for, errno_in, retryable_error
 from kvstore.system.real import SystemFileSystem
 
 _RECOVERS_FROM: Final = frozenset({0, errno.ENOSPC})
 """The error numbers that RocksDB recovers from automatically. 0 stands for a write stall."""
-_REFUSALS_PER_LOOK: Final = 100
+_REFUSALS_PER_CHECK: Final = 100
 """Refused writes between checks for free space. A refused write is retried every tick, so the check
 runs every few seconds."""
 
@@ -33,21 +33,24 @@ class EngineRecovery:
         self._write_table = write_table
         self._refusals = 0
 
-    def is_over(self, message: str) -> bool:
+    def should_reopen(self, message: str) -> bool:
         """Counts a write that was refused with `message`; returns whether to reopen now."""
-        if number_in(message) in _RECOVERS_FROM:
+        if errno_in(message) in _RECOVERS_FROM:
             return False
         self._refusals += 1
         if self._refusals == 1:
             _log.warning("the engine refuses writes until it is reopened", reason=message)
-        return self._refusals % _REFUSALS_PER_LOOK == 0 and self._has_room()
+        return self._refusals % _REFUSALS_PER_CHECK == 0 and self._has_space()
 
-    def _has_room(self) -> bool:
+    def _has_space(self) -> bool:
         files, path = SystemFileSystem(), f"{self._path}-room.sst"
         try:
-            with _removed(files, path), contextlib.closing(files.open(path, create=True)) as file:
+            with (
+                _remove_on_exit(files, path),
+                contextlib.closing(files.open(path, create=True)) as file,
+            ):
                 file.allocate(self._table_bytes)
-            with _removed(files, path):
+            with _remove_on_exit(files, path):
                 self._write_table(path)
         except Exception:
             return False
@@ -55,7 +58,7 @@ class EngineRecovery:
 
 
 @contextlib.contextmanager
-def _removed(files: SystemFileSystem, path: str) -> Iterator[None]:
+def _remove_on_exit(files: SystemFileSystem, path: str) -> Iterator[None]:
     """Removes the temporary file at `path` on exit."""
     try:
         yield
@@ -72,10 +75,10 @@ def operating_error(path: str, message: str) -> KVStoreError | OSError:
         return ResourceExhausted(f"the engine in {path} cannot keep up: {message}")
     if "Corruption" in message:
         return CorruptionError(f"the engine in {path} is damaged: {message}")
-    problem = OSError(number_in(message) or errno.EIO, message)
-    refused = refusal(problem, f"the engine in {path}")
-    said = f"the engine failed: {message}{advice(problem)}"
-    return refused or OSError(problem.errno, said, path)
+    problem = OSError(errno_in(message) or errno.EIO, message)
+    refused = retryable_error(problem, f"the engine in {path}")
+    detail = f"the engine failed: {message}{advice_for(problem)}"
+    return refused or OSError(problem.errno, detail, path)
 
 
 def opening_error(path: str, problem: Exception) -> KVStoreError:

@@ -100,7 +100,7 @@ class PageReader:
         self._size = size
         iterator.status()
 
-    def read_around(
+    def read_skipping_empty(
         self, empty: EmptyRanges, open_iterator: OpenIterator, start: bytes, end: bytes
     ) -> None:
         """Reads [start, end) into the page until it is full, skipping the ranges in `empty`.
@@ -109,7 +109,7 @@ class PageReader:
         """
         reverse, keys = self._reverse, self._keys
         while not self.more:
-            low, high = empty.last_part(start, end) if reverse else empty.first_part(start, end)
+            low, high = empty.last_gap(start, end) if reverse else empty.first_gap(start, end)
             if low >= high:
                 return
             count = len(keys)

@@ -24,10 +24,10 @@ from struct import Struct
 from typing import Final
 
 from kvstore.cluster.ids import GroupId
-from kvstore.codec.record import is_over
+from kvstore.codec.record import is_expired
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine, EnginePage
-from kvstore.storage.engine.keys import Keyspace, section_end, section_prefix
+from kvstore.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
 
 NEVER_MS: Final = 1 << 63
 _EXPIRY: Final = Struct(">Q")
@@ -47,8 +47,8 @@ class ExpiryIndex:
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
         self._engine = engine
-        self.prefix = section_prefix(group, generation, Keyspace.EXPIRY)
-        self._end = section_end(group, generation, Keyspace.EXPIRY)
+        self.prefix = keyspace_prefix(group, generation, Keyspace.EXPIRY)
+        self._end = keyspace_end(group, generation, Keyspace.EXPIRY)
         self._next_ms: int | None = None
         """A lower bound on the next expiry time; None if not known."""
 
@@ -65,7 +65,7 @@ class ExpiryIndex:
             self._next_ms = self._first_ms()
         return self._next_ms <= clock_ms
 
-    def note(self, expiry_ms: int) -> None:
+    def record(self, expiry_ms: int) -> None:
         """Updates the cached earliest expiry time with one that was just written to the engine."""
         if self._next_ms is not None and expiry_ms < self._next_ms:
             self._next_ms = expiry_ms
@@ -95,14 +95,14 @@ class ExpiryIndex:
         return self._decode(page.keys[0])[1] if page.keys else NEVER_MS
 
     def _decode(self, stored: bytes) -> tuple[bytes, int]:
-        cut = len(self.prefix)
-        if len(stored) <= cut + _EXPIRY.size:
+        prefix_length = len(self.prefix)
+        if len(stored) <= prefix_length + _EXPIRY.size:
             raise CorruptionError(f"the expiry record under {stored!r} is unreadable")
-        return stored[cut + _EXPIRY.size :], _EXPIRY.unpack_from(stored, cut)[0]
+        return stored[prefix_length + _EXPIRY.size :], _EXPIRY.unpack_from(stored, prefix_length)[0]
 
 
-def living_records(
-    keys: Sequence[bytes], records: Sequence[bytes | None], clock_ms: int, held: Container[bytes]
+def unexpired_records(
+    keys: Sequence[bytes], records: Sequence[bytes | None], clock_ms: int, locked: Container[bytes]
 ) -> list[bytes | None]:
     """Returns `records` with None for those that have expired at `clock_ms`.
 
@@ -110,24 +110,28 @@ def living_records(
     (`locked`) do not expire.
     """
     return [
-        None if record is None or (is_over(record, clock_ms) and keys[at] not in held) else record
+        None
+        if record is None or (is_expired(record, clock_ms) and keys[at] not in locked)
+        else record
         for at, record in enumerate(records)
     ]
 
 
-def living_part(page: EnginePage, clock_ms: int, cut: int, held: Container[bytes]) -> EnginePage:
+def unexpired_page(
+    page: EnginePage, clock_ms: int, prefix_length: int, locked: Container[bytes]
+) -> EnginePage:
     """Returns `page`, which must have values, without the keys that have expired at `clock_ms`.
 
     Each user key follows a prefix of `prefix_length` bytes. Keys that a transaction has locked
     (`locked`) do not expire.
     """
-    places = [
+    positions = [
         at
         for at, record in enumerate(page.values)
-        if not is_over(record, clock_ms) or page.keys[at][cut:] in held
+        if not is_expired(record, clock_ms) or page.keys[at][prefix_length:] in locked
     ]
-    if len(places) == len(page.keys):
+    if len(positions) == len(page.keys):
         return page
     return EnginePage(
-        [page.keys[at] for at in places], [page.values[at] for at in places], page.more
+        [page.keys[at] for at in positions], [page.values[at] for at in positions], page.more
     )

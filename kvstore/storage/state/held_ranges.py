@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from kvstore.codec.range_check import RangeCheck
 
 
-class HeldRanges:
+class LockedRanges:
     """The key ranges that prepared transactions have locked (with their intents).
 
     A key is locked if more ranges have started than ended at or before that key.
@@ -36,18 +36,18 @@ class HeldRanges:
             del self._starts[bisect_left(self._starts, each.start)]
             del self._ends[bisect_left(self._ends, each.end)]
 
-    def copy(self) -> HeldRanges:
+    def copy(self) -> LockedRanges:
         """Returns an index that later changes do not affect."""
-        other = HeldRanges()
+        other = LockedRanges()
         other._starts, other._ends = self._starts.copy(), self._ends.copy()
         return other
 
 
-class HeldKeys:
+class LockedKeys:
     """The keys that prepared transactions had locked at one moment, individually or within a
     range."""
 
-    def __init__(self, keys: frozenset[bytes], ranges: HeldRanges) -> None:
+    def __init__(self, keys: frozenset[bytes], ranges: LockedRanges) -> None:
         self._keys = keys
         self._ranges = ranges
 
@@ -55,7 +55,7 @@ class HeldKeys:
         return key in self._keys or (isinstance(key, bytes) and key in self._ranges)
 
 
-def first_in(keys: list[bytes], ranges: Sequence[RangeCheck]) -> bytes | None:
+def first_key_in_ranges(keys: list[bytes], ranges: Sequence[RangeCheck]) -> bytes | None:
     """Returns the first of the sorted `keys` that lies in one of `ranges`, or None."""
     for each in ranges:
         at = bisect_left(keys, each.start)

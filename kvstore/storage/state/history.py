@@ -21,14 +21,14 @@ from kvstore.cluster.ids import GroupId
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.watch.history import (
     HistoryHead,
-    HistoryOrder,
     HistoryPoint,
+    RetentionCommand,
     decode_head,
     encode_head,
 )
 from kvstore.errors import CorruptionError, HistoryGone
 from kvstore.storage.engine.engine import Engine, WriteBatch
-from kvstore.storage.engine.keys import Keyspace, section_end, section_prefix
+from kvstore.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
 
 RECORDS_MAX = 4096
 """The limit on records per read. Not Final, because the simulation changes it."""
@@ -39,7 +39,7 @@ POINTS_MAX: Final = 256
 long before this limit is reached."""
 
 _REVISION: Final = Struct(">Q")
-_PLACE: Final = Struct(">QQ")
+_KEY_SUFFIX: Final = Struct(">QQ")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,8 +61,8 @@ class History:
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
         """Reads the head record; raises CorruptionError if it is invalid."""
         self._engine = engine
-        self.prefix: Final = section_prefix(group, generation, Keyspace.EVENTS)
-        self.end: Final = section_end(group, generation, Keyspace.EVENTS)
+        self.prefix: Final = keyspace_prefix(group, generation, Keyspace.EVENTS)
+        self.end: Final = keyspace_end(group, generation, Keyspace.EVENTS)
         (stored,) = engine.get_many([self.prefix])
         try:
             self.head = None if stored is None else decode_head(stored)
@@ -87,7 +87,7 @@ class History:
         """
         since = self.since
         if since is None or after < since:
-            raise HistoryGone(_gone(after, since))
+            raise HistoryGone(_gone_message(after, since))
         if self._latest and self._latest_after <= after and bytes_max >= LATEST_BYTES_MAX:
             latest = [events for revision, events in self._latest if revision > after]
             return HistoryPage(latest, max(after, self._latest[-1][0]), more=False)
@@ -97,7 +97,7 @@ class History:
             limit=RECORDS_MAX,
             bytes_max=bytes_max,
         )
-        through = self._place(page.keys[-1])[0] if page.keys else after
+        through = self._decode_key(page.keys[-1])[0] if page.keys else after
         return HistoryPage(page.values, through, page.more)
 
     def commit(self, changes: HistoryChanges) -> None:
@@ -115,13 +115,13 @@ class History:
         last = self._engine.scan(start, self.end, limit=1, bytes_max=1, reverse=True)
         if not last.keys:
             return self.head.points[0].bytes
-        return self._place(last.keys[0])[1] + len(last.values[0])
+        return self._decode_key(last.keys[0])[1] + len(last.values[0])
 
-    def _place(self, key: bytes) -> tuple[int, int]:
+    def _decode_key(self, key: bytes) -> tuple[int, int]:
         """Decodes the revision and the byte offset from a record's key."""
-        if len(key) != len(self.prefix) + _PLACE.size:
+        if len(key) != len(self.prefix) + _KEY_SUFFIX.size:
             raise CorruptionError(f"the events under engine key {key!r} are unreadable")
-        revision, before = _PLACE.unpack_from(key, len(self.prefix))
+        revision, before = _KEY_SUFFIX.unpack_from(key, len(self.prefix))
         return revision, before
 
 
@@ -152,12 +152,12 @@ class HistoryChanges:
         if not self.added:
             self.added_after = before
         self.added.append((revision, events))
-        self._batch.put(self._prefix + _PLACE.pack(revision, self.bytes), events)
+        self._batch.put(self._prefix + _KEY_SUFFIX.pack(revision, self.bytes), events)
         self.bytes += len(events)
 
-    def follow(self, order: HistoryOrder, revision: int, clock_ms: int) -> None:
+    def apply_retention(self, order: RetentionCommand, revision: int, clock_ms: int) -> None:
         """Applies a leader's retention command, with the partition at `revision` and `clock_ms`."""
-        if not order.keeps:
+        if not order.is_enabled:
             self._batch.delete_range(self._prefix, self._end)
             self.head, self.bytes = None, 0
             return
@@ -176,14 +176,14 @@ class HistoryChanges:
 
         Returns the remaining trim points.
         """
-        for place, point in enumerate(points):
-            if place and point.revision == through:
+        for position, point in enumerate(points):
+            if position and point.revision == through:
                 first = self._prefix + _REVISION.pack(0)
                 self._batch.delete_range(first, self._prefix + _REVISION.pack(through + 1))
-                return points[place:]
+                return points[position:]
         return points
 
 
-def _gone(after: int, since: int | None) -> str:
+def _gone_message(after: int, since: int | None) -> str:
     what = "no changes" if since is None else f"only the changes after revision {since}"
     return f"revision {after} was requested, but {what} are kept: start again with a snapshot"

@@ -43,12 +43,12 @@ from kvstore.codec.steps import (
 from kvstore.codec.transaction import Operations, Transaction
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.keys import Keyspace
-from kvstore.storage.state.held_ranges import HeldKeys, HeldRanges, first_in
-from kvstore.storage.state.round_table import RoundTable
+from kvstore.storage.state.held_ranges import LockedKeys, LockedRanges, first_key_in_ranges
+from kvstore.storage.state.round_table import StagedTable
 
 INTENTS_MAX = 4096
 """The limit on transactions that hold keys in one partition."""
-HELD_RANGES_MAX = 1 << 14
+LOCKED_RANGES_MAX = 1 << 14
 """The limit on the key ranges that all intents of one partition hold together."""
 TXN_STATUSES_MAX = 1 << 16
 """The limit on transaction statuses that one partition stores. At the limit, old aborts are
@@ -60,7 +60,7 @@ T = TypeVar("T")
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
-class Claims:
+class KeyClaims:
     """A transaction's read set and write set: the keys, ranges and fences that it must lock."""
 
     read: Sequence[bytes]
@@ -88,21 +88,21 @@ class Claims:
 class Intent:
     """A transaction that is prepared in this partition, and holds its keys until it is resolved."""
 
-    number: int
+    index: int
     """The index of the entry that created the intent. A transaction may prepare more than once."""
     clock_ms: int
     """The partition clock at the entry that created the intent."""
     step: Prepare
-    claims: Claims = field(compare=False)
+    claims: KeyClaims = field(compare=False)
 
-    def __init__(self, number: int, clock_ms: int, step: Prepare, claims: Claims) -> None:
-        self.number = number
+    def __init__(self, number: int, clock_ms: int, step: Prepare, claims: KeyClaims) -> None:
+        self.index = number
         self.clock_ms = clock_ms
         self.step = step
         self.claims = claims
 
 
-def meets_intent(intents: Intents, command: Command) -> bool:
+def must_refuse_for_intent(intents: Intents, command: Command) -> bool:
     """Whether `command` must be refused as a whole, because it needs a key or fence that a
     transaction has locked and its client is too old to retry single operations."""
     if command.knows_intents:
@@ -116,9 +116,9 @@ def meets_intent(intents: Intents, command: Command) -> bool:
     )
 
 
-def claims_in(command: Command) -> list[Claims]:
+def claims_in(command: Command) -> list[KeyClaims]:
     """Returns the keys that each operation of `command` may read and write."""
-    found: list[Claims] = []
+    found: list[KeyClaims] = []
     for kind, key, argument in zip(command.kinds, command.keys, command.arguments, strict=True):
         transaction = transaction_in(kind, argument)
         if transaction is not None:
@@ -126,11 +126,11 @@ def claims_in(command: Command) -> list[Claims]:
         elif kind in CLIENT_KINDS:
             found.append(_claims((), [Operations(bytes((kind,)), [key], [argument])]))
         else:
-            found.append(Claims((), (), ()))
+            found.append(KeyClaims((), (), ()))
     return found
 
 
-def claims_of(transaction: Transaction) -> Claims:
+def claims_of(transaction: Transaction) -> KeyClaims:
     """Returns the keys that `transaction` may read and write, without duplicates."""
     compared = [each.key for each in transaction.comparisons]
     claims = _claims(compared, [transaction.then, transaction.otherwise])
@@ -138,7 +138,7 @@ def claims_of(transaction: Transaction) -> Claims:
     return claims
 
 
-def _claims(compared: Sequence[bytes], branches: Sequence[Operations]) -> Claims:
+def _claims(compared: Sequence[bytes], branches: Sequence[Operations]) -> KeyClaims:
     written: dict[bytes, None] = {}
     read = dict.fromkeys(compared)
     fences: dict[tuple[bytes, int], None] = {}
@@ -151,15 +151,15 @@ def _claims(compared: Sequence[bytes], branches: Sequence[Operations]) -> Claims
             fence = decode_change(argument).fence if kind == OperationKind.CHANGE else None
             if fence is not None:
                 fences[fence.lock, fence.token] = None
-    return Claims([key for key in read if key not in written], list(written), list(fences))
+    return KeyClaims([key for key in read if key not in written], list(written), list(fences))
 
 
-class _IntentForm:
+class _IntentCodec:
     """The storage format of intents: the locks and pending writes of prepared transactions."""
 
     def encode(self, value: Intent) -> bytes:
         """Encodes a prepared transaction (intent): its log index, clock and prepare request."""
-        return _INTENT.pack(value.number, value.clock_ms) + encode_prepare(value.step)
+        return _INTENT.pack(value.index, value.clock_ms) + encode_prepare(value.step)
 
     def decode(self, data: bytes) -> Intent:
         """Decodes a prepared transaction (intent); raises CodecError if `data` is invalid."""
@@ -170,7 +170,7 @@ class _IntentForm:
         return Intent(number, clock_ms, step, claims_of(step.transaction))
 
 
-class _TxnStatusForm:
+class _TxnStatusCodec:
     """The storage format of transaction statuses."""
 
     def encode(self, value: TxnStatus) -> bytes:
@@ -182,7 +182,7 @@ class _TxnStatusForm:
         return decode_txn_status(data)
 
 
-class Intents(RoundTable[Intent]):
+class Intents(StagedTable[Intent]):
     """The prepared transactions (intents) of one partition, by id and by the keys that they
     lock."""
 
@@ -190,11 +190,11 @@ class Intents(RoundTable[Intent]):
         self._writers: dict[bytes, Intent] = {}
         self._written: list[bytes] = []
         """The keys of `_writers`, in order."""
-        self.ranges = HeldRanges()
+        self.ranges = LockedRanges()
         self._readers: dict[bytes, dict[bytes, Intent]] = {}
         self._fenced: dict[bytes, dict[bytes, list[int]]] = {}
         """The fencing tokens of pending writes, by lock and transaction id."""
-        super().__init__(engine, group, generation, Keyspace.INTENTS, _IntentForm())
+        super().__init__(engine, group, generation, Keyspace.INTENTS, _IntentCodec())
 
     def __contains__(self, key: object) -> bool:
         """Whether a prepared transaction has locked `key`, individually or as part of a range."""
@@ -202,9 +202,9 @@ class Intents(RoundTable[Intent]):
             return True
         return isinstance(key, bytes) and key in self.ranges
 
-    def held_keys(self) -> HeldKeys:
+    def locked_keys(self) -> LockedKeys:
         """Returns all keys that prepared transactions have locked now."""
-        return HeldKeys(frozenset([*self._writers, *self._readers]), self.ranges.copy())
+        return LockedKeys(frozenset([*self._writers, *self._readers]), self.ranges.copy())
 
     def holder(self, key: bytes) -> Intent | None:
         """Returns a prepared transaction that has a read or write lock on `key`, or None."""
@@ -228,9 +228,9 @@ class Intents(RoundTable[Intent]):
         return self._writers.get(key)
 
     @property
-    def first_writer(self) -> int:
+    def oldest_writer_index(self) -> int:
         """The log index of the oldest prepared transaction that writes; 0 if there is none."""
-        return min([intent.number for intent in self._writers.values()], default=0)
+        return min([intent.index for intent in self._writers.values()], default=0)
 
     def is_fenced(self, lock: bytes, token: int) -> bool:
         """Whether a prepared transaction will write under a fencing token of `lock` older than
@@ -251,7 +251,7 @@ class Intents(RoundTable[Intent]):
             other != token for tokens in self._fenced.get(lock, {}).values() for other in tokens
         )
 
-    def rival(self, claims: Claims) -> bytes | None:
+    def find_conflict(self, claims: KeyClaims) -> bytes | None:
         """Returns the first key or lock in `claims` that conflicts with a prepared transaction, if
         any.
 
@@ -271,7 +271,7 @@ class Intents(RoundTable[Intent]):
 
     def written_in(self, ranges: Sequence[RangeCheck]) -> bytes | None:
         """Returns the first key in `ranges` that a prepared transaction will write, if any."""
-        return first_in(self._written, ranges)
+        return first_key_in_ranges(self._written, ranges)
 
     def written_between(self, start: bytes, end: bytes | None) -> list[Intent]:
         """Returns the prepared transactions that write keys in start ≤ key < end.
@@ -290,7 +290,7 @@ class Intents(RoundTable[Intent]):
         before = self._rows.get(name)
         super()._put(name, value)
         if before is not None:
-            self._let_go(name, before.claims)
+            self._release_locks(name, before.claims)
         if value is not None:
             for key in value.claims.written:
                 self._writers[key] = value
@@ -301,7 +301,7 @@ class Intents(RoundTable[Intent]):
             for lock, token in value.claims.fences:
                 self._fenced.setdefault(lock, {}).setdefault(name, []).append(token)
 
-    def _let_go(self, name: bytes, claims: Claims) -> None:
+    def _release_locks(self, name: bytes, claims: KeyClaims) -> None:
         for key in claims.written:
             del self._writers[key]
             del self._written[bisect_left(self._written, key)]
@@ -319,14 +319,14 @@ def _drop(owners: dict[bytes, dict[bytes, T]], keys: Iterable[bytes], name: byte
                 del owners[key]
 
 
-class TxnStatuses(RoundTable[TxnStatus]):
+class TxnStatuses(StagedTable[TxnStatus]):
     """The outcomes of the transactions that this partition has decided, by transaction id."""
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
         self._aborts: list[tuple[int, bytes]] = []
         """A heap of all aborts by index and id. The heap may still contain aborts that were
         deleted."""
-        super().__init__(engine, group, generation, Keyspace.TXN_STATUSES, _TxnStatusForm())
+        super().__init__(engine, group, generation, Keyspace.TXN_STATUSES, _TxnStatusCodec())
 
     def transactions(self) -> list[tuple[bytes, TxnStatus]]:
         """Returns the id and the status of each transaction."""
@@ -339,12 +339,12 @@ class TxnStatuses(RoundTable[TxnStatus]):
         txn_status = self.get(_FLOOR)
         return 0 if txn_status is None else txn_status.index
 
-    def has_room(self, most: int) -> bool:
+    def make_space(self, limit: int) -> bool:
         """Evicts the oldest abort if there are already `limit` statuses, so that another one fits.
 
         Returns whether another status fits.
         """
-        if len(self) < most:
+        if len(self) < limit:
             return True
         while self._aborts:
             index, name = heappop(self._aborts)

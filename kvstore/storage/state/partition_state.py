@@ -15,12 +15,12 @@ from kvstore.codec.steps import (
     TxnStatusKind,
     encode_holder,
     encode_txn_status,
-    shown_name,
+    public_txn_name,
 )
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine, WriteBatch
-from kvstore.storage.engine.keys import Keyspace, section_end, section_prefix
-from kvstore.storage.state.expiry import ExpiryIndex, living_records
+from kvstore.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
+from kvstore.storage.state.expiry import ExpiryIndex, unexpired_records
 from kvstore.storage.state.history import History
 from kvstore.storage.state.intents import Intents, TxnStatuses
 from kvstore.storage.state.partition_view import PartitionView, read_page
@@ -67,11 +67,11 @@ class PartitionState:
         """The multi-partition transactions that hold keys in this partition."""
         self.txn_statuses = TxnStatuses(self.engine, group, position.generation)
         """The outcomes of the multi-partition transactions that this partition has decided."""
-        self._fence_prefix = section_prefix(group, position.generation, Keyspace.FENCES)
-        self.state_key = section_prefix(group, position.generation, Keyspace.STATE)
-        self.configuration_key = section_prefix(group, position.generation, Keyspace.CONFIGURATION)
-        self.data_prefix = section_prefix(group, position.generation, Keyspace.DATA)
-        self._data_end = section_end(group, position.generation, Keyspace.DATA)
+        self._fence_prefix = keyspace_prefix(group, position.generation, Keyspace.FENCES)
+        self.state_key = keyspace_prefix(group, position.generation, Keyspace.STATE)
+        self.configuration_key = keyspace_prefix(group, position.generation, Keyspace.CONFIGURATION)
+        self.data_prefix = keyspace_prefix(group, position.generation, Keyspace.DATA)
+        self._data_end = keyspace_end(group, position.generation, Keyspace.DATA)
 
     @property
     def settled_index(self) -> Index:
@@ -80,7 +80,7 @@ class PartitionState:
         That is the applied index, or the index before the oldest prepared write (intent) if that is
         lower. Such a write's transaction may already have committed in another partition.
         """
-        first = self.intents.first_writer if len(self.intents) else 0
+        first = self.intents.oldest_writer_index if len(self.intents) else 0
         return min(self.applied_index, Index(first - 1)) if first else self.applied_index
 
     @property
@@ -97,7 +97,7 @@ class PartitionState:
         return self._sessions
 
     @property
-    def sessions_read(self) -> SessionTable | None:
+    def loaded_sessions(self) -> SessionTable | None:
         """The client sessions if they are already loaded; otherwise None."""
         return self._sessions
 
@@ -139,15 +139,15 @@ class PartitionState:
             raise CorruptionError(f"a token of the locks {locks!r} is unreadable")
         return [None if token is None else _TOKEN.unpack(token)[0] for token in stored]
 
-    def txn_statuses_of(self, names: Sequence[bytes]) -> list[bytes | None]:
+    def txn_statuses_of(self, txn_ids: Sequence[bytes]) -> list[bytes | None]:
         """Returns the encoded status (codec/steps.py) of each transaction; None if unknown."""
         txn_statuses: list[TxnStatus | None] = []
-        for name in names:
+        for name in txn_ids:
             intent = self.intents.get(name)
             txn_statuses.append(
                 self.txn_statuses.get(name)
                 if intent is None
-                else TxnStatus(TxnStatusKind.HELD, intent.number)
+                else TxnStatus(TxnStatusKind.HELD, intent.index)
             )
         return [
             None if txn_status is None else encode_txn_status(txn_status)
@@ -168,7 +168,7 @@ class PartitionState:
             if intent is None
             else encode_holder(
                 Holder(
-                    shown_name(intent.step.id),
+                    public_txn_name(intent.step.id),
                     clock_ms - intent.clock_ms,
                     partition_for(intent.step.primary, partitions),
                 )
@@ -181,14 +181,14 @@ class PartitionState:
         prefix = self.data_prefix
         return self.engine.get_many([prefix + key for key in keys])
 
-    def living_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
+    def get_unexpired(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """Returns the record of each key as readers see it: None if missing or expired."""
         records = self.get_many(keys)
         if self.expiries.may_be_due(self.clock_ms):
-            return living_records(keys, records, self.clock_ms, self.intents)
+            return unexpired_records(keys, records, self.clock_ms, self.intents)
         return records
 
-    def scan(self, scan: Scan, passed_max: int | None = None) -> Page:
+    def scan(self, scan: Scan, skipped_max: int | None = None) -> Page:
         """Returns a page of unexpired records for `scan`, or their count.
 
         The page's `more` says that the range was not read to its end. Raises ExpiredRunTooLong
@@ -201,9 +201,9 @@ class PartitionState:
             prefix,
             end,
             scan,
-            over_ms=self._over_ms(),
-            held=self.intents,
-            passed_max=passed_max,
+            expiry_clock_ms=self._expiry_clock_ms(),
+            locked=self.intents,
+            skipped_max=skipped_max,
         )
 
     def view(self, start: bytes = b"", end: bytes | None = None) -> PartitionView:
@@ -220,11 +220,11 @@ class PartitionState:
             term=self.term,
             revision=self.revision,
             clock_ms=self.clock_ms,
-            over_ms=self._over_ms(),
-            held=self.intents.held_keys(),
+            expiry_clock_ms=self._expiry_clock_ms(),
+            locked=self.intents.locked_keys(),
         )
 
-    def _over_ms(self) -> int:
+    def _expiry_clock_ms(self) -> int:
         """Returns the partition clock if expired keys await removal; else 0, which skips TTL
         checks."""
         return self.clock_ms if self.expiries.due(self.clock_ms, 1) else 0

@@ -8,20 +8,20 @@ from typing import Final
 from kvstore.cluster.ids import Index, Term
 from kvstore.codec.scan import Page, Scan
 from kvstore.storage.engine.engine import Engine, EngineView
-from kvstore.storage.state.expiry import living_part
+from kvstore.storage.state.expiry import unexpired_page
 
 PAGE_KEYS_MAX: Final = 10_000
 PAGE_BYTES_MAX: Final = 4 << 20
 """The size limit of a page. Reading a page blocks the event loop, so the limit bounds
 that delay."""
 
-READ_AT_ONCE: Final = 4096
+KEYS_PER_READ: Final = 4096
 """Keys per engine read once a scan has found only expired keys."""
-PASSED_MAX: Final = 4 * READ_AT_ONCE
+EXPIRED_SKIPPED_MAX: Final = 4 * KEYS_PER_READ
 """A scan yields after this many consecutive expired keys, which take about 20 ms."""
 
 
-class OnlyEnded(Exception):
+class ExpiredRunTooLong(Exception):
     """Interrupts a scan that has found only expired keys for a long stretch, up to the key `last`.
 
     The caller lets other work run, and continues the scan after that key.
@@ -38,10 +38,10 @@ def read_page(
     end: bytes | None,
     scan: Scan,
     *,
-    over_ms: int,
-    held: Container[bytes] = (),
+    expiry_clock_ms: int,
+    locked: Container[bytes] = (),
     revision: int = 0,
-    passed_max: int | None = None,
+    skipped_max: int | None = None,
 ) -> Page:
     """Returns the page for `scan` from `source`, where user keys follow `prefix` up to `end`.
 
@@ -51,35 +51,39 @@ def read_page(
     ExpiredRunTooLong after `skipped_max` expired keys, unless that is None. A counting scan instead
     returns the key that it has reached.
     """
-    start, cut = prefix + scan.start, len(prefix)
+    start, prefix_length = prefix + scan.start, len(prefix)
     limit = read_max = min(scan.limit or PAGE_KEYS_MAX, PAGE_KEYS_MAX)
     bytes_max = min(scan.bytes_max, PAGE_BYTES_MAX)
     keys_only = scan.keys_only or scan.count
-    passed, passed_max = 0, PASSED_MAX if scan.count else passed_max
+    skipped, skipped_max = 0, EXPIRED_SKIPPED_MAX if scan.count else skipped_max
     while True:
         page = source.scan(
             start,
             end,
             limit=read_max,
             bytes_max=bytes_max,
-            keys_only=keys_only and not over_ms,
+            keys_only=keys_only and not expiry_clock_ms,
             reverse=scan.reverse,
         )
-        living = living_part(page, over_ms, cut, held) if over_ms else page
-        if living.keys or not page.more:
+        unexpired = (
+            unexpired_page(page, expiry_clock_ms, prefix_length, locked)
+            if expiry_clock_ms
+            else page
+        )
+        if unexpired.keys or not page.more:
             break
-        passed, last = passed + len(page.keys), page.keys[-1]
-        if passed_max is not None and passed >= passed_max:
+        skipped, last = skipped + len(page.keys), page.keys[-1]
+        if skipped_max is not None and skipped >= skipped_max:
             if scan.count:
-                return Page([last[cut:]], (), more=True, revision=revision)
-            raise OnlyEnded(last[cut:])
+                return Page([last[prefix_length:]], (), more=True, revision=revision)
+            raise ExpiredRunTooLong(last[prefix_length:])
         start, end = (start, last) if scan.reverse else (last + b"\0", end)
-        read_max = max(limit, READ_AT_ONCE)
-    keys = [key[cut:] for key in living.keys[:limit]]
-    more = living.more or len(living.keys) > limit
+        read_max = max(limit, KEYS_PER_READ)
+    keys = [key[prefix_length:] for key in unexpired.keys[:limit]]
+    more = unexpired.more or len(unexpired.keys) > limit
     if scan.count:
         return Page(keys[-1:], (), more, revision, len(keys))
-    return Page(keys, [] if keys_only else living.values[:limit], more, revision)
+    return Page(keys, [] if keys_only else unexpired.values[:limit], more, revision)
 
 
 class PartitionView:
@@ -94,8 +98,8 @@ class PartitionView:
         term: Term,
         revision: int,
         clock_ms: int,
-        over_ms: int,
-        held: Container[bytes] = (),
+        expiry_clock_ms: int,
+        locked: Container[bytes] = (),
     ) -> None:
         """Wraps the engine snapshot `view`, which covers the keys with `prefix`.
 
@@ -103,8 +107,8 @@ class PartitionView:
         has locked (`locked`). That time equals `clock_ms`, or is 0 if no key had expired.
         """
         self._view = view
-        self._over_ms = over_ms
-        self._held = held
+        self._expiry_clock_ms = expiry_clock_ms
+        self._locked = locked
         self._prefix = prefix
         self.applied_index = applied_index
         """The last log entry whose effects are in the view."""
@@ -113,7 +117,7 @@ class PartitionView:
         self.clock_ms = clock_ms
         """The partition clock, as of the last entry that carried a time."""
 
-    def scan(self, scan: Scan, passed_max: int | None = None) -> Page:
+    def scan(self, scan: Scan, skipped_max: int | None = None) -> Page:
         """Returns a page of unexpired records for `scan`, with this snapshot's revision."""
         prefix = self._prefix
         return read_page(
@@ -121,10 +125,10 @@ class PartitionView:
             prefix,
             None if scan.end is None else prefix + scan.end,
             scan,
-            over_ms=self._over_ms,
-            held=self._held,
+            expiry_clock_ms=self._expiry_clock_ms,
+            locked=self._locked,
             revision=self.revision,
-            passed_max=passed_max,
+            skipped_max=skipped_max,
         )
 
     def close(self) -> None:

@@ -25,7 +25,7 @@ from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import decode_configuration
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import Keyspace, generation_key, quarantine_key, section_prefix
+from kvstore.storage.engine.keys import Keyspace, generation_key, keyspace_prefix, quarantine_key
 
 _POSITION_FORMAT: Final = 3
 _POSITION: Final = Struct("<BQQQQQ")
@@ -34,7 +34,7 @@ _GENERATION: Final = Struct("<IQQ")
 
 
 @dataclass(frozen=True, slots=True)
-class Position:
+class AppliedPosition:
     """How far a group's state is applied. All fields are 0 before the first entry."""
 
     generation: int
@@ -89,23 +89,23 @@ def load_generation(engine: Engine, group: GroupId) -> Generation:
     return Generation(number, Index(index), Term(term))
 
 
-def load_position(engine: Engine, group: GroupId) -> Position:
+def load_position(engine: Engine, group: GroupId) -> AppliedPosition:
     """Reads how far `group` has applied its log; raises CorruptionError if that is unreadable."""
     return load_position_of(engine, group, load_generation(engine, group).number)
 
 
-def load_position_of(engine: Engine, group: GroupId, generation: int) -> Position:
+def load_position_of(engine: Engine, group: GroupId, generation: int) -> AppliedPosition:
     """Reads the applied position of one copy (`generation`) of a group's state, current or not."""
     try:
         state, configuration = engine.get_many(
             [
-                section_prefix(group, generation, Keyspace.STATE),
-                section_prefix(group, generation, Keyspace.CONFIGURATION),
+                keyspace_prefix(group, generation, Keyspace.STATE),
+                keyspace_prefix(group, generation, Keyspace.CONFIGURATION),
             ]
         )
         numbers = (0,) * 5 if state is None else _decode(state)
         applied_index, revision, term, clock_ms, forgotten_through = numbers
-        return Position(
+        return AppliedPosition(
             generation,
             Index(applied_index),
             revision,

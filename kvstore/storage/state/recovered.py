@@ -11,12 +11,12 @@ from collections.abc import Container
 from kvstore.cluster.ids import Index, Term
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import encode_configuration
-from kvstore.codec.steps import shown_name
+from kvstore.codec.steps import public_txn_name
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.position import encode_position
 
 
-def jump_partition(
+def fast_forward_partition(
     state: PartitionState,
     index: Index,
     term: Term,
@@ -33,7 +33,7 @@ def jump_partition(
     batch = state.engine.new_batch()
     batch.delete_range(state.history.prefix, state.history.end)
     for name, _intent in list(state.intents.items()):
-        if shown_name(name) not in committed:
+        if public_txn_name(name) not in committed:
             state.intents.set(name, None)
     state.txn_statuses.set_floor(index)
     state.write_tables(batch)

@@ -9,7 +9,7 @@ from kvstore.cluster.ids import GroupId
 from kvstore.codec.byteslist import CodecError
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine, WriteBatch
-from kvstore.storage.engine.keys import Keyspace, section_end, section_prefix
+from kvstore.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
 
 _PAGE_KEYS = 4096
 _PAGE_BYTES = 4 << 20
@@ -17,7 +17,7 @@ _PAGE_BYTES = 4 << 20
 T = TypeVar("T")
 
 
-class Form(Protocol[T]):
+class RowCodec(Protocol[T]):
     """The storage format of a table's values."""
 
     def encode(self, value: T) -> bytes:
@@ -27,29 +27,34 @@ class Form(Protocol[T]):
         """Decodes a stored value; raises CodecError if `data` is invalid."""
 
 
-class RoundTable(Generic[T]):
+class StagedTable(Generic[T]):
     """An in-memory table whose changes are provisional until the next engine write.
 
     Call `commit` if the write succeeds, and `rollback` if it fails.
     """
 
     def __init__(
-        self, engine: Engine, group: GroupId, generation: int, section: Keyspace, form: Form[T]
+        self,
+        engine: Engine,
+        group: GroupId,
+        generation: int,
+        keyspace: Keyspace,
+        codec: RowCodec[T],
     ) -> None:
         """Loads the table; raises CorruptionError if a record is invalid."""
-        self._form = form
-        self._prefix = section_prefix(group, generation, section)
+        self._codec = codec
+        self._prefix = keyspace_prefix(group, generation, keyspace)
         self._rows: dict[bytes, T] = {}
         self._before: dict[bytes, T | None] = {}
         """The previous value of each row that was set in this round."""
         try:
             for key, value in _stored(
-                engine, self._prefix, section_end(group, generation, section)
+                engine, self._prefix, keyspace_end(group, generation, keyspace)
             ):
-                self._put(key, form.decode(value))
+                self._put(key, codec.decode(value))
         except CodecError as problem:
             raise CorruptionError(
-                f"section {section.name.lower()} of group {group} is unreadable: {problem}"
+                f"section {keyspace.name.lower()} of group {group} is unreadable: {problem}"
             ) from problem
 
     def __len__(self) -> int:
@@ -80,7 +85,7 @@ class RoundTable(Generic[T]):
         for name, before in self._before.items():
             now = self._rows.get(name)
             if now is not None and now is not before:
-                batch.put(self._prefix + name, self._form.encode(now))
+                batch.put(self._prefix + name, self._codec.encode(now))
             elif now is None and before is not None:
                 batch.delete(self._prefix + name)
 
@@ -99,10 +104,10 @@ class RoundTable(Generic[T]):
 
 
 def _stored(engine: Engine, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-    cut, more = len(start), True
+    prefix_length, more = len(start), True
     while more:
         page = engine.scan(start, end, limit=_PAGE_KEYS, bytes_max=_PAGE_BYTES)
         for key, value in zip(page.keys, page.values, strict=True):
-            yield key[cut:], value
+            yield key[prefix_length:], value
         more = page.more
         start = page.keys[-1] + b"\0" if page.keys else end

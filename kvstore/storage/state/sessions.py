@@ -31,7 +31,7 @@ from kvstore.codec.command import CLIENT_ID_BYTES, RequestId
 from kvstore.codec.results import CommandOutcome, encode_refusal, is_large
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine, WriteBatch
-from kvstore.storage.engine.keys import Keyspace, section_end, section_prefix
+from kvstore.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
 
 SESSIONS_MAX: Final = 2048
 """The limit on sessions per partition. It must be the same on all nodes and never change: a replica
@@ -78,16 +78,16 @@ class SessionTable:
         """Loads the sessions; raises CorruptionError if a record is invalid."""
         self._engine = engine
         self._sessions_max = sessions_max
-        self._prefix = section_prefix(group, generation, Keyspace.SESSIONS)
+        self._prefix = keyspace_prefix(group, generation, Keyspace.SESSIONS)
         self._sessions: dict[bytes, _Session] = {}
         """By client id, least recently written first."""
-        self._fresh: dict[tuple[bytes, int], bytes] = {}
+        self._pending_puts: dict[tuple[bytes, int], bytes] = {}
         """This round's records that are not in the engine yet, by client and sequence number."""
-        self._gone: list[tuple[bytes, int]] = []
+        self._pending_deletes: list[tuple[bytes, int]] = []
         """The stored records that this round deletes."""
         self._undo: dict[bytes, _Session | None] = {}
         self._undo_forgotten = self.forgotten_through = forgotten_through
-        self._load(section_end(group, generation, Keyspace.SESSIONS))
+        self._load(keyspace_end(group, generation, Keyspace.SESSIONS))
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -103,8 +103,8 @@ class SessionTable:
         """Keeps the provisional results after the engine write has succeeded."""
         self._undo = {}
         self._undo_forgotten = self.forgotten_through
-        self._fresh = {}
-        self._gone = []
+        self._pending_puts = {}
+        self._pending_deletes = []
 
     def rollback(self) -> None:
         """Undoes all changes since the last `commit`."""
@@ -114,11 +114,11 @@ class SessionTable:
             self._sessions.pop(client, None)
             if session is not None:
                 self._sessions[client] = session
-        self._in_order()
+        self._sort_by_last_write()
         self.forgotten_through = self._undo_forgotten
         self.commit()
 
-    def answer(self, request_id: RequestId, applied: Index) -> bytes | None:
+    def lookup(self, request_id: RequestId, applied: Index) -> bytes | None:
         """Looks up a request id to detect a retry. Returns its stored result, a refusal, or None if
         the command is new and must be applied.
 
@@ -129,27 +129,27 @@ class SessionTable:
         if session is None:
             if request_id.opened_after < self.forgotten_through:
                 return encode_refusal(CommandOutcome.SESSION_UNKNOWN, applied)
-            session = _NOBODY
+            session = _EMPTY_SESSION
         if request_id.sequence in session.kept:
-            return self._kept(request_id.client, request_id.sequence)
+            return self._stored_result(request_id.client, request_id.sequence)
         if request_id.sequence < session.lowest:
             return encode_refusal(CommandOutcome.FORGOTTEN, applied)
         if request_id.sequence >= max(session.lowest, request_id.lowest) + WINDOW:
             return encode_refusal(CommandOutcome.WINDOW_FULL, applied)
         return None
 
-    def keep(self, request_id: RequestId, index: Index, result: bytes) -> None:
+    def store(self, request_id: RequestId, index: Index, result: bytes) -> None:
         """Stores the `result` of the new command at `index`, so that a retry gets the same result.
 
         Call this only if `lookup` returned None for `request_id`.
         """
         client = request_id.client
         session = self._sessions.pop(client, None)
-        self._note(client, session)
+        self._save_undo(client, session)
         if session is None:
             session = _Session()
             if len(self._sessions) >= self._sessions_max:
-                self._forget_oldest()
+                self._evict_oldest()
         session.lowest = max(session.lowest, request_id.lowest)
         session.last_index = index
         if session.kept:
@@ -160,7 +160,9 @@ class SessionTable:
         if is_large(result):
             session.large += (request_id.sequence,)
         self._sessions[client] = session  # now the most recently written
-        self._fresh[client, request_id.sequence] = _VALUE.pack(index, session.lowest) + result
+        self._pending_puts[client, request_id.sequence] = (
+            _VALUE.pack(index, session.lowest) + result
+        )
 
     def has_large_results(self, through: Index) -> bool:
         """Whether any session that has not written after entry `through` stores a large result."""
@@ -170,19 +172,20 @@ class SessionTable:
         """Drops the large results of the sessions that have not written after entry `through`."""
         for client, session in self._sessions.items():
             if session.large and session.last_index <= through:
-                self._note(client, session)
+                self._save_undo(client, session)
                 head = _VALUE.pack(session.last_index, session.lowest)
                 record = head + encode_refusal(CommandOutcome.FORGOTTEN, through)
                 for sequence in session.large:
-                    self._gone.append((client, sequence))  # `_drop` may take the new record back
-                    self._fresh[client, sequence] = record
+                    # `_drop` may take the new record back.
+                    self._pending_deletes.append((client, sequence))
+                    self._pending_puts[client, sequence] = record
                 session.large = ()
 
     def write(self, batch: WriteBatch) -> None:
         """Adds the net changes since the last `commit` to `batch`."""
-        for client, sequence in self._gone:
+        for client, sequence in self._pending_deletes:
             batch.delete(self._key(client, sequence))
-        for (client, sequence), record in self._fresh.items():
+        for (client, sequence), record in self._pending_puts.items():
             batch.put(self._key(client, sequence), record)
 
     def _drop(self, client: bytes, sequences: Sequence[int], below: int) -> list[int]:
@@ -192,26 +195,26 @@ class SessionTable:
         for sequence in sequences:
             if sequence >= below:
                 left.append(sequence)
-            elif self._fresh.pop((client, sequence), None) is None:
-                self._gone.append((client, sequence))
+            elif self._pending_puts.pop((client, sequence), None) is None:
+                self._pending_deletes.append((client, sequence))
         return left
 
-    def _forget_oldest(self) -> None:
+    def _evict_oldest(self) -> None:
         client = next(iter(self._sessions))
         session = self._sessions.pop(client)
-        self._note(client, session)
+        self._save_undo(client, session)
         self._drop(client, session.kept, max(session.kept, default=0) + 1)
         self.forgotten_through = Index(max(self.forgotten_through, session.last_index))
 
-    def _note(self, client: bytes, session: _Session | None) -> None:
+    def _save_undo(self, client: bytes, session: _Session | None) -> None:
         if client not in self._undo:
             self._undo[client] = None if session is None else session.copy()
 
     def _key(self, client: bytes, sequence: int) -> bytes:
         return self._prefix + client + _SEQUENCE.pack(sequence)
 
-    def _kept(self, client: bytes, sequence: int) -> bytes:
-        value = self._fresh.get((client, sequence))
+    def _stored_result(self, client: bytes, sequence: int) -> bytes:
+        value = self._pending_puts.get((client, sequence))
         if value is None:
             (value,) = self._engine.get_many([self._key(client, sequence)])
         if value is None or len(value) < _VALUE.size:
@@ -221,30 +224,30 @@ class SessionTable:
     # --- loading
 
     def _load(self, end: bytes) -> None:
-        cut = len(self._prefix)
+        prefix_length = len(self._prefix)
         start, more = self._prefix, True
         while more:
             page = self._engine.scan(start, end, limit=_PAGE_KEYS, bytes_max=_PAGE_BYTES)
             for key, value in zip(page.keys, page.values, strict=True):
-                if len(key) != cut + _KEY_BYTES or len(value) < _VALUE.size:
+                if len(key) != prefix_length + _KEY_BYTES or len(value) < _VALUE.size:
                     raise CorruptionError(f"the session record under {key!r} is unreadable")
                 index, lowest = _VALUE.unpack_from(value)
-                client = key[cut : cut + CLIENT_ID_BYTES]
+                client = key[prefix_length : prefix_length + CLIENT_ID_BYTES]
                 session = self._sessions.setdefault(client, _Session())
                 session.lowest = max(session.lowest, lowest)
                 session.last_index = max(session.last_index, index)
-                (sequence,) = _SEQUENCE.unpack_from(key, cut + CLIENT_ID_BYTES)
+                (sequence,) = _SEQUENCE.unpack_from(key, prefix_length + CLIENT_ID_BYTES)
                 session.kept.append(sequence)
                 if is_large(value[_VALUE.size :]):
                     session.large += (sequence,)
             more = page.more
             start = page.keys[-1] + b"\0" if page.keys else end
-        self._in_order()
+        self._sort_by_last_write()
 
-    def _in_order(self) -> None:
+    def _sort_by_last_write(self) -> None:
         by_use = sorted(self._sessions.items(), key=lambda each: each[1].last_index)
         self._sessions = dict(by_use)
 
 
-_NOBODY: Final = _Session()
+_EMPTY_SESSION: Final = _Session()
 """An empty session for clients that have not written yet. Never modified."""

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvstore.cli.admin.recover import _Report
+from kvstore.cli.admin.recover import _RecoveryPrinter
 from kvstore.cli.options import Options
 from kvstore.client.admin.recovery import Survey
 from kvstore.cluster.ids import PartitionId
@@ -18,8 +18,10 @@ MAP = levelled(map_of(partitions=6))
 PLAN = plan_recovery([Survivor(MAP.nodes[0], MAP, {})], 1)
 
 
-def report() -> _Report:
-    return _Report(Options(), Namespace(lost=["n2", "n3"], dry_run=False, keep_tokens=False))
+def report() -> _RecoveryPrinter:
+    return _RecoveryPrinter(
+        Options(), Namespace(lost=["n2", "n3"], dry_run=False, keep_tokens=False)
+    )
 
 
 def test_a_loss_that_shows_only_after_the_freeze_is_added(

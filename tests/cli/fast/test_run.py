@@ -13,8 +13,8 @@ import pytest
 from kvstore.cli import run as words
 from kvstore.cli.fast import run as at_once
 from kvstore.cli.fast import short_call, short_wire
-from kvstore.cli.fast.run import run_at_once
-from kvstore.cli.fast.short_call import Door, NotDone
+from kvstore.cli.fast.run import run_fast_path
+from kvstore.cli.fast.short_call import NeedsFullClient, SeedNodes
 from kvstore.codec import change, command, limits, record
 from kvstore.local import LocalCluster
 from kvstore.net.http2.blocking import BlockingConnection
@@ -125,11 +125,11 @@ def test_input_that_is_too_large_for_the_short_way_is_stored_whole(
 @process
 def test_many_values_and_partitions(cluster: LocalCluster) -> None:
     host, _, port = cluster.endpoints.partition(",")[0].rpartition(":")
-    door = Door([(host, int(port))])
+    door = SeedNodes([(host, int(port))])
     stored = {}
     for number in range(40):
         key, value = b"at-once/%d" % number, bytes(1500 * number)
-        revision, _ = short_call.write(door, key, short_wire.Change(short_wire.PUT, value))
+        revision, _ = short_call.write(door, key, short_wire.SingleWrite(short_wire.PUT, value))
         stored[key] = (value, 1, revision, revision, 0)
     assert short_call.get(door, [*stored, b"at-once/absent"]) == stored
 
@@ -181,8 +181,8 @@ def test_a_container_asks_its_own_node_whether_it_serves(
     ],
 )
 def test_all_else_goes_the_usual_way(typed: list[str], command: Command) -> None:
-    with pytest.raises(NotDone) as failure:
-        run_at_once(typed)
+    with pytest.raises(NeedsFullClient) as failure:
+        run_fast_path(typed)
     assert failure.value.__cause__ is None, "it has asked no node"
 
 
@@ -203,7 +203,7 @@ def test_an_error_on_the_usual_way_does_not_name_the_other(
 def test_formats_and_limits_are_those_of_the_client() -> None:
     assert short_wire.COMMAND.format == command._HEADER.format
     assert short_wire.RECORD.format == record.HEADER.format
-    assert short_wire.ANSWER.format == change._ANSWER.format
+    assert short_wire.OPERATION_RESULT.format == change._RESULT.format
     for name in ("PUT", "DELETE", "CHANGE"):
         assert getattr(short_wire, name) == command.OperationKind[name]
     for name in ("DONE", "CONDITION_FAILED", "ABSENT"):
@@ -223,7 +223,7 @@ def test_formats_and_limits_are_those_of_the_client() -> None:
     ],
 )
 def test_changes_are_encoded_as_the_client_does(options: dict[str, Any]) -> None:
-    short = short_wire.Change(short_wire.PUT, b"value")
+    short = short_wire.SingleWrite(short_wire.PUT, b"value")
     vars(short).update(options)
     usual = change.Mutation(change.Action.PUT, b"value", **options)
     assert short.encoded() == (short_wire.CHANGE, change.encode_change(usual))

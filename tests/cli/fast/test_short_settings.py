@@ -9,8 +9,8 @@ import pytest
 
 from kvstore.cli import options as session
 from kvstore.cli.commands import parser_of
-from kvstore.cli.fast.short_call import NotDone
-from kvstore.cli.fast.short_settings import SHARED, door_of, read_shared
+from kvstore.cli.fast.short_call import NeedsFullClient
+from kvstore.cli.fast.short_settings import SHARED_OPTIONS, read_shared_options, seed_nodes_of
 from kvstore.security.login import new_token
 from tests.conftest import Command
 from tests.support.certs import Certs
@@ -30,7 +30,7 @@ def encrypted(tmp_path: Path) -> dict[str, str]:
 
 
 def test_they_know_all_shared_options() -> None:
-    assert [f"--{name}" for name in SHARED] == list(session._SHARED)
+    assert [f"--{name}" for name in SHARED_OPTIONS] == list(session._SHARED_OPTIONS)
 
 
 @pytest.mark.parametrize(
@@ -53,11 +53,11 @@ def test_variables_override_the_file_as_for_other_commands(
     )
     for name, text in variables.items():
         monkeypatch.setenv(f"KVSTORE_{name}", text)
-    short, usual = read_shared({}), session.options_from_environment(parser_of(""))
+    short, usual = read_shared_options({}), session.options_from_environment(parser_of(""))
     assert float(short.pop("timeout")) == usual.timeout_s
-    for name in {*SHARED, "token"} - {"timeout"}:
+    for name in {*SHARED_OPTIONS, "token"} - {"timeout"}:
         assert short.get(name) == getattr(usual, name.replace("-", "_"))
-    assert read_shared({"endpoints": "typed:3"})["endpoints"] == "typed:3"
+    assert read_shared_options({"endpoints": "typed:3"})["endpoints"] == "typed:3"
 
 
 @pytest.mark.parametrize(
@@ -77,8 +77,8 @@ def test_variables_override_the_file_as_for_other_commands(
 )
 def test_other_files_go_the_usual_way(file: Path, text: bytes) -> None:
     file.write_bytes(text)
-    with pytest.raises(NotDone):
-        read_shared({})
+    with pytest.raises(NeedsFullClient):
+        read_shared_options({})
 
 
 @pytest.mark.parametrize("name", ["TOKEN", "TLS_CA", "CLIENT_CONFIG", "ENDPOINT"])
@@ -86,15 +86,15 @@ def test_so_do_variables_that_may_be_mistakes(
     name: str, file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(f"KVSTORE_{name}", "x")
-    with pytest.raises(NotDone, match="other settings"):
-        door_of(read_shared({}))
+    with pytest.raises(NeedsFullClient, match="other settings"):
+        seed_nodes_of(read_shared_options({}))
 
 
 def test_only_a_token_is_sent_as_one(encrypted: dict[str, str]) -> None:
     token = new_token()
-    assert door_of(encrypted | {"token": f"{token}\n"}).token == token
-    with pytest.raises(NotDone, match="no token"):
-        door_of(encrypted | {"token-file": encrypted["tls-ca"]})
+    assert seed_nodes_of(encrypted | {"token": f"{token}\n"}).token == token
+    with pytest.raises(NeedsFullClient, match="no token"):
+        seed_nodes_of(encrypted | {"token-file": encrypted["tls-ca"]})
 
 
 def test_a_pipe_is_left_for_the_usual_way_to_read(encrypted: dict[str, str]) -> None:
@@ -103,6 +103,6 @@ def test_a_pipe_is_left_for_the_usual_way_to_read(encrypted: dict[str, str]) -> 
     with open(reading, "rb") as pipe:
         os.write(writing, b"secret")
         os.close(writing)
-        with pytest.raises(NotDone):
-            door_of(encrypted | {"token-file": f"/dev/fd/{reading}"})
+        with pytest.raises(NeedsFullClient):
+            seed_nodes_of(encrypted | {"token-file": f"/dev/fd/{reading}"})
         assert pipe.read() == b"secret"

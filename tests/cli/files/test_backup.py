@@ -17,7 +17,7 @@ import pytest
 
 from kvstore import AsyncClient, Client, LocalCluster
 from kvstore.backup.writer import BackupWriter
-from kvstore.cli.files.backup_jobs import take
+from kvstore.cli.files.backup_jobs import write_backup
 from kvstore.cli.files.importer import Importer
 from kvstore.cli.files.transfer import TtlReader
 from kvstore.errors import Unavailable
@@ -81,14 +81,14 @@ async def back_up_and_kill(
         killed: list[str] = []
 
         class Killing(BackupWriter):
-            def rows(self, rows: bytes) -> None:
-                super().rows(rows)
+            def write_rows(self, rows: bytes) -> None:
+                super().write_rows(rows)
                 if not killed:
                     killed.append(leader)
                     cluster.kill(leader)
 
         with Killing(path) as writer:
-            _header, footer = await take(kv, writer, per_partition=per_partition)
+            _header, footer = await write_backup(kv, writer, per_partition=per_partition)
         assert footer.records == len(data)
 
 
@@ -150,7 +150,7 @@ def test_a_backup_says_what_is_in_it(
 def test_an_export_of_a_snapshot_has_no_later_write_and_keeps_ttls(
     command: Command, empty: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    living = TtlReader.living
+    living = TtlReader.value_and_ttl
     with Client(empty.endpoints, timeout_s=20) as kv:
         kv.put_many(dict.fromkeys("abc", "before"), ttl=1000)
 
@@ -158,7 +158,7 @@ def test_an_export_of_a_snapshot_has_no_later_write_and_keeps_ttls(
             await asyncio.to_thread(kv.put_many, dict.fromkeys("abcd", "after"))
             return await living(reader, *row)
 
-        monkeypatch.setattr(TtlReader, "living", write_meanwhile)
+        monkeypatch.setattr(TtlReader, "value_and_ttl", write_meanwhile)
         exported = command("export", "-", "--snapshot", *at(empty))
     rows = [json.loads(line) for line in exported.out.splitlines()]
     assert [(row["key"], row["value"]) for row in rows] == [(key, "before") for key in "abc"]

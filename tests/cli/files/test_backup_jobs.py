@@ -12,14 +12,14 @@ from hypothesis import strategies as st
 
 from kvstore.backup.reader import BackupReader
 from kvstore.backup.writer import BackupWriter
-from kvstore.cli.files.backup_jobs import take
+from kvstore.cli.files.backup_jobs import write_backup
 from kvstore.cli.files.importer import Importer
 from kvstore.cli.files.restore_jobs import (
     backup_rows,
-    check,
+    check_backup,
     chunks_present,
-    read_back,
-    refuse_non_empty,
+    require_empty_cluster,
+    summarize_cluster,
 )
 from kvstore.client import AsyncClient
 from kvstore.cluster.partition.map import ClusterSettings
@@ -42,7 +42,7 @@ async def put_all(cluster: FakeCluster, data: Data) -> None:
 async def back_up(cluster: FakeCluster, path: Path) -> None:
     async with client_of(cluster) as kv:
         with BackupWriter(path, replace=True) as writer:
-            await take(kv, writer)
+            await write_backup(kv, writer)
 
 
 async def restore(cluster: FakeCluster, path: Path, present: frozenset[int] = frozenset()) -> int:
@@ -74,7 +74,7 @@ async def test_a_restore_brings_back_the_data_whatever_the_number_of_partitions(
         await restore(target, path)
         assert target.data == data
         async with client_of(target) as kv:
-            found, (_reader, written) = await read_back(kv), check(path)
+            found, (_reader, written) = await summarize_cluster(kv), check_backup(path)
             assert (found.records, found.hash) == (written.records, written.hash)
 
 
@@ -85,7 +85,7 @@ async def test_each_section_keeps_revisions_and_the_restore_gives_new_ones(
         for value in (b"1", b"2", b"3"):
             await put_all(source, {b"key": value})
         await back_up(source, tmp_path / "a")
-        reader, _contents = check(tmp_path / "a")
+        reader, _contents = check_backup(tmp_path / "a")
         assert [section.start.revision for section in reader.footer.sections] == [3]
         await restore(target, tmp_path / "a")
         record = decode_record(target.partitions[0].data[b"key"])
@@ -103,27 +103,27 @@ async def test_keys_that_ended_since_the_backup_are_not_missed(tmp_path: Path) -
         for partition in target.partitions:
             partition.clock_ms += 10_000_000_000
             partition.expire()
-        _reader, in_file = check(path)
+        _reader, in_file = check_backup(path)
         async with client_of(target) as kv:
-            left = await read_back(kv)
+            left = await summarize_cluster(kv)
             assert (left.records, in_file.records) == (20, 29)
-            assert left.is_left_of(in_file)
+            assert left.matches_after_expiry(in_file)
             await kv.put("key-0003", b"other")
-            assert not (await read_back(kv)).is_left_of(in_file)
+            assert not (await summarize_cluster(kv)).matches_after_expiry(in_file)
             await kv.delete("key-0003")
-            assert not (await read_back(kv)).is_left_of(in_file)
+            assert not (await summarize_cluster(kv)).matches_after_expiry(in_file)
 
 
 async def test_a_cluster_with_a_key_anywhere_is_not_restored_into() -> None:
     async with running(1, 4) as cluster:
         async with client_of(cluster) as kv:
-            await refuse_non_empty(kv)
+            await require_empty_cluster(kv)
         for partition in range(4):
             (key,) = cluster.keys_of(partition, 1)
             await put_all(cluster, {key: b""})
             async with client_of(cluster) as kv:
                 with pytest.raises(InvalidArgument, match=f"not empty: it has key {key.decode()};"):
-                    await refuse_non_empty(kv)
+                    await require_empty_cluster(kv)
                 await kv.delete(key)
 
 
@@ -195,10 +195,10 @@ async def test_a_cluster_that_does_not_take_all_is_told_before_anything_is_writt
         await back_up(cluster, path)
     limits = ClusterSettings(1, 1, key_bytes_max, value_bytes_max)
     if refusal is None:
-        check(path, limits)
+        check_backup(path, limits)
     else:
         with pytest.raises(InvalidArgument, match=refusal):
-            check(path, limits)
+            check_backup(path, limits)
 
 
 async def test_a_file_that_goes_bad_under_the_restore_ends_it(tmp_path: Path) -> None:

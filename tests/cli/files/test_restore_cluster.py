@@ -12,7 +12,7 @@ import pytest
 
 from kvstore import AsyncClient, Client, Fenced, InvalidArgument, LocalCluster, PermissionDenied
 from kvstore.backup.reader import BackupReader
-from kvstore.client.admin.access import Users
+from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.revisions import raise_revisions
 from kvstore.codec.change import Fence
 from kvstore.security.access import Access, Role, User
@@ -234,7 +234,7 @@ def test_a_restored_token_cannot_take_the_place_of_another_users(secure: Secure)
 
     async def restore_twin() -> Access:
         async with secure.client() as admin:
-            users = Users(admin)
+            users = UserManager(admin)
             twin = User("twin", ("app",), (await users.export()).users["app"].tokens)
             await users.restore(Access(0, [Role("app", is_admin=True)], [twin]))
             return await users.export()

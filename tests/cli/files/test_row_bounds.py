@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from kvstore.cli.files import row_cells, row_json
-from kvstore.cli.files.packed_file import PackedFile
-from kvstore.cli.files.row_layout import COLUMNS_MAX, Dump, Layout
+from kvstore.cli.files.packed_file import InputFile
+from kvstore.cli.files.row_layout import COLUMNS_MAX, DumpFormat, FileLayout
 from kvstore.cli.files.row_reader import read_rows
 from kvstore.cli.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
@@ -58,7 +58,7 @@ def test_an_endless_row_is_refused_early(
     monkeypatch.setattr(row_json, "ROW_ITEMS_MAX", 1000)
     path = tmp_path / "a"
     path.write_text(start + repeated * (3_000_000 // len(repeated)))
-    with PackedFile(path) as file:
+    with InputFile(path) as file:
         with pytest.raises(ConfigurationError, match=what):
             list(read_rows(file))
         assert file.position_bytes < 1_000_000
@@ -66,14 +66,14 @@ def test_an_endless_row_is_refused_early(
 
 def test_a_value_may_have_more_delimiters_than_a_row_has_cells(tmp_path: Path) -> None:
     rows = {b"a": b',"' * COLUMNS_MAX + b"\n" + b"," * COLUMNS_MAX, b"b": b","}
-    assert there_and_back(tmp_path / "a.csv", rows, Layout()) == rows
+    assert there_and_back(tmp_path / "a.csv", rows, FileLayout()) == rows
 
 
 def test_a_dump_of_etcd_is_read_as_a_stream(tmp_path: Path) -> None:
     path = tmp_path / "a"
     path.write_text(json.dumps({"header": {}, "kvs": [{"key": "YQ==", "value": "A" * 4000}] * 999}))
-    with PackedFile(path) as file:
-        assert next(read_rows(file, Layout(dump=Dump.ETCD))).key == b"a"
+    with InputFile(path) as file:
+        assert next(read_rows(file, FileLayout(dump=DumpFormat.ETCD))).key == b"a"
         assert file.position_bytes < 1 << 20
 
 
@@ -95,15 +95,15 @@ def test_messages_do_not_grow_with_the_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("layout", "key", "value", "what"),
     [
-        (Layout(key="{a}/{b}/{c}/{d}/{e}.x", value="v"), b"/" * 4096, b"", "gives another key"),
-        (Layout(key="id"), b"1", b'{"a":' * 100_000, "its value is not a JSON object"),
-        (Layout(key="id"), b"1", b'{"a": "\\ud800"}', "can't encode character"),
-        (Layout(key="1", value="9" * 12, header=False), b"1", b"", "columns are 1, 2, 3"),
+        (FileLayout(key="{a}/{b}/{c}/{d}/{e}.x", value="v"), b"/" * 4096, b"", "gives another key"),
+        (FileLayout(key="id"), b"1", b'{"a":' * 100_000, "its value is not a JSON object"),
+        (FileLayout(key="id"), b"1", b'{"a": "\\ud800"}', "can't encode character"),
+        (FileLayout(key="1", value="9" * 12, header=False), b"1", b"", "columns are 1, 2, 3"),
     ],
     ids=["backtracking", "depth", "surrogate", "columns"],
 )
 def test_an_export_refuses_what_would_exhaust_it(
-    tmp_path: Path, layout: Layout, key: bytes, value: bytes, what: str
+    tmp_path: Path, layout: FileLayout, key: bytes, value: bytes, what: str
 ) -> None:
     with (
         pytest.raises(ConfigurationError, match=what),

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.cli.files.importer import Row
-from kvstore.cli.files.packed_file import PackedFile
+from kvstore.cli.files.packed_file import InputFile
 from kvstore.cli.files.row_reader import read_rows
 from kvstore.cli.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
@@ -25,7 +25,7 @@ ROWS = [Row(b"a", "ä".encode(), 0, 1), Row(b"b", b"2", 5000, 2)]
 
 
 def read(path: Path) -> list[Row]:
-    with PackedFile(path) as file:
+    with InputFile(path) as file:
         return list(read_rows(file))
 
 
@@ -105,7 +105,7 @@ def test_a_wrong_file_names_the_line_and_the_cause(tmp_path: Path, data: bytes, 
 
 def test_standard_input_is_read(standard_input: Callable[[bytes], None]) -> None:
     standard_input(gzip.compress(TEXT.encode()))
-    with PackedFile(Path("-")) as file:
+    with InputFile(Path("-")) as file:
         assert file.name == "standard input"
         assert list(read_rows(file)) == ROWS
 

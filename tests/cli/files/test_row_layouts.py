@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from kvstore.cli.files import row_reader
 from kvstore.cli.files.importer import Row
-from kvstore.cli.files.packed_file import PackedFile
-from kvstore.cli.files.row_layout import Format, Layout
+from kvstore.cli.files.packed_file import InputFile
+from kvstore.cli.files.row_layout import FileFormat, FileLayout
 from kvstore.cli.files.row_reader import read_rows
 from kvstore.cli.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
@@ -23,14 +23,14 @@ CITIES = "id,country,city\n1,CH,Zürich\n2,FR,Paris\n"
 BY_ID = {"1": "Zürich", "2": "Paris"}
 
 
-def rows_of(path: Path, layout: Layout) -> list[Row]:
-    with PackedFile(path) as file:
+def rows_of(path: Path, layout: FileLayout) -> list[Row]:
+    with InputFile(path) as file:
         return list(read_rows(file, layout))
 
 
 def read(path: Path, data: str | bytes, **layout: Any) -> dict[str, str]:
     path.write_bytes(data.encode() if isinstance(data, str) else data)
-    return {row.key.decode(): row.value.decode() for row in rows_of(path, Layout(**layout))}
+    return {row.key.decode(): row.value.decode() for row in rows_of(path, FileLayout(**layout))}
 
 
 def refusal(path: Path, data: str | bytes, **layout: Any) -> str:
@@ -145,7 +145,7 @@ def test_a_wrong_row_is_named_with_what_to_do(
         ({"delimiter": "::"}, "the delimiter is '::'; it must be 1 character"),
         ({"key": "user/{id"}, "--key user/{id: expected '}' before end of string"),
         ({"key": "{{id}}"}, "--key {{id}} names no field"),
-        ({"format": Format.JSON, "header": False}, "a file of JSON has neither a header nor"),
+        ({"format": FileFormat.JSON, "header": False}, "a file of JSON has neither a header nor"),
     ],
 )
 def test_what_cannot_be_is_refused(tmp_path: Path, layout: dict[str, Any], what: str) -> None:
@@ -156,7 +156,7 @@ def test_what_cannot_be_is_refused(tmp_path: Path, layout: dict[str, Any], what:
 def test_a_piece_may_end_anywhere_in_a_row(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
-    monkeypatch.setattr(row_reader, "_PIECE_CHARACTERS", size)
+    monkeypatch.setattr(row_reader, "_CHUNK_CHARACTERS", size)
     text = '[{"id": 1, "v": "\\u00fc漢"},\n {"id": 2, "v": -Infinity}, {"id": 3, "v": true}]'
     rows = {"1": "ü漢", "2": "null", "3": "true"}
     assert read(tmp_path / "a.json", text, key="id", value="v") == rows
@@ -184,17 +184,17 @@ PIECES = [
 
 @given(
     data=st.binary(max_size=30) | st.lists(st.sampled_from(PIECES)).map("".join).map(str.encode),
-    kind=st.none() | st.sampled_from(Format),
+    kind=st.none() | st.sampled_from(FileFormat),
     header=st.booleans(),
     key=st.sampled_from([None, "a", "1"]),
 )
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_whatever_a_file_holds_it_is_read_or_refused(
-    tmp_path: Path, data: bytes, kind: Format | None, header: bool, key: str | None
+    tmp_path: Path, data: bytes, kind: FileFormat | None, header: bool, key: str | None
 ) -> None:
     (tmp_path / "a").write_bytes(data)
     with suppress(ConfigurationError):
-        rows_of(tmp_path / "a", Layout(format=kind, header=header, key=key))
+        rows_of(tmp_path / "a", FileLayout(format=kind, header=header, key=key))
 
 
 def test_a_large_array_on_one_line_is_read_as_a_stream(tmp_path: Path) -> None:
@@ -202,8 +202,8 @@ def test_a_large_array_on_one_line_is_read_as_a_stream(tmp_path: Path) -> None:
     path.write_text(
         "[" + ", ".join(f'{{"id": {n}, "v": "{"x" * 999}"}}' for n in range(9999)) + "]"
     )
-    with PackedFile(path) as file:
-        rows = read_rows(file, Layout(key="id", value="v"))
+    with InputFile(path) as file:
+        rows = read_rows(file, FileLayout(key="id", value="v"))
         assert next(rows).key == b"0"
         assert file.position_bytes < 1 << 20
         assert sum(1 for _ in rows) == 9998
@@ -226,7 +226,7 @@ TRICKY = (
 )
 
 
-def there_and_back(path: Path, rows: dict[bytes, bytes], layout: Layout) -> dict[bytes, bytes]:
+def there_and_back(path: Path, rows: dict[bytes, bytes], layout: FileLayout) -> dict[bytes, bytes]:
     expirer = [number % 2 if layout.header else 0 for number in range(len(rows))]
     with row_writer(path, layout) as writer:
         for row, ttl_ms in zip(rows.items(), expirer, strict=True):
@@ -236,7 +236,7 @@ def there_and_back(path: Path, rows: dict[bytes, bytes], layout: Layout) -> dict
     return {row.key: row.value for row in found}
 
 
-@pytest.mark.parametrize("kind", Format)
+@pytest.mark.parametrize("kind", FileFormat)
 @pytest.mark.parametrize(
     "layout",
     [
@@ -249,31 +249,31 @@ def there_and_back(path: Path, rows: dict[bytes, bytes], layout: Layout) -> dict
 @given(rows=st.dictionaries(BYTES.filter(bool), BYTES))
 @settings(max_examples=20, suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_an_import_takes_what_an_export_wrote(
-    tmp_path: Path, kind: Format, layout: dict[str, Any], rows: dict[bytes, bytes]
+    tmp_path: Path, kind: FileFormat, layout: dict[str, Any], rows: dict[bytes, bytes]
 ) -> None:
     rows |= {each: each for each in TRICKY}
-    assert there_and_back(tmp_path / "a", rows, Layout(format=kind, **layout)) == rows
+    assert there_and_back(tmp_path / "a", rows, FileLayout(format=kind, **layout)) == rows
 
 
 @pytest.mark.parametrize("name", ["a.csv", "a.tsv.gz"])
 @pytest.mark.parametrize("first", TRICKY)
 def test_so_it_does_without_a_header(tmp_path: Path, name: str, first: bytes) -> None:
     path, rows = tmp_path / name, {first: b"", b"b": b"2"}
-    assert there_and_back(path, rows, Layout(header=False)) == rows
-    assert there_and_back(path, rows, Layout(header=False, delimiter="b")) == rows
-    with row_writer(path, Layout(header=False, key="3", value="1")) as writer:
+    assert there_and_back(path, rows, FileLayout(header=False)) == rows
+    assert there_and_back(path, rows, FileLayout(header=False, delimiter="b")) == rows
+    with row_writer(path, FileLayout(header=False, key="3", value="1")) as writer:
         writer.write(first, b"value")
-    found = rows_of(path, Layout(header=False, key="3", value="1"))
+    found = rows_of(path, FileLayout(header=False, key="3", value="1"))
     assert [row[:2] for row in found] == [(first, b"value")]
 
 
-@pytest.mark.parametrize("kind", Format)
-def test_keys_are_taken_apart_and_rows_unfolded(tmp_path: Path, kind: Format) -> None:
+@pytest.mark.parametrize("kind", FileFormat)
+def test_keys_are_taken_apart_and_rows_unfolded(tmp_path: Path, kind: FileFormat) -> None:
     rows = {b"city/{CH}/\xff/1": b"a", b"city/{FR}/2": b"b"}
-    layout = Layout(format=kind, key="city/{{{country}}}/{id}", value="name")
+    layout = FileLayout(format=kind, key="city/{{{country}}}/{id}", value="name")
     assert there_and_back(tmp_path / "a", rows, layout) == rows
     rows = {b"u/1": b'{"id": "1", "name": "Zo\xc3\xab"}', b"u/2": b'{"id": "2", "name": ""}'}
-    path, layout = tmp_path / "b", Layout(format=kind, key="u/{id}")
+    path, layout = tmp_path / "b", FileLayout(format=kind, key="u/{id}")
     with row_writer(path, layout) as writer:
         for key, value in rows.items():
             writer.write(key, value)
@@ -281,7 +281,7 @@ def test_keys_are_taken_apart_and_rows_unfolded(tmp_path: Path, kind: Format) ->
 
 
 def test_the_columns_of_objects_are_all_their_fields_and_those_of_the_key(tmp_path: Path) -> None:
-    path, layout = tmp_path / "a.csv", Layout(key="u/{id}")
+    path, layout = tmp_path / "a.csv", FileLayout(key="u/{id}")
     with row_writer(path, layout) as writer:
         writer.write(b"u/1", b'{"name": "Ada", "age": 36}')
         writer.write(b"u/2", b'{"id": 2, "tags": ["a"]}', 5000)
@@ -307,7 +307,7 @@ def test_what_a_file_cannot_hold_is_named(
     tmp_path: Path, rows: list[tuple[Any, ...]], layout: dict[str, Any], what: str
 ) -> None:
     def export() -> None:
-        with row_writer(tmp_path / "a.csv", Layout(**layout)) as writer:
+        with row_writer(tmp_path / "a.csv", FileLayout(**layout)) as writer:
             for key, value, *ttl_ms in rows:
                 writer.write(key.encode(), value.encode(), *ttl_ms)
 

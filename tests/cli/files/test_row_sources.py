@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.cli.files import row_reader
-from kvstore.cli.files.row_layout import Dump, Layout
+from kvstore.cli.files.row_layout import DumpFormat, FileLayout
 from kvstore.cli.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
 from tests.cli.files.test_row_layouts import read, refusal, rows_of, there_and_back
@@ -33,7 +33,7 @@ CONSUL = [
 ]
 
 
-def pairs(path: Path, text: str, layout: Layout) -> list[tuple[bytes, bytes]]:
+def pairs(path: Path, text: str, layout: FileLayout) -> list[tuple[bytes, bytes]]:
     path.write_text(text)
     return [row[:2] for row in rows_of(path, layout)]
 
@@ -56,17 +56,23 @@ def pairs(path: Path, text: str, layout: Layout) -> list[tuple[bytes, bytes]]:
 def test_a_dump_of_etcd_is_decoded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str, piece: int
 ) -> None:
-    monkeypatch.setattr(row_reader, "_PIECE_CHARACTERS", piece)
-    found = pairs(tmp_path / "dump", text, Layout(dump=Dump.ETCD))
+    monkeypatch.setattr(row_reader, "_CHUNK_CHARACTERS", piece)
+    found = pairs(tmp_path / "dump", text, FileLayout(dump=DumpFormat.ETCD))
     assert found == [(b"db/host", b"alpha"), (b"\xff", b"")]
 
 
 def test_an_empty_etcd_has_no_rows(tmp_path: Path) -> None:
-    assert pairs(tmp_path / "dump", '{"header":{"revision":1}}\n', Layout(dump=Dump.ETCD)) == []
+    assert (
+        pairs(tmp_path / "dump", '{"header":{"revision":1}}\n', FileLayout(dump=DumpFormat.ETCD))
+        == []
+    )
 
 
 def test_a_dump_of_consul_is_decoded_and_may_get_a_prefix(tmp_path: Path) -> None:
-    text, layout = json.dumps(CONSUL, indent="\t"), Layout(dump=Dump.CONSUL, key="old/{key}")
+    text, layout = (
+        json.dumps(CONSUL, indent="\t"),
+        FileLayout(dump=DumpFormat.CONSUL, key="old/{key}"),
+    )
     found = pairs(tmp_path / "dump", text, layout)
     assert found == [(b"old/db/", b""), (b"old/db/host", b"\xffalpha")]
 
@@ -102,28 +108,36 @@ def test_without_the_format_nothing_is_decoded_and_the_format_is_named(
 @pytest.mark.parametrize(
     ("dump", "text", "what"),
     [
-        (Dump.ETCD, "db/host\nalpha\n", "line 1: this is not the output of `etcdctl get -w json`"),
-        (Dump.ETCD, '{"data": []}', "line 1: this is not the output of `etcdctl"),
-        (Dump.ETCD, json.dumps(CONSUL[1:]), "line 1: this is not the output of `etcdctl"),
-        (Dump.ETCD, json.dumps([KVS[0] | {"key": "a b"}]), "line 1: key is not valid base64"),
-        (Dump.ETCD, json.dumps(ETCD)[:-20], "line 1: not JSON: the file ends in the middle"),
-        (Dump.CONSUL, json.dumps(ETCD), "line 1: this is not the output of `consul kv export`"),
+        (
+            DumpFormat.ETCD,
+            "db/host\nalpha\n",
+            "line 1: this is not the output of `etcdctl get -w json`",
+        ),
+        (DumpFormat.ETCD, '{"data": []}', "line 1: this is not the output of `etcdctl"),
+        (DumpFormat.ETCD, json.dumps(CONSUL[1:]), "line 1: this is not the output of `etcdctl"),
+        (DumpFormat.ETCD, json.dumps([KVS[0] | {"key": "a b"}]), "line 1: key is not valid base64"),
+        (DumpFormat.ETCD, json.dumps(ETCD)[:-20], "line 1: not JSON: the file ends in the middle"),
+        (
+            DumpFormat.CONSUL,
+            json.dumps(ETCD),
+            "line 1: this is not the output of `consul kv export`",
+        ),
     ],
 )
-def test_another_file_is_no_dump(tmp_path: Path, dump: Dump, text: str, what: str) -> None:
+def test_another_file_is_no_dump(tmp_path: Path, dump: DumpFormat, text: str, what: str) -> None:
     assert refusal(tmp_path / "a", text, dump=dump).startswith(what)
 
 
 @pytest.mark.parametrize(
     ("dump", "content", "advice"),
     [
-        (Dump.ETCD, CONSUL, "--format consul"),
-        (Dump.ETCD, CONSUL[1], "--format consul"),
-        (Dump.CONSUL, ETCD, "--format etcd"),
-        (Dump.CONSUL, KVS, "--format etcd"),
+        (DumpFormat.ETCD, CONSUL, "--format consul"),
+        (DumpFormat.ETCD, CONSUL[1], "--format consul"),
+        (DumpFormat.CONSUL, ETCD, "--format etcd"),
+        (DumpFormat.CONSUL, KVS, "--format etcd"),
         *(
             (dump, content, "omit --format")
-            for dump in Dump
+            for dump in DumpFormat
             for content in (
                 {"key": "user/123", "value": "Anna"},
                 [{"key": "user/123", "value": "Anna"}],
@@ -136,7 +150,7 @@ def test_another_file_is_no_dump(tmp_path: Path, dump: Dump, text: str, what: st
     ],
 )
 def test_a_file_of_another_kind_is_refused_with_the_right_option(
-    tmp_path: Path, dump: Dump, content: object, advice: str
+    tmp_path: Path, dump: DumpFormat, content: object, advice: str
 ) -> None:
     assert advice in refusal(tmp_path / "a", json.dumps(content), dump=dump)
 
@@ -144,14 +158,17 @@ def test_a_file_of_another_kind_is_refused_with_the_right_option(
 @pytest.mark.parametrize(
     ("dump", "entry"),
     [
-        (Dump.ETCD, {"key": packed(b"a"), **REVISIONS, "value": None, "lease": 0}),
-        (Dump.CONSUL, {"key": "a", "flags": 0, "value": None, "partition": "default"}),
-        (Dump.CONSUL, {"Key": "a", "Flags": 0, "Value": None, "LockIndex": 0, "ModifyIndex": 7}),
+        (DumpFormat.ETCD, {"key": packed(b"a"), **REVISIONS, "value": None, "lease": 0}),
+        (DumpFormat.CONSUL, {"key": "a", "flags": 0, "value": None, "partition": "default"}),
+        (
+            DumpFormat.CONSUL,
+            {"Key": "a", "Flags": 0, "Value": None, "LockIndex": 0, "ModifyIndex": 7},
+        ),
     ],
 )
-def test_a_null_value_of_a_dump_is_empty(tmp_path: Path, dump: Dump, entry: object) -> None:
+def test_a_null_value_of_a_dump_is_empty(tmp_path: Path, dump: DumpFormat, entry: object) -> None:
     for content in (entry, [entry]):
-        assert pairs(tmp_path / "a", json.dumps(content), Layout(dump=dump)) == [(b"a", b"")]
+        assert pairs(tmp_path / "a", json.dumps(content), FileLayout(dump=dump)) == [(b"a", b"")]
 
 
 # --- quotes
@@ -160,7 +177,7 @@ def test_a_null_value_of_a_dump_is_empty(tmp_path: Path, dump: Dump, entry: obje
 @pytest.mark.parametrize("delimiter", ['"', "\n"])
 def test_a_reserved_character_is_no_delimiter(delimiter: str) -> None:
     with pytest.raises(ConfigurationError, match="double quotes enclose cells, and line breaks"):
-        Layout(delimiter=delimiter)
+        FileLayout(delimiter=delimiter)
 
 
 @pytest.mark.parametrize(
@@ -191,7 +208,7 @@ def test_quoted_cells_of_tsv_may_have_several_lines(tmp_path: Path) -> None:
 @pytest.mark.parametrize("header", [True, False])
 def test_exported_tsv_is_never_in_doubt(tmp_path: Path, header: bool) -> None:
     rows = {b"1": b"a\n2\tb", b"2": b"a\t\n2\tb", b"3": b"a\t\n\n2\tb\t"}
-    assert there_and_back(tmp_path / "a.tsv", rows, Layout(header=header)) == rows
+    assert there_and_back(tmp_path / "a.tsv", rows, FileLayout(header=header)) == rows
 
 
 # --- numbers
@@ -206,7 +223,7 @@ def test_numbers_keep_their_digits(tmp_path: Path, number: str) -> None:
     assert read(path, row, key="id", value="id") == {number: number}
     assert read(path, row, key="id") == {number: row}
     for name in ("b.jsonl", "b.csv"):
-        with row_writer(tmp_path / name, Layout(key="id")) as writer:
+        with row_writer(tmp_path / name, FileLayout(key="id")) as writer:
             writer.write(number.encode(), row.encode())
         assert (tmp_path / name).read_text().count(number) == 2
 
@@ -237,16 +254,16 @@ def test_an_export_for_spreadsheets_has_no_formulas_and_loses_nothing(
 ) -> None:
     rows = {f"{cell}k".encode(): cell.encode() for cell in FORMULAS + OTHERS}
     path = tmp_path / "a.csv"
-    assert there_and_back(path, rows, Layout(spreadsheet=True)) == rows
+    assert there_and_back(path, rows, FileLayout(spreadsheet=True)) == rows
     assert capsys.readouterr().err == ""
     values = [value for _key, value, _ttl in cells_of(path)[1:]]
     assert values[: len(FORMULAS) + 4] == [f"'{cell}" for cell in FORMULAS] + OTHERS[:4]
-    assert rows_of(path, Layout())[0].value == b"'=1+1"
+    assert rows_of(path, FileLayout())[0].value == b"'=1+1"
     assert capsys.readouterr().err.count("import it with --spreadsheet") == 1
 
 
 def test_names_of_columns_are_no_formulas_either(tmp_path: Path) -> None:
-    path, layout = tmp_path / "a.csv", Layout(key="id", spreadsheet=True)
+    path, layout = tmp_path / "a.csv", FileLayout(key="id", spreadsheet=True)
     with row_writer(path, layout) as writer:
         writer.write(b"1", b'{"id": "1", "=1+1": "=2"}')
     assert cells_of(path) == [["id", "'=1+1"], ["1", "'=2"]]

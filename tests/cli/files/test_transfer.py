@@ -50,14 +50,14 @@ async def test_an_export_writes_what_a_key_is_by_now(cluster: LocalCluster) -> N
         record = await kv.get_record("left/a")
         assert record is not None
         partitions = (await kv.cluster_map()).settings.partitions
-        found = await TtlReader(kv, partitions).living(b"left/a", record)
+        found = await TtlReader(kv, partitions).value_and_ttl(b"left/a", record)
         assert found is not None
         assert found[0] == b"1"
         assert HOUR_MS - 120_000 < found[1] <= HOUR_MS
         await kv.put("left/a", "2")
-        assert await TtlReader(kv, partitions).living(b"left/a", record) == (b"2", 0)
+        assert await TtlReader(kv, partitions).value_and_ttl(b"left/a", record) == (b"2", 0)
         await kv.delete("left/a")
-        assert await TtlReader(kv, partitions).living(b"left/a", record) is None
+        assert await TtlReader(kv, partitions).value_and_ttl(b"left/a", record) is None
 
 
 async def test_nodes_of_an_earlier_release_give_a_file_without_ttls(
@@ -73,7 +73,7 @@ async def test_nodes_of_an_earlier_release_give_a_file_without_ttls(
         assert record is not None
         ttls = TtlReader(kv, 1)
         for _ in range(2):
-            assert await ttls.living(b"left/a", record) == (b"1", 0)
+            assert await ttls.value_and_ttl(b"left/a", record) == (b"1", 0)
     said = "kvstore: the file has no TTLs of partition 0: upgrade the nodes\n"
     assert capsys.readouterr().err == said
 

@@ -37,7 +37,7 @@ def test_every_write_has_one(kvstore: Command, background: Background) -> None:
         finished = kvstore(*arguments, "--receipt")
         (receipt,) = said(finished.err)
         assert finished.code == 0
-        assert receipt["node"] == cluster.leader_of(b"k").name
+        assert receipt["node"] == cluster.connect_to_leader(b"k").name
         assert int(receipt["partition"]) == number
         assert int(receipt["revision"]) == cluster.partitions[number].revision
         assert receipt["level"] == "linearizable"

@@ -15,7 +15,7 @@ ROWS = 20_000
 
 
 def printer() -> ScanPrinter:
-    return ScanPrinter(Output.SIMPLE, lambda *_: None, keys_only=True, is_patient=True)
+    return ScanPrinter(Output.SIMPLE, lambda *_: None, keys_only=True, is_buffered=True)
 
 
 async def test_the_event_loop_goes_on_while_the_reader_of_a_pipe_pauses(
@@ -52,7 +52,7 @@ async def test_a_file_takes_all_at_once(capsysbinary: pytest.CaptureFixture[byte
 async def test_a_scan_that_draws_tables_ends_at_once_when_it_is_interrupted(
     capsysbinary: pytest.CaptureFixture[bytes],
 ) -> None:
-    rows = ScanPrinter(Output.TABLE, lambda *_: None, keys_only=True, is_patient=False)
+    rows = ScanPrinter(Output.TABLE, lambda *_: None, keys_only=True, is_buffered=False)
 
     async def scan() -> None:
         for number in range(ROWS):

@@ -41,7 +41,7 @@ from kvstore.replica.log.log_records import (
     encode_hard_state,
     member_epoch_records,
 )
-from kvstore.storage.engine.keys import Keyspace, section_prefix
+from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
 from kvstore.storage.engine.read_only import ReadOnlyFileSystem
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.storage.state.position import encode_position
@@ -105,7 +105,7 @@ def make(path: Path) -> list[list[LogPosition]]:
     engine = RocksEngine(directory.engine_folder)
     batch = engine.new_batch()
     for group, applied in ((META_GROUP, 2), (PARTITION, 4)):
-        batch.put(section_prefix(group, 0, Keyspace.STATE), encode_position(applied, 0, 1))
+        batch.put(keyspace_prefix(group, 0, Keyspace.STATE), encode_position(applied, 0, 1))
     engine.write(batch)
     engine.flush()
     engine.close()
@@ -429,7 +429,7 @@ def test_a_damaged_or_missing_identity_is_damage_and_the_rest_is_shown(
 def test_state_ahead_of_its_log_is_damage(inspect: Inspect) -> None:
     engine = RocksEngine(str(inspect.path / "engine"))
     batch = engine.new_batch()
-    batch.put(section_prefix(PARTITION, 0, Keyspace.STATE), encode_position(7, 0, 1))
+    batch.put(keyspace_prefix(PARTITION, 0, Keyspace.STATE), encode_position(7, 0, 1))
     engine.write(batch)
     engine.flush()
     engine.close()

@@ -14,9 +14,9 @@ import pytest
 
 from kvstore.cli.exits import ExitCode
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.operation import Ending, Kind, Operation
-from kvstore.proof.judge.registers.decide import Limits, decide
-from kvstore.proof.judge.registers.search import Found
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
+from kvstore.proof.judge.registers.decide import SearchLimits, check_linearizable
+from kvstore.proof.judge.registers.search import SearchResult
 from tests.conftest import Command, one_sentence
 from tests.judge.test_linearizability import BAD, GOOD, operations
 from tests.report.runs import lose_a_write, stormy_run
@@ -220,7 +220,7 @@ def test_an_empty_history_is_undecided(command: Command, tmp_path: Path) -> None
 
 
 def test_the_total_of_a_bank_may_be_told(command: Command, tmp_path: Path) -> None:
-    read = Operation(1, Kind.BALANCES, b"b", 0, Ending.OK, 1, outputs=(b"4", b"5"))
+    read = Operation(1, OpKind.BALANCES, b"b", 0, OpOutcome.OK, 1, outputs=(b"4", b"5"))
     path = file_of(tmp_path, History([read]))
     derived = command("verify", path)
     assert (derived.code, b"taken to be 9, as 1 of 1" in derived.out) == (ExitCode.DONE, True)
@@ -230,7 +230,7 @@ def test_the_total_of_a_bank_may_be_told(command: Command, tmp_path: Path) -> No
 
 def test_many_findings_are_counted_and_some_are_shown(command: Command, tmp_path: Path) -> None:
     reads = [
-        Operation(1, Kind.BALANCES, b"b", at, Ending.OK, at + 1, outputs=(b"%d" % at,))
+        Operation(1, OpKind.BALANCES, b"b", at, OpOutcome.OK, at + 1, outputs=(b"%d" % at,))
         for at in range(30)
     ]
     finished = command("verify", file_of(tmp_path, History(reads)), "--bank-total", "0")
@@ -254,12 +254,12 @@ def test_the_directory_of_a_chaos_run_gets_its_report(command: Command, tmp_path
 def interrupted(monkeypatch: pytest.MonkeyPatch, times: int) -> None:
     """Ctrl-C is pressed, so often, while the first key is judged."""
 
-    def press_and_decide(asked: Sequence[Operation], limits: Limits) -> Found:
+    def press_and_decide(asked: Sequence[Operation], limits: SearchLimits) -> SearchResult:
         for _ in range(times):
             signal.raise_signal(signal.SIGINT)
-        return decide(asked, limits)
+        return check_linearizable(asked, limits)
 
-    monkeypatch.setattr("kvstore.proof.judge.judge.decide", press_and_decide)
+    monkeypatch.setattr("kvstore.proof.judge.judge.check_linearizable", press_and_decide)
 
 
 def test_ctrl_c_ends_it_with_what_was_found(

@@ -7,12 +7,12 @@ from dataclasses import replace
 import pytest
 from rich.cells import cell_len
 
-from kvstore.cli.top.top_figures import Look, NodeFigures, PartitionFigures
-from kvstore.cli.top.top_picture import Style, picture
+from kvstore.cli.top.top_figures import NodeFigures, PartitionFigures, TopFrame
+from kvstore.cli.top.top_picture import Style, render_frame
 from kvstore.client.admin.hot_keys import HotKey
 from kvstore.cluster.ids import PartitionId
-from kvstore.dashboard.moments import Pace
-from kvstore.dashboard.verdict import Mood, Verdict
+from kvstore.dashboard.moments import RateAndLatency
+from kvstore.dashboard.verdict import HealthSummary, Severity
 
 
 def node(name: str, state: str = "up") -> NodeFigures:
@@ -26,16 +26,18 @@ def hot(key: bytes) -> HotKey:
 
 def look(
     nodes: int = 3, partitions: int = 16, keys: tuple[bytes, ...] = (b"user/1",), down: str = ""
-) -> Look:
+) -> TopFrame:
     names = [f"n{number}" for number in range(1, nodes + 1)]
-    return Look(
+    return TopFrame(
         at_s=0.0,
         problem=None,
         is_healthy=not down,
-        verdict=Verdict(Mood.WARNING if down else Mood.GOOD, "It is as it is", ("What to do.",)),
-        reads=Pace(1234.0, 0.5, 2.0),
-        writes=Pace(0.4, 0.5, 2.0),
-        scans=Pace(),
+        verdict=HealthSummary(
+            Severity.WARNING if down else Severity.GOOD, "It is as it is", ("What to do.",)
+        ),
+        reads=RateAndLatency(1234.0, 0.5, 2.0),
+        writes=RateAndLatency(0.4, 0.5, 2.0),
+        scans=RateAndLatency(),
         refused_per_s=0.0,
         nodes=[node(name, "down" if name == down else "up") for name in names],
         partitions=[
@@ -47,8 +49,8 @@ def look(
     )
 
 
-def text_of(look: Look, width: int, height: int) -> str:
-    return "\n".join(line.text.rstrip() for line in picture(look, width, height, "q quit"))
+def text_of(look: TopFrame, width: int, height: int) -> str:
+    return "\n".join(line.text.rstrip() for line in render_frame(look, width, height, "q quit"))
 
 
 @pytest.mark.parametrize("height", [1, 2, 10, 24, 60, 200])
@@ -58,7 +60,7 @@ def test_it_fills_every_terminal_exactly(
     width: int, height: int, nodes: int, partitions: int
 ) -> None:
     keys = (b"plain", "漢字".encode() * 300, b"\xff" * 4096, "e\u0301".encode() * 50)
-    lines = picture(look(nodes, partitions, keys), width, height, "q quit")
+    lines = render_frame(look(nodes, partitions, keys), width, height, "q quit")
     assert len(lines) == height
     assert {cell_len(line.text) for line in lines} == {width}
 
@@ -84,13 +86,13 @@ def test_80_columns_are_enough_for_all_figures_of_a_node() -> None:
     ids=["escape", "c1", "controls", "invisible", "no-text", "text"],
 )
 def test_what_is_not_for_looking_at_is_escaped(key: bytes, shown: str) -> None:
-    lines = picture(look(keys=(key,)), 80, 24)
+    lines = render_frame(look(keys=(key,)), 80, 24)
     assert all(line.text.isprintable() for line in lines)
     assert shown in text_of(look(keys=(key,)), 80, 24)
 
 
 def test_of_many_nodes_those_in_trouble_come_first() -> None:
-    lines = picture(look(nodes=64, down="n50"), 80, 24, "q quit")
+    lines = render_frame(look(nodes=64, down="n50"), 80, 24, "q quit")
     rows = [line for line in lines if line.text.startswith("n")]
     assert rows[1].text.split()[:2] == ["n50", "down"]
     assert rows[1].style is Style.BAD

@@ -11,7 +11,7 @@ import pytest
 
 from kvstore.client import AsyncClient
 from kvstore.client.admin import backup
-from kvstore.client.admin.backup import RESTARTS_MAX, BrokenOff
+from kvstore.client.admin.backup import RESTARTS_MAX, PartitionRestart
 from kvstore.codec.backup import SectionEnd, SectionStart, decode_rows, encode_rows
 from kvstore.codec.byteslist import checksum
 from kvstore.codec.record import decode_record
@@ -140,7 +140,7 @@ async def test_what_did_not_arrive_as_it_was_sent_is_begun_anew(
     data = await filled(cluster, kv)
     let_all(cluster, once(changed(change)))
     events = await events_of(kv)
-    assert kinds(events).count(BrokenOff) == 1
+    assert kinds(events).count(PartitionRestart) == 1
     assert kinds(events).count(SectionStart) == 2
     assert kinds(events).count(SectionEnd) == 1
     assert data_of(events) == data
@@ -152,7 +152,7 @@ async def test_a_first_chunk_that_is_not_one_is_no_start(
     data = await filled(cluster, kv)
     let_all(cluster, once(changed(lambda chunks: chunks[0].ClearField("position"))))
     events = await events_of(kv)
-    assert kinds(events).count(BrokenOff) == 0
+    assert kinds(events).count(PartitionRestart) == 0
     assert data_of(events) == data
 
 
@@ -175,7 +175,7 @@ async def test_when_the_leader_dies_another_begins_anew(
     assert data_of(events) == data
     starts = [event for event in events if isinstance(event, SectionStart)]
     assert [start.revision for start in starts] == [7, 8]
-    (broken,) = [event for event in events if isinstance(event, BrokenOff)]
+    (broken,) = [event for event in events if isinstance(event, PartitionRestart)]
     assert broken.reason.startswith("n1 (")
     assert cluster.nodes[2].backups == [0]
 
@@ -187,7 +187,7 @@ async def test_whoever_does_not_lead_sends_nothing_and_the_leader_is_found(
     cluster.tell_leaders = False
     cluster.lead_all(3)
     events = await events_of(kv)
-    assert kinds(events).count(BrokenOff) == 0
+    assert kinds(events).count(PartitionRestart) == 0
     assert data_of(events) == data
 
 
@@ -195,7 +195,7 @@ async def test_a_node_that_falls_silent_is_left(
     cluster: FakeCluster, kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     data = await filled(cluster, kv)
-    monkeypatch.setattr(backup, "SILENCE_S_MIN", 0.2)
+    monkeypatch.setattr(backup, "CHUNK_TIMEOUT_S_MIN", 0.2)
     left = asyncio.Event()
 
     async def hang(node: FakeNode, partition: FakePartition, context: Context) -> None:
@@ -208,7 +208,7 @@ async def test_a_node_that_falls_silent_is_left(
     let_all(cluster, once(hang))
     events = await events_of(kv, timeout_s=1.0)
     assert data_of(events) == data
-    (broken,) = [event for event in events if isinstance(event, BrokenOff)]
+    (broken,) = [event for event in events if isinstance(event, PartitionRestart)]
     assert broken.reason.endswith("no answer in time")
     await asyncio.wait_for(left.wait(), 5)
 

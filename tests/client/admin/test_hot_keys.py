@@ -6,14 +6,14 @@ from typing import Any, cast
 
 import pytest
 
-from kvstore.client.admin.hot_keys import HotKey, advice_on, ask_hot_keys, ask_hot_spots
+from kvstore.client.admin.hot_keys import HotKey, advice_on, fetch_hot_keys, find_hot_spots
 from kvstore.client.admin.status import GroupStatus
 from kvstore.cluster.ids import PartitionId, group_of
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.routing import key_hash
 from kvstore.errors import InvalidArgument, Outcome, PermissionDenied, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
-from kvstore.net.status import DENIED, OUTCOME_KEY, REASON_KEY, CallFailed, Code
+from kvstore.net.status import OUTCOME_KEY, PERMISSION_DENIED_REASON, REASON_KEY, CallFailed, Code
 from tests.partition.maps import map_of
 
 PARTITIONS = 16
@@ -61,26 +61,26 @@ class Denying(Nodes):
     """Nodes that do not tell this user."""
 
     async def call(self, *_asked: object) -> pb.HotKeysResponse:
-        trailers = {OUTCOME_KEY: Outcome.DEFINITE.value, REASON_KEY: DENIED}
+        trailers = {OUTCOME_KEY: Outcome.DEFINITE.value, REASON_KEY: PERMISSION_DENIED_REASON}
         raise CallFailed(Code.PERMISSION_DENIED, "you may not", trailers)
 
 
 async def test_a_key_that_is_hot_on_several_nodes_is_named_once() -> None:
     nodes = cast("Any", Nodes({b"a": 10, b"b": 30}, {b"a": 25}))
-    found = await ask_hot_keys(nodes, MAP, "reads", 1, 1.0)
+    found = await fetch_hot_keys(nodes, MAP, "reads", 1, 1.0)
     partition = partition_of_hash(key_hash(b"a"), PARTITIONS)
     assert found == (HotKey(b"a", PartitionId(partition), 35, 0.25 * 35 / 32.5),)
 
 
 async def test_without_any_answer_there_is_a_reason() -> None:
     with pytest.raises(Unavailable, match="no node reports its hot keys: down"):
-        await ask_hot_keys(cast("Any", Nodes()), MAP, "reads", 1, 1.0)
+        await fetch_hot_keys(cast("Any", Nodes()), MAP, "reads", 1, 1.0)
 
 
 @pytest.mark.parametrize(("by", "limit"), [("size", 10), ("reads", 0), ("reads", 65)])
 async def test_a_wrong_question_is_refused(by: Any, limit: int) -> None:
     with pytest.raises(InvalidArgument, match="it must be"):
-        await ask_hot_keys(cast("Any", Nodes()), MAP, by, limit, 1.0)
+        await fetch_hot_keys(cast("Any", Nodes()), MAP, by, limit, 1.0)
 
 
 def groups(rates: dict[int, float]) -> list[GroupStatus]:
@@ -93,21 +93,21 @@ def groups(rates: dict[int, float]) -> list[GroupStatus]:
 async def test_a_partition_with_four_times_its_share_is_a_hot_spot() -> None:
     partition = partition_of_hash(key_hash(b"a"), PARTITIONS)
     nodes = cast("Any", Nodes({b"a": 100}, {b"a": 0}, {}, {}))
-    (spot,) = await ask_hot_spots(nodes, MAP, groups({partition: 150}), 1.0)
+    (spot,) = await find_hot_spots(nodes, MAP, groups({partition: 150}), 1.0)
     assert (spot.partition, spot.share) == (partition, 0.5)
     assert "near_cache_bytes" in spot.advice
 
 
 async def test_a_user_who_may_not_know_keys_still_hears_of_the_partition() -> None:
-    (spot,) = await ask_hot_spots(cast("Any", Denying()), MAP, groups({3: 150}), 1.0)
+    (spot,) = await find_hot_spots(cast("Any", Denying()), MAP, groups({3: 150}), 1.0)
     assert (spot.partition, spot.keys) == (3, ())
     assert "may not" in spot.advice
     with pytest.raises(PermissionDenied):
-        await ask_hot_keys(cast("Any", Denying()), MAP, "reads", 1, 1.0)
+        await fetch_hot_keys(cast("Any", Denying()), MAP, "reads", 1, 1.0)
 
 
 @pytest.mark.parametrize("rates", [{}, {3: 30}, dict.fromkeys(range(PARTITIONS), 0) | {3: 50}])
 async def test_others_are_none_and_nobody_is_asked(rates: dict[int, float]) -> None:
     nodes = Nodes()
-    assert await ask_hot_spots(cast("Any", nodes), MAP, groups(rates), 1.0) == ()
+    assert await find_hot_spots(cast("Any", nodes), MAP, groups(rates), 1.0) == ()
     assert not nodes.calls

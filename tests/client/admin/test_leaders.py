@@ -10,13 +10,13 @@ from typing import Any, cast
 
 import pytest
 
-from kvstore.client.admin.leaders import PREFER_LEADERS, LeaderPlacement, LeaderRun
+from kvstore.client.admin.leaders import PREFER_LEADERS, LeaderPlacement, PreferLeadersCall
 from kvstore.client.transport.channel import STATUS
-from kvstore.client.transport.connection import Connections
+from kvstore.client.transport.connection import ConnectionPool
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import SetPreferredLeaders, apply
-from kvstore.cluster.partition.placement import gathered_leaders
+from kvstore.cluster.partition.placement import concentrate_leaders
 from kvstore.codec.limits import Limits
 from kvstore.errors import InvalidArgument, KVStoreError, OutcomeUnknown, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
@@ -72,7 +72,7 @@ class Nodes:
 
     def _honest(self, request: pb.PreferLeadersRequest) -> pb.PreferLeadersResponse:
         replica = next(n.replica for n in self.map.nodes if n.node_id == request.node_id)
-        command = SetPreferredLeaders(gathered_leaders(self.map, replica))
+        command = SetPreferredLeaders(concentrate_leaders(self.map, replica))
         self.map = apply(self.map, command).state or self.map
         asyncio.get_running_loop().call_later(self._follow_after_s, self._follow)
         return pb.PreferLeadersResponse(map=map_to_wire(self.map, Limits(), {}))
@@ -87,7 +87,9 @@ class Nodes:
         async def asking() -> LeaderPlacement:
             deadline_s = asyncio.get_running_loop().time() + TIMEOUT_S
             newest_map: Callable[[], Awaitable[ClusterMap]] = self.newest_map
-            return await LeaderRun(cast("Connections", self), newest_map, deadline_s).run(node_id)
+            return await PreferLeadersCall(
+                cast("ConnectionPool", self), newest_map, deadline_s
+            ).run(node_id)
 
         return run(asking())
 

@@ -10,10 +10,10 @@ from typing import Any, cast
 
 import pytest
 
-from kvstore.client.admin.draining import DrainWatch
-from kvstore.client.admin.reshaping import ReshapeRun
+from kvstore.client.admin.draining import DrainProgress
+from kvstore.client.admin.reshaping import ReshapeCall
 from kvstore.client.admin.status import ClusterStatus, NodeShape, Shape
-from kvstore.client.transport.connection import Connections
+from kvstore.client.transport.connection import ConnectionPool
 from kvstore.cluster.ids import NodeId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import InvalidArgument, KVStoreError, OutcomeUnknown, Unavailable
@@ -69,7 +69,7 @@ class Nodes:
         """Asks them to remove n2."""
 
         async def ask() -> bool:
-            reshaping = ReshapeRun(cast("Connections", self), newest_map, TIMEOUT_S)
+            reshaping = ReshapeCall(cast("ConnectionPool", self), newest_map, TIMEOUT_S)
             return await reshaping.run(change, "n2", dry_run=False)
 
         return run(ask())
@@ -157,15 +157,18 @@ def test_a_drain_tells_how_much_is_left_and_for_how_long(monkeypatch: pytest.Mon
     monkeypatch.setattr(
         "kvstore.client.admin.draining.time", SimpleNamespace(monotonic=lambda: now.s)
     )
-    watch = DrainWatch("n4")
-    assert watch.left(status_with(12)) == "n4: 12 of 12 partitions are left"
+    watch = DrainProgress("n4")
+    assert watch.describe_remaining(status_with(12)) == "n4: 12 of 12 partitions are left"
     now.s += 40
-    assert watch.left(status_with(8)) == "n4: 8 of 12 partitions are left, for about 80 s"
+    assert (
+        watch.describe_remaining(status_with(8))
+        == "n4: 8 of 12 partitions are left, for about 80 s"
+    )
     now.s += 400
-    said = watch.left(status_with(4, "no other node has space for partition 7"))
+    said = watch.describe_remaining(status_with(4, "no other node has space for partition 7"))
     assert said == (
         "n4: 4 of 12 partitions are left, for about 4 min; waiting: no other node has space for"
         " partition 7"
     )
-    assert watch.left(status_with(0, votes=True)), "the meta group still needs it"
-    assert watch.left(status_with(0)) == ""
+    assert watch.describe_remaining(status_with(0, votes=True)), "the meta group still needs it"
+    assert watch.describe_remaining(status_with(0)) == ""

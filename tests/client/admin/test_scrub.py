@@ -7,7 +7,7 @@ from typing import Any, cast
 
 from kvstore.client.admin.scrub import SCRUB, GroupScrub, ScrubRun, ScrubVerdict
 from kvstore.client.transport.channel import STATUS
-from kvstore.client.transport.connection import Connections
+from kvstore.client.transport.connection import ConnectionPool
 from kvstore.cluster.ids import GroupId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
@@ -69,7 +69,7 @@ class Leader:
     def scrub(self) -> GroupScrub:
         async def asking() -> tuple[GroupScrub, ...]:
             return await ScrubRun(
-                cast("Connections", self),
+                cast("ConnectionPool", self),
                 self.map,
                 [GROUP],
                 newest_map=self.newest_map,

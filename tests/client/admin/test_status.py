@@ -7,8 +7,8 @@ from typing import Any, cast
 
 import pytest
 
-from kvstore.client.admin.status import ClusterStatus, ask_status
-from kvstore.dashboard.verdict import verdict_on
+from kvstore.client.admin.status import ClusterStatus, fetch_status
+from kvstore.dashboard.verdict import summarize_health
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from tests.partition.maps import map_of
@@ -39,7 +39,7 @@ class Connections:
 
 
 async def status_of(replica: pb.ReplicaStatus | None) -> ClusterStatus:
-    return await ask_status(cast("Any", Connections(replica)), MAP, 1.0)
+    return await fetch_status(cast("Any", Connections(replica)), MAP, 1.0)
 
 
 @pytest.mark.parametrize(
@@ -57,7 +57,7 @@ async def test_a_recovery_is_advised_only_if_a_node_confirms_the_loss(
 ) -> None:
     status = await status_of(replica)
     assert status.lacks_majority == is_lost
-    assert ("kvstore recover" in " ".join(verdict_on(status).more)) == is_lost
+    assert ("kvstore recover" in " ".join(summarize_health(status).more)) == is_lost
     assert not status.is_healthy
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from kvstore.client import AsyncClient, Client, Codec, Consistency, Stale
 from kvstore.client.cache import near_cache, near_stream
-from kvstore.client.cache.near_stream import NearStream
+from kvstore.client.cache.near_stream import InvalidationStream
 from kvstore.client.consistency import Level
 from kvstore.client.watch.feed import WAIT_MS
 from kvstore.errors import ClientClosed, InvalidArgument
@@ -61,7 +61,7 @@ def hits(kv: AsyncClient) -> int:
     return status.hits
 
 
-def stream_of(kv: AsyncClient) -> NearStream:
+def stream_of(kv: AsyncClient) -> InvalidationStream:
     own = kv._near_cache
     assert own is not None
     return own.stream
@@ -110,7 +110,7 @@ async def test_writes_of_others_are_heard_of(near: AsyncClient, kv: AsyncClient)
     assert await near.get("key", consistency="session") is None, "that it is missing is kept, too"
     for value in (b"1", b"2", None):
         await (kv.delete("key") if value is None else kv.put("key", value))
-        async with asyncio.timeout(near_cache.SILENT_S / 2):
+        async with asyncio.timeout(near_cache.STREAM_SILENCE_S_MAX / 2):
             while await near.get("key", consistency="session") != value:
                 await asyncio.sleep(0)
 
@@ -220,7 +220,7 @@ async def test_changes_are_remembered_for_a_while_only_and_then_answers_are_not_
     assert dispatcher is not None
     assert len(stream._changed) + len(stream._changed_before) <= 10
     assert near._near_cache is not None
-    near._near_cache.keep(dispatcher, b"key", (None, answer.receipt), 0.0)
+    near._near_cache.store(dispatcher, b"key", (None, answer.receipt), 0.0)
     assert not await is_hit(near, "key")
 
 
@@ -265,7 +265,7 @@ async def test_what_a_client_knows_of_a_partition_counts_before_the_stream_tells
     one, other = cluster.keys_of(1, 2)
     await cached(near, other)
     await cached(near, one, level)
-    leader = cluster.leader_of(one)
+    leader = cluster.connect_to_leader(one)
     last = await kv.put(other, "value") + 1
 
     async def silent_behind_last(
@@ -288,7 +288,7 @@ async def test_writes_to_keys_that_it_does_not_follow_hold_it_up_for_a_moment_on
 ) -> None:
     one, other = cluster.keys_of(1, 2)
     await cached(near, one)
-    questions = cluster.leader_of(one).questions
+    questions = cluster.connect_to_leader(one).questions
     assert {each.ranges[0].start for each in questions} == {one}
     index = await near.put(other, "x") + 1
     async with asyncio.timeout(WAIT_MS / 1000 / 2):
@@ -303,20 +303,20 @@ async def test_nothing_is_answered_while_the_stream_is_interrupted(
     await cached(near, "key")
     for node in cluster.nodes.values():
         node.on_events = held_up
-    await cut_off(near, cluster.leader_of(b"key"))
+    await cut_off(near, cluster.connect_to_leader(b"key"))
     await until(lambda: not is_live(near, cluster.partition_of(b"key")))
     assert not await is_hit(near, "key")
 
 
 def is_live(kv: AsyncClient, partition: int) -> bool:
-    return stream_of(kv).partitions[partition].heard_s > 0
+    return stream_of(kv).partitions[partition].last_update_s > 0
 
 
 async def test_nothing_is_answered_when_the_stream_is_silent(
     near: AsyncClient, clock: Clock
 ) -> None:
     await cached(near, "key")
-    clock.ahead_s += near_cache.SILENT_S
+    clock.ahead_s += near_cache.STREAM_SILENCE_S_MAX
     assert not await is_hit(near, "key")
 
 
@@ -411,7 +411,7 @@ async def test_a_change_counts_as_read_once_a_watch_has_given_it(
 ) -> None:
     await kv.put("a", "old")
     await cached(near, "a")
-    monkeypatch.setattr(stream_of(near)._following.who, "deliver", lambda _news: True)  # type: ignore[union-attr]
+    monkeypatch.setattr(stream_of(near)._subscription.subscriber, "deliver", lambda _news: True)  # type: ignore[union-attr]
     async with near.watch("a") as changes:
         await kv.put("a", "new")
         await changes.wait(10)

@@ -5,30 +5,30 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.client.cache.near_prefixes import PREFIXES_MAX, Prefixes
+from kvstore.client.cache.near_prefixes import PREFIXES_MAX, PrefixSet
 
 KEYS = st.binary(min_size=1, max_size=4)
 
 
 @given(st.lists(KEYS, max_size=200), KEYS)
 def test_they_cover_all_keys_that_were_added_and_are_few(keys: list[bytes], other: bytes) -> None:
-    prefixes = Prefixes()
+    prefixes = PrefixSet()
     for key in keys:
         prefixes.add(key)
-    assert all(map(prefixes.cover, keys))
+    assert all(map(prefixes.covers, keys))
     ranges = prefixes.ranges
     assert len(ranges) <= PREFIXES_MAX
     assert ranges == sorted(ranges)
     within = any(start <= other and (end is None or other < end) for start, end in ranges)
-    assert prefixes.cover(other) == within
+    assert prefixes.covers(other) == within
 
 
 def test_keys_of_one_kind_soon_have_one_prefix_and_others_keep_theirs() -> None:
-    prefixes = Prefixes()
+    prefixes = PrefixSet()
     for number in range(1000):
         prefixes.add(b"user/%d/name" % number)
     prefixes.add(b"config")
     starts = [start for start, _ in prefixes.ranges]
     assert b"config" in starts
-    assert prefixes.cover(b"user/5000/name")
-    assert not prefixes.cover(b"queue/1")
+    assert prefixes.covers(b"user/5000/name")
+    assert not prefixes.covers(b"queue/1")

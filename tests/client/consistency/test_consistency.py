@@ -46,7 +46,7 @@ async def test_linearizable_reads_go_to_the_leader_alone_and_open_no_other_lane(
     for _ in range(6):
         assert await kv.get("key") == b"value"
         assert await kv.get("key", consistency="linearizable") == b"value"
-    leader = cluster.leader_of(b"key")
+    leader = cluster.connect_to_leader(b"key")
     assert nodes_asked(cluster, READ) == [leader.replica]
     assert {lane.node.replica for lane in dispatcher_of(kv).lanes} == {leader.replica}
 
@@ -83,7 +83,9 @@ async def test_whoever_is_behind_is_passed_over_for_a_while(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "value")
-    behind = next(node for node in cluster.nodes.values() if node is not cluster.leader_of(b"key"))
+    behind = next(
+        node for node in cluster.nodes.values() if node is not cluster.connect_to_leader(b"key")
+    )
     behind.is_behind = True
     for _ in range(12):
         assert await kv.get("key", consistency="session") == b"value"
@@ -100,7 +102,7 @@ async def test_where_all_are_behind_the_leader_serves(
     for _ in range(6):
         answer = await kv.read("key", consistency=level)
         assert answer.value == b"value"
-        assert answer.receipt.node == cluster.leader_of(b"key").name
+        assert answer.receipt.node == cluster.connect_to_leader(b"key").name
 
 
 @pytest.mark.parametrize("level", LEVELS)
@@ -108,7 +110,9 @@ async def test_a_node_that_is_gone_costs_a_read_no_more_than_a_try_elsewhere(
     kv: AsyncClient, cluster: FakeCluster, level: Consistency | Stale
 ) -> None:
     await kv.put("key", "value")
-    gone = next(node for node in cluster.nodes.values() if node is not cluster.leader_of(b"key"))
+    gone = next(
+        node for node in cluster.nodes.values() if node is not cluster.connect_to_leader(b"key")
+    )
     assert await kv.get("key", consistency=level) == b"value"
     await gone.stop()
     for _ in range(12):
@@ -119,7 +123,9 @@ async def test_a_node_that_hangs_is_passed_over_after_one_call(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "value")
-    hung = next(node for node in cluster.nodes.values() if node is not cluster.leader_of(b"key"))
+    hung = next(
+        node for node in cluster.nodes.values() if node is not cluster.connect_to_leader(b"key")
+    )
     hung.always = fake.hang
     for _ in range(12):
         assert await kv.get("key", consistency="session") == b"value"
@@ -130,7 +136,7 @@ async def test_reads_go_on_through_followers_while_nobody_leads(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "value")
-    await cluster.leader_of(b"key").stop()
+    await cluster.connect_to_leader(b"key").stop()
     for _ in range(12):
         assert await kv.get("key", consistency="session") == b"value"
 
@@ -215,7 +221,7 @@ async def test_tokens_that_are_not_of_this_cluster_or_damaged_are_refused(
     await kv.put("key", "1")
     token = kv.token()
     for bad, why in (
-        (encode_session_token("elsewhere", {0: 1}), "of cluster elsewhere"),
+        (encode_session_token("elsewhere", {0: 1}), "for cluster elsewhere"),
         (encode_session_token(fake.CLUSTER_ID, {4: 1}), "names partition 4; there are 4"),
         (token[:-2], "cannot be used"),
         ("B" + token[1:], "cannot be used"),

@@ -79,7 +79,7 @@ async def test_a_write_that_is_sent_again_gives_the_one_of_its_answer(
 ) -> None:
     await kv.put("key", "0")
     receipts: list[Receipt] = []
-    cluster.leader_of(b"key").faults += [fake.unanswered, fake.unanswered]
+    cluster.connect_to_leader(b"key").faults += [fake.unanswered, fake.unanswered]
     await kv.put("key", "1", receipts=receipts)
     assert receipts == [of_state(cluster, b"key")]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from kvstore.client import AsyncClient
-from kvstore.codec.byteslist import encode_places
+from kvstore.codec.byteslist import encode_positions
 from kvstore.errors import PermissionDenied
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client.fake_cluster import FakeCluster
@@ -15,7 +15,7 @@ async def test_each_denied_operation_gets_its_line_of_the_details(cluster: FakeC
     async def deny(*_call: object) -> kv_pb2.BatchResponse:
         return kv_pb2.BatchResponse(
             statuses=[kv_pb2.SECTION_STATUS_DENIED],
-            results=[encode_places([1, 2, 3])],
+            results=[encode_positions([1, 2, 3])],
             details=["not with lock b'a'\nnot with this key"],
         )
 

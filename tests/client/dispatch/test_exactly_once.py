@@ -320,7 +320,7 @@ async def test_close_says_that_a_write_in_doubt_may_have_been_applied(
     cluster.nodes[1].faults.append(fake.every_section(6, "leader changed"))
     writing = asyncio.create_task(kv.put("key", "value"))
     await until(lambda: len(cluster.nodes[1].calls) == 1)
-    await until(lambda: dispatcher_of(kv).writes.queues[cluster.partition_of(b"key")].waits)
+    await until(lambda: dispatcher_of(kv).writes.queues[cluster.partition_of(b"key")].has_pending)
     await kv.aclose()
     with pytest.raises(OutcomeUnknown, match=r"leader changed.*the client was closed"):
         await writing

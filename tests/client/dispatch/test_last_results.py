@@ -6,7 +6,7 @@ import pytest
 
 from kvstore import AsyncClient, Client
 from kvstore.client.dispatch import last_results
-from kvstore.client.sync.blocking_calls import CALLS_BEFORE
+from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
 from kvstore.codec.results import LARGE_BYTES
 from tests.client.background import Background
 from tests.client.fake_cluster import FakeCluster, hang
@@ -34,7 +34,7 @@ async def test_closing_releases_the_result_and_changes_no_key(
     assert cluster.data == {b"job": b"next"}
 
 
-@pytest.mark.parametrize("calls_before", [0, 2 * CALLS_BEFORE], ids=["event loop", "own socket"])
+@pytest.mark.parametrize("calls_before", [0, 2 * WARM_UP_CALLS], ids=["event loop", "own socket"])
 def test_the_client_for_threads_releases_it_too(background: Background, calls_before: int) -> None:
     with Client(background.cluster.endpoints) as kv:
         for _ in range(calls_before + 1):
@@ -61,6 +61,6 @@ async def test_closing_ends_although_the_leader_does_not_answer(
     monkeypatch.setattr(last_results, "RELEASE_TIMEOUT_S", 0.05)
     await kv.put("job", LARGE)
     await kv.delete("job", return_previous=True)
-    cluster.leader_of(b"job").always = hang
+    cluster.connect_to_leader(b"job").always = hang
     await kv.aclose()
     assert keeps_value(cluster)

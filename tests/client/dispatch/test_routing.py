@@ -36,7 +36,7 @@ async def test_a_silent_endpoint_does_not_hold_up_the_others(cluster: FakeCluste
         await cluster.nodes[1].release.wait()
 
     cluster.nodes[1].map_fault = silence
-    async with asyncio.timeout(refresh.ASK_TIMEOUT_S):
+    async with asyncio.timeout(refresh.GET_MAP_TIMEOUT_S):
         for seed in range(4):
             async with AsyncClient(cluster.endpoints, random=Random(seed)) as kv:
                 await kv.cluster_map()
@@ -76,7 +76,7 @@ async def test_a_redirect_is_followed_at_once_and_remembered(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "1")
-    old = cluster.leader_of(b"key")
+    old = cluster.connect_to_leader(b"key")
     new = cluster.nodes[old.replica % 3 + 1]
     cluster.partitions[cluster.partition_of(b"key")].leader = new.replica
     old.calls.clear()
@@ -159,7 +159,7 @@ async def test_a_hint_to_a_leader_that_is_down_is_not_believed(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "value")
-    node = cluster.leader_of(b"key")
+    node = cluster.connect_to_leader(b"key")
     await fake.cut_off(kv, node)
     with pytest.raises(Unavailable):
         await kv.get("key", timeout_s=0.2)
@@ -172,7 +172,7 @@ async def test_nothing_is_sent_to_a_suspected_node_although_its_connection_is_op
     suspected: set[str] = set()
     async with AsyncClient(cluster.endpoints, suspects=suspected.__contains__) as kv:
         await kv.put("key", "before")
-        node = cluster.leader_of(b"key")
+        node = cluster.connect_to_leader(b"key")
         suspected.add(node.address)
         node.calls.clear()
         for operation in (kv.put("key", "x", timeout_s=0.3), kv.get("key", timeout_s=0.3)):
@@ -230,7 +230,7 @@ async def test_a_newer_map_in_an_answer_replaces_the_cached_one(
     cluster.epoch = 5
     await kv.put("key", "value")
     await kv.put("key", "value")
-    requests = cluster.leader_of(b"key").calls
+    requests = cluster.connect_to_leader(b"key").calls
     assert [request.map_epoch for request in requests] == [1, 1, 5]
     assert {request.cluster_id for request in requests} == {fake.CLUSTER_ID}
 
@@ -239,7 +239,7 @@ async def test_a_node_that_moved_is_found_at_its_new_address(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "1")
-    node = cluster.leader_of(b"key")
+    node = cluster.connect_to_leader(b"key")
     await fake.cut_off(kv, node)
     node.port, node._held = fake.free_port()
     cluster.epoch += 1
@@ -283,7 +283,7 @@ async def test_locate_names_partition_leader_and_replicas(
     location = await kv.locate("key")
     assert location.key == b"key"
     assert location.partition == cluster.partition_of(b"key")
-    assert location.leader == cluster.leader_of(b"key").name
+    assert location.leader == cluster.connect_to_leader(b"key").name
     assert location.replicas == ("n1", "n2", "n3")
 
 
@@ -314,7 +314,7 @@ def make_map(epoch: int = 1, partitions: int = 3) -> map_pb2.ClusterMap:
 
 def make_routing(*down: str) -> Routing:
     routing = Routing(Random(1), lambda: 0.0, down.__contains__)
-    assert routing.adopt(make_map()) is None
+    assert routing.adopt_map(make_map()) is None
     return routing
 
 
@@ -322,24 +322,26 @@ def test_without_a_leader_replicas_are_asked_in_turn() -> None:
     routing = make_routing()
     asked = []
     for _ in range(4):
-        asked.append(routing.target(PartitionId(0)).replica)
-        routing.blame(PartitionId(0), asked[-1])
+        asked.append(routing.presumed_leader(PartitionId(0)).replica)
+        routing.avoid_replica(PartitionId(0), asked[-1])
     assert asked == [1, 2, 3, 1]
 
 
 def test_replicas_that_are_down_are_passed_over_while_there_are_others() -> None:
-    assert make_routing("h:1", "h:2").target(PartitionId(0)).replica == 3
-    assert make_routing("h:1", "h:2", "h:3").target(PartitionId(0)).replica == 1
+    assert make_routing("h:1", "h:2").presumed_leader(PartitionId(0)).replica == 3
+    assert make_routing("h:1", "h:2", "h:3").presumed_leader(PartitionId(0)).replica == 1
 
 
 def test_leaders_survive_a_newer_map_and_strangers_are_not_believed() -> None:
     routing = make_routing()
-    assert routing.learn({PartitionId(1): ReplicaId(2)}) == [1]
-    assert routing.learn({PartitionId(1): ReplicaId(2)}) == []
-    assert routing.learn({PartitionId(1): ReplicaId(9), PartitionId(77): ReplicaId(1)}) == []
-    assert routing.adopt(make_map(epoch=2)) is None
+    assert routing.learn_leaders({PartitionId(1): ReplicaId(2)}) == [1]
+    assert routing.learn_leaders({PartitionId(1): ReplicaId(2)}) == []
+    assert (
+        routing.learn_leaders({PartitionId(1): ReplicaId(9), PartitionId(77): ReplicaId(1)}) == []
+    )
+    assert routing.adopt_map(make_map(epoch=2)) is None
     assert routing.routes[1].leader == 2
-    routing.blame(PartitionId(1), ReplicaId(3))
+    routing.avoid_replica(PartitionId(1), ReplicaId(3))
     assert routing.routes[1].leader == 2
-    routing.blame(PartitionId(1), ReplicaId(2))
-    assert routing.target(PartitionId(1)).replica == 3
+    routing.avoid_replica(PartitionId(1), ReplicaId(2))
+    assert routing.presumed_leader(PartitionId(1)).replica == 3

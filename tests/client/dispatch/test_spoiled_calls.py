@@ -13,12 +13,12 @@ from kvstore import InvalidArgument, Stale, Unavailable
 from kvstore.client import AsyncClient
 from kvstore.client.dispatch import dispatcher as dispatch
 from kvstore.client.dispatch import lane
-from kvstore.codec.change import ChangeAnswer, ChangeStatus, encode_answer
+from kvstore.codec.change import ChangeResult, ChangeStatus, encode_change_result
 from kvstore.codec.command import OperationKind, decode_command
 from kvstore.codec.results import encode_results
-from kvstore.codec.steps import StepAnswer, StepStatus, decode_step_answer, encode_step_answer
+from kvstore.codec.steps import StepResult, StepStatus, decode_step_result, encode_step_result
 from kvstore.generated.kvstore.v1 import kv_pb2
-from kvstore.net.http2.endings import page_status
+from kvstore.net.http2.endings import non_grpc_status
 from kvstore.net.status import CallFailed
 from tests.client.fake_cluster import FakeNode
 from tests.client.memory_world import Fate, World
@@ -39,9 +39,9 @@ class Picky(World):
     ) -> kv_pb2.BatchResponse:
         self.sizes.append(request.ByteSize())
         if request.ByteSize() > self.bytes_max:
-            raise CallFailed(*page_status({":status": "413"}))
+            raise CallFailed(*non_grpc_status({":status": "413"}))
         if any(b"bad" in body for body in request.bodies):
-            return self._all(request, kv_pb2.SECTION_STATUS_INVALID)
+            return self._all_groups(request, kv_pb2.SECTION_STATUS_INVALID)
         return await super().batch(node, request, timeout_s)
 
 
@@ -160,27 +160,27 @@ class Scripted(World):
         self.times_s.append(self.loop.time())
         (body,) = request.bodies
         count = len(decode_command(body).keys)
-        response = self._all(request, kv_pb2.SECTION_STATUS_OK)
+        response = self._all_groups(request, kv_pb2.SECTION_STATUS_OK)
         response.results[0] = encode_results([0] * count, self._answer(count))
         return response
 
 
 def test_a_step_for_which_others_left_no_room_is_sent_again() -> None:
-    done = encode_step_answer(StepAnswer(StepStatus.DONE))
-    refusal = encode_answer(ChangeAnswer(ChangeStatus.BUSY))
-    busy = encode_step_answer(StepAnswer(StepStatus.FAILED, rest=refusal))
+    done = encode_step_result(StepResult(StepStatus.DONE))
+    refusal = encode_change_result(ChangeResult(ChangeStatus.BUSY))
+    busy = encode_step_result(StepResult(StepStatus.FAILED, rest=refusal))
 
     async def prepare(kv: AsyncClient) -> StepStatus:
         dispatcher, deadline_s = await kv._core.begin(None)
         _, answer = await dispatcher.write(OperationKind.PREPARE, b"key", b"", deadline_s)
-        return decode_step_answer(answer).status
+        return decode_step_result(answer).status
 
     world = Scripted(lambda count: [done] + [busy] * (count - 1))
     assert outcomes(world, lambda kv: [prepare(kv) for _ in range(3)]) == [StepStatus.DONE] * 3
 
 
 def test_a_write_of_a_held_key_is_sent_again_within_50_ms() -> None:
-    world = Scripted(lambda count: [encode_answer(ChangeAnswer(ChangeStatus.HELD))] * count)
+    world = Scripted(lambda count: [encode_change_result(ChangeResult(ChangeStatus.HELD))] * count)
     outcomes(world, lambda kv: [kv.put("key", "", timeout_s=1)])
     assert world.times_s[-1] > 0.9
     assert max(later - earlier for earlier, later in pairwise(world.times_s)) <= 0.05

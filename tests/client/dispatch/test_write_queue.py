@@ -10,7 +10,7 @@ import pytest
 
 from kvstore.client.dispatch.outbox import Outbox, PartitionQueue
 from kvstore.client.dispatch.sections import OPERATION_COST_BYTES, WriteSection
-from kvstore.client.dispatch.write_queue import OPEN_SEQUENCES_MAX, Session, WriteQueue
+from kvstore.client.dispatch.write_queue import OPEN_SEQUENCES_MAX, WriteQueue, WriteSession
 from kvstore.codec.command import RequestId, decode_command
 from kvstore.errors import ClientClosed, DeadlineExceeded, OutcomeUnknown
 
@@ -22,10 +22,10 @@ class Lane:
 
     enlisted = 0
 
-    def enlist(self, queue: PartitionQueue[WriteSection]) -> None:
+    def add_queue(self, queue: PartitionQueue[WriteSection]) -> None:
         self.enlisted += 1
 
-    def unlist(self, queue: PartitionQueue[WriteSection]) -> None:
+    def remove_queue(self, queue: PartitionQueue[WriteSection]) -> None:
         pass
 
 
@@ -61,7 +61,7 @@ class Writes:
         return future
 
     def take(self) -> WriteSection:
-        section = self.queue.take(*ALL)
+        section = self.queue.dequeue(*ALL)
         assert section is not None
         return section
 
@@ -71,12 +71,12 @@ class Writes:
         return self.take()
 
     def refuse(self, section: WriteSection) -> None:
-        assert self.queue.returned(section, None)
-        self.queue.give_back(section)
+        assert self.queue.on_attempt_failed(section, None)
+        self.queue.requeue(section)
 
     def lose(self, section: WriteSection) -> None:
-        assert self.queue.returned(section, "no answer")
-        self.queue.give_back(section)
+        assert self.queue.on_attempt_failed(section, "no answer")
+        self.queue.requeue(section)
 
     def answer(self, section: WriteSection) -> None:
         for future in section.futures:
@@ -122,7 +122,7 @@ async def test_a_session_is_opened_after_what_is_known_when_its_first_section_is
 
 async def test_each_queue_has_a_session_of_its_own(writes: Writes) -> None:
     random = Random(1)
-    sessions = [Session(random) for _ in range(100)]
+    sessions = [WriteSession(random) for _ in range(100)]
     assert len({session.client for session in sessions}) == 100
     request_id = request_id_of(writes.send(b""))
     assert any(request_id.client)
@@ -154,7 +154,7 @@ async def test_sections_are_sent_again_in_the_order_of_their_first_tries(writes:
 async def test_what_is_sent_again_is_whole_whatever_the_bounds(writes: Writes) -> None:
     section = writes.send(b"1", b"2", b"3")
     writes.lose(section)
-    assert writes.queue.take(1, 1) is section
+    assert writes.queue.dequeue(1, 1) is section
 
 
 async def test_bytes_are_counted_while_it_waits(writes: Writes) -> None:
@@ -169,7 +169,7 @@ async def test_bytes_are_counted_while_it_waits(writes: Writes) -> None:
     section.futures[1].cancel()
     writes.queue.compact()
     assert writes.box.cost_bytes == 0
-    assert not writes.queue.waits
+    assert not writes.queue.has_pending
 
 
 # --- given up
@@ -182,7 +182,7 @@ async def test_what_nobody_waits_for_any_more_is_not_sent_and_its_sequence_is_se
     section = writes.send(b"1")
     getattr(writes, how)(section)
     section.futures[0].cancel()
-    assert writes.queue.take(*ALL) is None
+    assert writes.queue.dequeue(*ALL) is None
     assert section.is_settled
     assert request_id_of(writes.send(b"2")) == RequestId(writes.queue.session.client, 2, 2, 0)
 
@@ -190,7 +190,7 @@ async def test_what_nobody_waits_for_any_more_is_not_sent_and_its_sequence_is_se
 async def test_a_call_that_ends_when_nobody_waits_settles_its_sequence(writes: Writes) -> None:
     section = writes.send(b"1")
     section.futures[0].cancel()
-    assert not writes.queue.returned(section, "no answer")
+    assert not writes.queue.on_attempt_failed(section, "no answer")
     assert writes.queue.session.lowest == 2
 
 
@@ -198,8 +198,8 @@ async def test_what_is_under_way_for_nobody_is_not_waited_for(writes: Writes) ->
     section = writes.send(b"1")
     section.futures[0].cancel()
     assert request_id_of(writes.send(b"2")).lowest == 2
-    assert not writes.queue.returned(section, "no answer")
-    assert not writes.queue.waits
+    assert not writes.queue.on_attempt_failed(section, "no answer")
+    assert not writes.queue.has_pending
 
 
 async def test_a_caller_that_is_told_that_nothing_was_applied_is_taken_out_for_good(
@@ -281,33 +281,33 @@ async def test_a_write_taken_back_is_sent_to_another_while_the_first_has_it(
     writes: Writes,
 ) -> None:
     section = writes.send(b"1")
-    assert writes.queue.recall(section, "the old leader had it")
-    assert not writes.queue.recall(section, "twice")
+    assert writes.queue.requeue_in_flight(section, "the old leader had it")
+    assert not writes.queue.requeue_in_flight(section, "twice")
     assert writes.take() is section
-    assert not writes.queue.recall(section, "thrice")
+    assert not writes.queue.requeue_in_flight(section, "thrice")
     # Whatever the first says but "done" is not the last word.
-    assert not writes.queue.returned(section, None)
+    assert not writes.queue.on_attempt_failed(section, None)
     assert section.doubt == "the old leader had it"
-    assert writes.queue.returned(section, None)
+    assert writes.queue.on_attempt_failed(section, None)
     assert section.doubt is None, "both have refused it"
 
 
 async def test_the_first_answer_settles_both(writes: Writes) -> None:
     section = writes.send(b"1")
-    writes.queue.recall(section, "the old leader had it")
+    writes.queue.requeue_in_flight(section, "the old leader had it")
     writes.answer(section)
-    assert not writes.queue.waits
+    assert not writes.queue.has_pending
     assert writes.box.cost_bytes == 0
-    assert writes.queue.take(*ALL) is None
+    assert writes.queue.dequeue(*ALL) is None
 
 
 async def test_a_failure_after_the_answer_of_another_try_means_nothing(writes: Writes) -> None:
     section = writes.send(b"1")
-    writes.queue.recall(section, "the old leader had it")
+    writes.queue.requeue_in_flight(section, "the old leader had it")
     writes.take()
     writes.answer(section)
-    assert not writes.queue.returned(section, "connection lost")
-    assert not writes.queue.waits
+    assert not writes.queue.on_attempt_failed(section, "connection lost")
+    assert not writes.queue.has_pending
 
 
 # --- the window
@@ -322,8 +322,8 @@ async def test_the_oldest_is_sent_once_more_when_it_holds_up_the_others(writes: 
     writes.add(b"next")
     assert writes.take() is oldest
     assert oldest.doubt is not None
-    assert writes.queue.take(*ALL) is None  # both tries are under way
-    assert writes.queue.waits
+    assert writes.queue.dequeue(*ALL) is None  # both tries are under way
+    assert writes.queue.has_pending
     assert lane.enlisted == 0
     writes.answer(oldest)
     assert lane.enlisted == 1
@@ -334,9 +334,9 @@ async def test_nothing_is_sent_twice_for_a_full_window_alone(writes: Writes) -> 
     writes.send(b"0")
     for number in range(1, OPEN_SEQUENCES_MAX):
         writes.answer(writes.send(b"%d" % number))
-    assert writes.queue.take(*ALL) is None
+    assert writes.queue.dequeue(*ALL) is None
     writes.add(b"gone").cancel()
-    assert writes.queue.take(*ALL) is None
+    assert writes.queue.dequeue(*ALL) is None
 
 
 async def test_the_window_opens_when_the_oldest_is_given_up(writes: Writes) -> None:
@@ -347,7 +347,7 @@ async def test_the_window_opens_when_the_oldest_is_given_up(writes: Writes) -> N
         writes.answer(writes.send(b"%d" % number))
     writes.add(b"next")
     assert writes.take() is oldest
-    assert writes.queue.take(*ALL) is None
+    assert writes.queue.dequeue(*ALL) is None
     oldest.futures[0].cancel()
     writes.queue.expire(0)
     assert lane.enlisted > 0
@@ -378,9 +378,9 @@ async def test_a_new_session_takes_over_what_was_certainly_not_applied(writes: W
     lost_body = lost.body()
     writes.lose(lost)
     writes.refuse(refused)
-    writes.queue.returned(unknown, None)
-    writes.queue.renew(unknown, 77)
-    writes.queue.give_back(unknown)
+    writes.queue.on_attempt_failed(unknown, None)
+    writes.queue.renew_session(unknown, 77)
+    writes.queue.requeue(unknown)
     assert writes.take() is refused
     assert request_id_of(refused) == RequestId(writes.queue.session.client, 1, 1, 77)
     assert request_id_of(refused).client != old
@@ -396,7 +396,7 @@ async def test_a_new_session_takes_over_what_was_certainly_not_applied(writes: W
 
 async def test_one_forgotten_session_is_followed_by_one_new_one(writes: Writes) -> None:
     first, second = writes.send(b"1"), writes.send(b"2")
-    writes.queue.renew(first, 77)
+    writes.queue.renew_session(first, 77)
     session = writes.queue.session
-    writes.queue.renew(second, 78)
+    writes.queue.renew_session(second, 78)
     assert writes.queue.session is session

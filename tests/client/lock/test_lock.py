@@ -220,7 +220,7 @@ async def test_a_holder_that_was_paused_knows_as_soon_as_it_looks(
 
 async def test_a_renewal_that_fails_is_tried_again(kv: AsyncClient, cluster: FakeCluster) -> None:
     async with kv.lock("nightly", ttl=1.5) as lock:
-        node = cluster.leader_of(NAME)
+        node = cluster.connect_to_leader(NAME)
         before = len(node.calls)
         node.faults.append(fake.abort(grpc.StatusCode.DEADLINE_EXCEEDED))
         await until(lambda: len(node.calls) >= before + 2)
@@ -260,7 +260,7 @@ async def test_who_is_cancelled_while_the_put_is_under_way_leaves_no_lock(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("connected", "")
-    node = cluster.leader_of(NAME)
+    node = cluster.connect_to_leader(NAME)
     node.faults.append(fake.hang)
     before = len(node.calls)
     task = asyncio.ensure_future(kv.lock("nightly").acquire())
@@ -277,7 +277,7 @@ async def test_a_put_whose_outcome_is_not_known_may_be_found_to_hold_it(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("connected", "")
-    node = cluster.leader_of(NAME)
+    node = cluster.connect_to_leader(NAME)
 
     async def applied_and_unknown(*arguments: object) -> object:
         response = node.honest(node.calls[-1])
@@ -295,7 +295,7 @@ async def test_a_put_that_may_have_been_applied_is_undone_when_time_is_over(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("connected", "")
-    node = cluster.leader_of(NAME)
+    node = cluster.connect_to_leader(NAME)
 
     async def applied_too_late(*arguments: object) -> object:
         response = node.honest(node.calls[-1])

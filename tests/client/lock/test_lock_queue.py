@@ -14,8 +14,8 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.client.lock import lock_wait
 from kvstore.client.lock.lock import Lock
-from kvstore.client.lock.lock_events import LockNews
-from kvstore.client.lock.lock_queue import Call, LockQueue
+from kvstore.client.lock.lock_events import HandoverWatch
+from kvstore.client.lock.lock_queue import HandoverNotice, LockQueue
 from kvstore.codec.tags import routing_key
 from kvstore.errors import Fenced, LockTimeout
 from tests.client.fake_cluster import FakeCluster, until
@@ -122,12 +122,12 @@ async def test_a_waiter_that_has_gone_is_passed_over(
     queue = LockQueue(kv, b"", NAME.encode())
     holder, gone, next_one = [bytes([number]) * 16 for number in (1, 2, 3)]
     await kv.put(NAME, holder, ttl=10)
-    place = queue.last_place(gone)
-    await kv.transaction(then=queue.keeping(place, 10))
+    place = queue.new_entry_key(gone)
+    await kv.transaction(then=queue.renewal_writes(place, 10))
     known = await queue.head()
-    await kv.transaction(then=queue.keeping(queue.last_place(next_one), 10))
+    await kv.transaction(then=queue.renewal_writes(queue.new_entry_key(next_one), 10))
     await kv.delete(place)
-    await queue.pass_on(holder, known)
+    await queue.hand_over(holder, known)
     assert await kv.get(NAME) == next_one
 
 
@@ -136,8 +136,8 @@ async def test_a_waiter_that_comes_at_the_last_moment_gets_the_lock(kv: AsyncCli
     holder, waiter = bytes([1]) * 16, bytes([2]) * 16
     await kv.put(NAME, holder, ttl=10)
     nobody = await queue.head()
-    await kv.transaction(then=queue.keeping(queue.last_place(waiter), 10))
-    await queue.pass_on(holder, nobody)
+    await kv.transaction(then=queue.renewal_writes(queue.new_entry_key(waiter), 10))
+    await queue.hand_over(holder, nobody)
     assert await kv.get(NAME) == waiter
 
 
@@ -145,11 +145,11 @@ async def test_a_newcomer_gives_a_free_lock_to_the_first_in_the_queue(
     kv: AsyncClient, clients: list[AsyncClient], cluster: FakeCluster
 ) -> None:
     queue, first = LockQueue(kv, b"", NAME.encode()), bytes([1]) * 16
-    await kv.transaction(then=queue.keeping(queue.last_place(first), 10))
+    await kv.transaction(then=queue.renewal_writes(queue.new_entry_key(first), 10))
     newcomer = asyncio.create_task(clients[0].lock(NAME, timeout_s=60).acquire())
     await until(lambda: NAME.encode() in cluster.data)
     assert await kv.get(NAME) == first
-    await queue.pass_on(first, None)
+    await queue.hand_over(first, None)
     await asyncio.wait_for(newcomer, 10)
 
 
@@ -176,18 +176,18 @@ async def test_a_waiter_with_a_short_ttl_does_not_hide_the_queue(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     queue = LockQueue(kv, b"", NAME.encode())
-    await kv.transaction(then=queue.keeping(queue.last_place(bytes([1]) * 16), 60))
-    await kv.transaction(then=queue.keeping(queue.last_place(bytes([2]) * 16), 0.1))
+    await kv.transaction(then=queue.renewal_writes(queue.new_entry_key(bytes([1]) * 16), 60))
+    await kv.transaction(then=queue.renewal_writes(queue.new_entry_key(bytes([2]) * 16), 0.1))
     cluster.partitions[cluster.partition_of(NAME.encode())].clock_ms += 5000
-    assert not (await kv.transaction(queue.is_empty())).succeeded
+    assert not (await kv.transaction(queue.compare_empty())).succeeded
 
 
 async def test_the_sign_of_an_empty_queue_does_not_keep_the_lock_from_anybody(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     queue = LockQueue(kv, b"", NAME.encode())
-    place = queue.last_place(bytes(16))
-    await kv.transaction(then=queue.keeping(place, 60))
+    place = queue.new_entry_key(bytes(16))
+    await kv.transaction(then=queue.renewal_writes(place, 60))
     await kv.delete(place)
     async with kv.lock(NAME):
         pass
@@ -216,7 +216,7 @@ async def test_a_client_has_few_places_however_many_of_its_callers_wait_and_all_
     cluster: FakeCluster,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(lock_wait, "PLACES_MAX", 16)
+    monkeypatch.setattr(lock_wait, "ENTRIES_PER_CLIENT_MAX", 16)
     (busy, late), turns, most = clients[:2], list[AsyncClient](), 0
 
     async def take_turn(client: AsyncClient) -> None:
@@ -236,7 +236,7 @@ async def test_a_client_has_few_places_however_many_of_its_callers_wait_and_all_
     assert turns == [busy] * 40 + [late]
     assert most <= 17
     gc.collect()
-    assert not busy._core.lock_rooms
+    assert not busy._core.lock_slots
 
 
 async def test_waiters_in_a_long_queue_try_less_often(
@@ -245,13 +245,13 @@ async def test_waiters_in_a_long_queue_try_less_often(
     monkeypatch.setattr(lock_wait, "_QUEUED_PAUSE_S", 0.05)
     monkeypatch.setattr(lock_wait, "_SHORT_QUEUE", 1)
     pauses_s: list[float] = []
-    wait = LockNews.wait
+    wait = HandoverWatch.wait
 
-    async def noted(news: LockNews, timeout_s: float) -> Call | None:
+    async def noted(news: HandoverWatch, timeout_s: float) -> HandoverNotice | None:
         pauses_s.append(timeout_s)
         return await wait(news, timeout_s)
 
-    monkeypatch.setattr(LockNews, "wait", noted)
+    monkeypatch.setattr(HandoverWatch, "wait", noted)
     async with kv.lock(NAME):
         tasks = [asyncio.create_task(kv.lock(NAME, timeout_s=60).acquire()) for _ in range(30)]
         await until(lambda: sum(pause_s > 0.25 for pause_s in pauses_s) >= 25)
@@ -297,12 +297,12 @@ async def test_a_lock_that_a_program_of_release_0_1_0_frees_goes_to_one_who_wait
 
 async def test_one_release_in_four_gives_such_a_program_a_chance(kv: AsyncClient) -> None:
     queue, freed = LockQueue(kv, b"", NAME.encode()), []
-    place = queue.last_place(bytes(16))
+    place = queue.new_entry_key(bytes(16))
     for first in range(8):
         owner = bytes([first]) * 16
         await kv.put(NAME, owner, ttl=10)
-        await kv.transaction(then=queue.keeping(place, 10))
-        await queue.pass_on(owner, None)
+        await kv.transaction(then=queue.renewal_writes(place, 10))
+        await queue.hand_over(owner, None)
         freed.append(await kv.get(NAME) is None)
         assert await kv.get(place) == (b"10000 free" if freed[-1] else None)
     assert freed == [True, False, False, False] * 2
@@ -323,8 +323,8 @@ async def test_places_share_the_locks_partition_and_prefix(
     kv: AsyncClient, prefix: str, name: str
 ) -> None:
     queue = LockQueue(kv, prefix.encode(), name.encode())
-    assert queue.is_possible
-    place = prefix.encode() + queue.last_place(bytes(16))
+    assert queue.is_supported
+    place = prefix.encode() + queue.new_entry_key(bytes(16))
     assert routing_key(place) == routing_key(queue.key)
     assert place.startswith(queue.key + b"/queue/")
 

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.client import AsyncClient
-from kvstore.client.scan.ranges import after_prefix, asked_range
+from kvstore.client.scan.ranges import parse_range, prefix_end
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.routing import key_hash
 from kvstore.errors import InvalidArgument, Unavailable
@@ -107,7 +107,7 @@ async def test_a_scan_of_one_tag_asks_only_the_partition_that_has_it(
 
 @given(start=st.text("{}ab", max_size=7), end=st.none() | st.text("{}ab", max_size=7))
 def test_a_range_names_all_partitions_that_can_have_its_keys(start: str, end: str | None) -> None:
-    wanted = asked_range(b"", None, start, end)
+    wanted = parse_range(b"", None, start, end)
     for rest in ("", "a", "{b}", "}b"):
         key = f"{start}{rest}".encode()
         if wanted.end is None or key < wanted.end:
@@ -159,7 +159,7 @@ async def test_bounds_are_checked_at_the_call(kv: AsyncClient, bounds: dict[str,
 
 @given(prefix=some_bytes, key=some_bytes)
 def test_after_a_prefix_comes_the_first_key_without_it(prefix: bytes, key: bytes) -> None:
-    after = after_prefix(prefix)
+    after = prefix_end(prefix)
     within = key >= prefix and (after is None or key < after)
     assert within == key.startswith(prefix)
 
@@ -173,7 +173,7 @@ def test_after_a_prefix_comes_the_first_key_without_it(prefix: bytes, key: bytes
 def test_a_range_holds_what_all_bounds_allow(
     prefix: bytes | None, start: bytes | None, end: bytes | None, key: bytes
 ) -> None:
-    wanted = asked_range(b"", prefix, start, end)
+    wanted = parse_range(b"", prefix, start, end)
     within = key >= wanted.start and (wanted.end is None or key < wanted.end)
     allowed = key.startswith(prefix or b"") and key >= (start or b"")
     assert within == (allowed and (end is None or key < end))

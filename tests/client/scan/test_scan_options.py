@@ -255,7 +255,7 @@ async def test_views_that_wait_for_their_turn_are_kept_alive(
     kv: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Most keys are of one partition, and all of another come after them."""
-    monkeypatch.setattr(scan_module, "KEEP_AFTER_S", 0.0)
+    monkeypatch.setattr(scan_module, "KEEP_ALIVE_AFTER_S", 0.0)
     cluster.page_keys_max = 5
     early = [b"{t}%03d" % number for number in range(60)]
     waiting = next(n for n in range(4) if n != cluster.partition_of(early[0]))
@@ -274,7 +274,7 @@ async def test_views_are_kept_alive_while_the_reader_pauses(
     filled: Entries,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(scan_module, "KEEP_AFTER_S", 0.01)
+    monkeypatch.setattr(scan_module, "KEEP_ALIVE_AFTER_S", 0.01)
     monkeypatch.setattr(scan_module, "PAUSE_S_MAX", 0.05)
     cluster.page_keys_max = 5
 
@@ -287,7 +287,7 @@ async def test_views_are_kept_alive_while_the_reader_pauses(
         merge = scan._merge
         await until(lambda: merge._paused_s > 0.05)
         lanes = dispatcher_of(kv).lanes
-        await until(lambda: not any(list(lane.under_way) for lane in lanes))
+        await until(lambda: not any(list(lane.in_flight) for lane in lanes))
         before = kept()
         assert before >= 4 * len(cluster.partitions)
         await asyncio.sleep(0.05)

@@ -13,7 +13,7 @@ import pytest
 
 from kvstore import Client, Put
 from kvstore.client.sync import blocking_calls, direct
-from kvstore.client.sync.blocking_calls import CALLS_BEFORE
+from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
 from kvstore.errors import ClientClosed, KVStoreError, OutcomeUnknown
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.http2.blocking import BlockingConnection
@@ -28,7 +28,7 @@ Fault = Callable[[Ask], bytes]
 def kv(background: Background, patient: None) -> Iterator[Client]:
     """One that has seen all partitions, so that its next call is a blocking one."""
     with Client(background.cluster.endpoints) as kv:
-        for number in range(max(CALLS_BEFORE, 32)):
+        for number in range(max(WARM_UP_CALLS, 32)):
             kv.put(f"warm/{number}", b"")
         yield kv
 
@@ -52,7 +52,7 @@ def wire(monkeypatch: pytest.MonkeyPatch) -> Wire:
         return fault(lambda: call(connection, *arguments))
 
     monkeypatch.setattr(BlockingConnection, "call", counted)
-    monkeypatch.setattr(direct, "TROUBLE_S", 0.0)
+    monkeypatch.setattr(direct, "COOLDOWN_S", 0.0)
     return wire
 
 
@@ -109,7 +109,7 @@ def test_calls_alone_say_what_others_say(
     alone = said()
     assert wire.calls >= len(ONE_KEY) - 6, "all but other levels, what breaks a rule, and the large"
     calls = wire.calls
-    monkeypatch.setattr(blocking_calls.BlockingCalls, "_is_alone", lambda *_: False)
+    monkeypatch.setattr(blocking_calls.BlockingCalls, "_try_claim_sockets", lambda *_: False)
     assert without_numbers(said()) == without_numbers(alone)
     assert wire.calls == calls
 

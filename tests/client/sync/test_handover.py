@@ -14,8 +14,8 @@ from unittest.mock import Mock
 import pytest
 
 from kvstore.client.sync import handover
-from kvstore.client.sync.background import PASSED_OVER_MAX, Background
-from kvstore.client.sync.handover import Handover
+from kvstore.client.sync.background import SKIPPED_POLLS_MAX, BackgroundLoop
+from kvstore.client.sync.handover import CallHandover
 
 LOOK_S = 0.1
 """Longer than usual, so that a busy machine does not count as a thread with other things to do."""
@@ -26,14 +26,14 @@ class Loop:
 
     def __init__(self) -> None:
         self.loop = asyncio.new_event_loop()
-        self.handover = Handover(self.loop)
+        self.handover = CallHandover(self.loop)
         self.asked: SimpleQueue[asyncio.Future[int]] = SimpleQueue()
         self._thread = threading.Thread(target=self.loop.run_forever)
         self._thread.start()
 
     def ask(self) -> int:
         """Asks as a thread of a client does; returns the answer."""
-        result: int = self.handover.ask(self._begin)
+        result: int = self.handover.run(self._begin)
         return result
 
     def answer(self, futures: list[asyncio.Future[int]]) -> None:
@@ -58,7 +58,7 @@ class Loop:
 
 @pytest.fixture
 def loop(monkeypatch: pytest.MonkeyPatch) -> Iterator[Loop]:
-    monkeypatch.setattr(handover, "LOOK_S", LOOK_S)
+    monkeypatch.setattr(handover, "THREAD_WAIT_S", LOOK_S)
     opened = Loop()
     yield opened
     opened.close()
@@ -78,7 +78,7 @@ def test_what_is_behind_callers_comes_after_their_next_calls(loop: Loop) -> None
 
     def answer(future: asyncio.Future[int]) -> None:
         future.set_result(0)
-        loop.loop.call_soon(loop.handover.behind_callers, lambda: behind.put(loop.asked.qsize()))
+        loop.loop.call_soon(loop.handover.after_callers, lambda: behind.put(loop.asked.qsize()))
 
     with ThreadPoolExecutor(1) as thread:
         calling = thread.submit(lambda: [loop.ask() for _ in range(200)])
@@ -96,7 +96,7 @@ def test_nobody_waits_long_for_threads_that_have_other_things_to_do(loop: Loop) 
     events: SimpleQueue[str] = SimpleQueue()
 
     def come_behind() -> None:
-        loop.handover.behind_callers(lambda: events.put("called"))
+        loop.handover.after_callers(lambda: events.put("called"))
         loop.loop.call_soon(events.put, "turn of the loop")
 
     with ThreadPoolExecutor(1) as thread:
@@ -118,7 +118,9 @@ def test_nobody_waits_long_for_threads_that_have_other_things_to_do(loop: Loop) 
 
 
 @pytest.mark.parametrize(
-    ("threads", "together"), [(8, True), (3 * handover.LOOKS_MAX, False)], ids=["few", "too many"]
+    ("threads", "together"),
+    [(8, True), (3 * handover.THREAD_WAITS_MAX, False)],
+    ids=["few", "too many"],
 )
 def test_calls_go_together_while_threads_wake_each_other(
     monkeypatch: pytest.MonkeyPatch, threads: int, together: bool
@@ -128,15 +130,15 @@ def test_calls_go_together_while_threads_wake_each_other(
     monkeypatch.setattr(handover, "monotonic", lambda: now_s)
     loop, future, next_call = Mock(), Mock(), Mock()
     future.cancelled.return_value = False
-    between = Handover(loop)
-    calls = [between.begin(lambda: future) for _ in range(threads)]
-    between.take()
+    between = CallHandover(loop)
+    calls = [between.submit(lambda: future) for _ in range(threads)]
+    between.start_submitted()
     for answered in future.add_done_callback.call_args_list:
         answered.args[0](future)
     for call in calls[:-2]:
         between.result(call)
-        between.begin(next_call)
-        now_s += handover.LOOK_S / 2
+        between.submit(next_call)
+        now_s += handover.THREAD_WAIT_S / 2
         _delay_s, look = loop.call_later.call_args.args
         look()
     assert next_call.called is not together
@@ -144,7 +146,7 @@ def test_calls_go_together_while_threads_wake_each_other(
 
 def test_news_arrive_while_there_is_always_work_to_do() -> None:
     """The event loop for threads looks for them less often then, but it looks."""
-    background = Background()
+    background = BackgroundLoop()
 
     async def receive() -> bytes:
         loop = asyncio.get_running_loop()
@@ -166,7 +168,7 @@ def test_news_arrive_while_there_is_always_work_to_do() -> None:
             turns = 0
             received = await asked
             working[-1].cancel()
-            assert turns <= 2 * PASSED_OVER_MAX
+            assert turns <= 2 * SKIPPED_POLLS_MAX
             return received
 
     assert background.run(receive()) == b"news"

@@ -17,7 +17,7 @@ import pytest
 from kvstore import AsyncClient, Client, ScanExpired, SyncLock
 from kvstore.client.sync import background as background_module
 from kvstore.client.sync import handover
-from kvstore.client.sync.blocking_calls import CALLS_BEFORE
+from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
 from tests.client import fake_cluster as fake
 from tests.client.background import Background
 from tests.client.fake_cluster import FakeCluster, until
@@ -70,7 +70,7 @@ def within_a_while(call: Callable[[], Any]) -> Any:
 @pytest.fixture
 def kv(background: Background) -> Iterator[Client]:
     with Client(background.cluster.endpoints, timeout_s=15) as kv:
-        for _ in range(CALLS_BEFORE):
+        for _ in range(WARM_UP_CALLS):
             kv.put_many(dict.fromkeys(KEYS, "1"))
             kv.put("{t}a", "0")
         yield kv
@@ -79,8 +79,8 @@ def kv(background: Background) -> Iterator[Client]:
 def has_turn(kv: Client) -> bool:
     """Whether this thread could use the client's own sockets."""
     assert kv._calls is not None
-    is_free = kv._calls._sockets.turn.acquire(blocking=False)
-    kv._calls._sockets.drop_turn()
+    is_free = kv._calls._sockets.lock.acquire(blocking=False)
+    kv._calls._sockets.release_if_held()
     return is_free
 
 
@@ -112,18 +112,18 @@ def test_so_it_is_if_the_first_call_is_interrupted(background: Background) -> No
 
 def test_so_it_is_if_a_second_interrupt_loses_the_wake_up(kv: Client) -> None:
     assert kv._background.handover is not None
-    kv._background.handover._is_called = True
+    kv._background.handover._is_loop_notified = True
     assert len(within_a_while(lambda: kv.get_many(KEYS))) == len(KEYS)
 
 
 def test_a_thread_is_answered_if_the_one_that_should_wake_it_is_interrupted(
     kv: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def drops_it(self: handover.Handover) -> bool:
+    def drops_it(self: handover.CallHandover) -> bool:
         self._done.clear()
         return False
 
-    monkeypatch.setattr(handover.Handover, "_wake_next", drops_it)
+    monkeypatch.setattr(handover.CallHandover, "_wake_next", drops_it)
     with ThreadPoolExecutor(8) as threads:
         calls = [threads.submit(kv.get_many, KEYS) for _ in range(8)]
         assert all(len(each.result(20)) == len(KEYS) for each in calls)

@@ -138,7 +138,7 @@ def test_close_ends_calls_of_other_threads(background: Background) -> None:
     cluster = background.cluster
     kv = Client(cluster.endpoints)
     kv.put("key", "1")
-    node = cluster.leader_of(b"key")
+    node = cluster.connect_to_leader(b"key")
     node.always = fake.hang
     sent = len(node.calls)
     with ThreadPoolExecutor(1) as threads:

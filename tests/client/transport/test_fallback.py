@@ -18,10 +18,10 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT
 from kvstore.client.transport.channel import STATUS, Channel
-from kvstore.client.transport.connection import HEAD_START_S, LOOK_BACK_S, Connections
+from kvstore.client.transport.connection import HEAD_START_S, RETRY_DIRECT_S, ConnectionPool
 from kvstore.client.transport.fallback import COMPOSE_ENDPOINTS
 from kvstore.generated.kvstore.v1 import admin_pb2
-from kvstore.net.http2.endings import NOT_READ
+from kvstore.net.http2.endings import NOT_READ_TRAILERS
 from kvstore.net.methods import Method
 from kvstore.net.status import NODE_KEY, OTHER_NODE, REASON_KEY, CallFailed, Code
 from kvstore.net.wire.map import map_from_wire
@@ -75,13 +75,13 @@ class NetworkChannel:
         self._network = network
         self._address = address
         self._node: FakeNode | None = None
-        self._cuts = 0
+        self._snapshot_faults = 0
 
     def is_ready(self) -> bool:
-        if self._node is not None and self._cuts == self._network.cuts:
+        if self._node is not None and self._snapshot_faults == self._network.cuts:
             return self._address in self._network.per_call or self._node not in self._network.down
         self._node = self._network.connect(self._address)
-        self._cuts = self._network.cuts
+        self._snapshot_faults = self._network.cuts
         return False
 
     def is_down(self) -> bool:
@@ -106,7 +106,9 @@ class NetworkChannel:
             await asyncio.sleep(0.001)
             node = self._network.next_node(self._address)
         if dict(method.headers).get(NODE_KEY, node.name) != node.name:
-            raise CallFailed(Code.UNAVAILABLE, "another node", {**NOT_READ, REASON_KEY: OTHER_NODE})
+            raise CallFailed(
+                Code.UNAVAILABLE, "another node", {**NOT_READ_TRAILERS, REASON_KEY: OTHER_NODE}
+            )
         return await getattr(node, method.name)(request, cast("Context", None))
 
 
@@ -311,7 +313,7 @@ def test_a_node_is_reached_at_its_own_address_again_once_it_answers_there(
             await use_all(kv, network)
             network.publish([node.address for node in network.nodes])
             for _ in range(3):
-                await asyncio.sleep(LOOK_BACK_S)
+                await asyncio.sleep(RETRY_DIRECT_S)
                 await use_all(kv, network)
             for endpoint in PUBLISHED:
                 del network.behind[endpoint]
@@ -333,7 +335,7 @@ def test_another_cluster_at_the_loopback_addresses_of_the_map_is_not_taken_for_i
         async with client(network) as kv:
             for _ in range(3):
                 await use_all(kv, network)
-                await asyncio.sleep(LOOK_BACK_S)
+                await asyncio.sleep(RETRY_DIRECT_S)
             network.cuts += 1
             await use_all(kv, network)
             assert not other.calls
@@ -367,10 +369,10 @@ def test_a_fallback_route_ends_when_its_node_has_moved(network: Network) -> None
     cluster_map = map_from_wire(network.cluster.map_message())
 
     async def main() -> None:
-        connections = Connections(
+        connections = ConnectionPool(
             open_channel=lambda at: cast("Channel", NetworkChannel(network, at))
         )
-        connections.fallback_routes.follow(PUBLISHED, cluster_map)
+        connections.fallback_routes.update_map(PUBLISHED, cluster_map)
         connection = connections.to(first.address)
         assert await connection.connected(5)
         assert connection.is_ready()
@@ -380,7 +382,7 @@ def test_a_fallback_route_ends_when_its_node_has_moved(network: Network) -> None
             for node, address in zip(cluster_map.nodes, places, strict=True)
         )
         network.behind[first.address] = [second]
-        connections.fallback_routes.follow(places, replace(cluster_map, nodes=nodes))
+        connections.fallback_routes.update_map(places, replace(cluster_map, nodes=nodes))
         assert await connection.connected(5)
         assert connection.is_ready()
         answer = await connection.call(STATUS, admin_pb2.StatusRequest(), 5)

@@ -22,7 +22,7 @@ class Firewall:
         self.doors: dict[str, str] = {}
         """Where it listens, by the address behind it."""
         self._known: set[asyncio.StreamWriter] = set()
-        self._all: list[asyncio.StreamWriter] = []
+        self._all_groups: list[asyncio.StreamWriter] = []
 
     def forget(self) -> None:
         self._known.clear()
@@ -31,7 +31,7 @@ class Firewall:
         async def meet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             there, to = await asyncio.open_connection(*address.split(":"))
             self._known |= {writer, to}
-            self._all += [writer, to]
+            self._all_groups += [writer, to]
             await asyncio.gather(self._pass(reader, to), self._pass(there, writer))
 
         server = await stack.enter_async_context(await asyncio.start_server(meet, "127.0.0.1", 0))
@@ -48,7 +48,7 @@ class Firewall:
             writer.close()
 
     async def close(self) -> None:
-        for writer in self._all:
+        for writer in self._all_groups:
             writer.close()
 
 
@@ -65,8 +65,8 @@ async def firewall(cluster: FakeCluster) -> AsyncIterator[Firewall]:
 async def test_the_next_call_is_served_within_its_timeout(
     cluster: FakeCluster, firewall: Firewall, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(keep_alive, "LOOK_S", 0.02)
-    monkeypatch.setattr(keep_alive, "PONG_S", 0.1)
+    monkeypatch.setattr(keep_alive, "CHECK_INTERVAL_S", 0.02)
+    monkeypatch.setattr(keep_alive, "PONG_WAIT_S", 0.1)
     kv = AsyncClient(
         cluster.endpoints,
         random=Random(1),

@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from kvstore.client import AsyncClient
-from kvstore.client.transport.retry import PUSHBACK_S_MAX, Verdict, judge
+from kvstore.client.transport.retry import PUSHBACK_S_MAX, RetryVerdict, classify_error
 from kvstore.errors import (
     InvalidArgument,
     KVStoreError,
@@ -231,7 +231,7 @@ async def test_one_section_of_a_call_fails_without_the_others(cluster: FakeClust
 async def test_after_an_answer_that_makes_no_sense_it_is_tried_again(
     kv: AsyncClient, cluster: FakeCluster, broken: str
 ) -> None:
-    node = cluster.leader_of(b"key")
+    node = cluster.connect_to_leader(b"key")
 
     async def nonsense(*_: object) -> kv_pb2.BatchResponse:
         if broken == "sections":
@@ -308,9 +308,9 @@ async def test_a_node_with_too_much_to_do_is_not_asked_again_before_it_said(
 
 def test_no_node_keeps_clients_away_for_long() -> None:
     trailers = {"kvstore-outcome": DEFINITE, PUSHBACK_KEY: "999999999"}
-    failure = judge(CallFailed(Code.RESOURCE_EXHAUSTED, "", trailers), "n1")
-    assert failure.verdict is Verdict.OVERLOADED
-    assert failure.again_in_s == PUSHBACK_S_MAX
+    failure = classify_error(CallFailed(Code.RESOURCE_EXHAUSTED, "", trailers), "n1")
+    assert failure.verdict is RetryVerdict.OVERLOADED
+    assert failure.retry_after_s == PUSHBACK_S_MAX
 
 
 @pytest.mark.parametrize(
@@ -337,7 +337,7 @@ async def test_a_write_whose_connection_is_lost_goes_to_the_next_leader_and_is_a
     kv: AsyncClient, cluster: FakeCluster, applied: bool
 ) -> None:
     partition = cluster.partitions[cluster.partition_of(b"key")]
-    node = cluster.leader_of(b"key")
+    node = cluster.connect_to_leader(b"key")
     node.faults.append(fake.drop(applied=applied))
     writing = asyncio.ensure_future(kv.put("key", "value"))
     await until(lambda: node.server is None)
@@ -351,7 +351,7 @@ async def test_a_write_whose_connection_is_lost_goes_to_the_next_leader_and_is_a
 async def test_a_write_whose_connection_is_lost_for_good_is_unknown(
     kv: AsyncClient, cluster: FakeCluster, applied: bool
 ) -> None:
-    cluster.leader_of(b"key").faults.append(fake.drop(applied=applied))
+    cluster.connect_to_leader(b"key").faults.append(fake.drop(applied=applied))
     with pytest.raises(OutcomeUnknown, match=r"UNAVAILABLE.*may have been applied"):
         # Long enough that the connection is lost before the call's own time is over.
         await kv.put("key", "value", timeout_s=2)
@@ -363,7 +363,7 @@ async def test_a_read_whose_connection_is_lost_goes_to_the_next_leader(
 ) -> None:
     await kv.put("key", "value")
     partition = cluster.partitions[cluster.partition_of(b"key")]
-    node = cluster.leader_of(b"key")
+    node = cluster.connect_to_leader(b"key")
     node.faults.append(fake.drop(applied=False))
     reading = asyncio.ensure_future(kv.get("key"))
     await until(lambda: node.server is None)
@@ -378,7 +378,7 @@ async def test_a_write_to_a_dead_leader_goes_to_the_next_one(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "old")
-    node = cluster.leader_of(b"key")
+    node = cluster.connect_to_leader(b"key")
     await fake.cut_off(kv, node)
     writing = asyncio.ensure_future(kv.put("key", "new"))
     asked = sum(n.map_calls for n in cluster.nodes.values())
@@ -404,7 +404,7 @@ async def test_a_write_that_no_node_could_be_sent_is_definite(
 
 async def test_a_node_that_comes_back_is_used_again(kv: AsyncClient, cluster: FakeCluster) -> None:
     await kv.put("key", "old")
-    node = cluster.leader_of(b"key")
+    node = cluster.connect_to_leader(b"key")
     await fake.cut_off(kv, node)
     writing = asyncio.ensure_future(kv.put("key", "new"))
     asked = sum(n.map_calls for n in cluster.nodes.values())

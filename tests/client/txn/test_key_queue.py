@@ -9,7 +9,7 @@ import pytest
 from kvstore import AsyncTransaction
 from kvstore.client import AsyncClient
 from kvstore.client.txn import key_queue as turns
-from kvstore.client.txn.key_queue import Lines, Turn
+from kvstore.client.txn.key_queue import KeyQueues, KeyQueueTurn
 from tests.support.turns import settled
 
 
@@ -22,15 +22,15 @@ def soon() -> float:
 
 
 async def test_whoever_came_first_is_first() -> None:
-    lines: Lines = {}
+    lines: KeyQueues = {}
     order: list[int] = []
 
     async def work(number: int) -> None:
-        turn = Turn(lines)
-        await turn.take({b"a", b"%d" % number}, later())
+        turn = KeyQueueTurn(lines)
+        await turn.wait_for_turn({b"a", b"%d" % number}, later())
         order.append(number)
         await settled()
-        turn.end()
+        turn.leave()
 
     await asyncio.gather(*(work(number) for number in range(6)))
     assert order == [0, 1, 2, 3, 4, 5]
@@ -38,27 +38,27 @@ async def test_whoever_came_first_is_first() -> None:
 
 
 async def test_one_that_gives_up_is_passed_over() -> None:
-    lines: Lines = {}
-    first, second, third = Turn(lines), Turn(lines), Turn(lines)
-    await first.take({b"a"}, later())
-    waits = asyncio.create_task(second.take({b"a"}, later()))
-    last = asyncio.create_task(third.take({b"a"}, later()))
+    lines: KeyQueues = {}
+    first, second, third = KeyQueueTurn(lines), KeyQueueTurn(lines), KeyQueueTurn(lines)
+    await first.wait_for_turn({b"a"}, later())
+    waits = asyncio.create_task(second.wait_for_turn({b"a"}, later()))
+    last = asyncio.create_task(third.wait_for_turn({b"a"}, later()))
     await settled()
     waits.cancel()
     await settled()
     assert not second
     assert not last.done()
-    first.end()
+    first.leave()
     await last
-    third.end()
+    third.leave()
     assert not lines
 
 
 async def test_nobody_waits_for_ever() -> None:
-    lines: Lines = {}
-    first, second = Turn(lines), Turn(lines)
-    await first.take({b"a"}, later())
-    await second.take({b"a", b"b"}, soon())
+    lines: KeyQueues = {}
+    first, second = KeyQueueTurn(lines), KeyQueueTurn(lines)
+    await first.wait_for_turn({b"a"}, later())
+    await second.wait_for_turn({b"a", b"b"}, soon())
     assert not second
     assert lines.keys() == {b"a"}
 
@@ -66,7 +66,7 @@ async def test_nobody_waits_for_ever() -> None:
 async def test_a_transaction_inside_another_one_is_not_held_up_for_ever(
     kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(turns, "TIMEOUT_S", 0.01)
+    monkeypatch.setattr(turns, "STALL_TIMEOUT_S", 0.01)
     await kv.put("{t}n", "1")
     tries = 0
 
@@ -83,7 +83,7 @@ async def test_a_transaction_inside_another_one_is_not_held_up_for_ever(
 
     await kv.run(work)
     assert await kv.get("{t}n") == b"30"
-    assert not kv._core.lines
+    assert not kv._core.txn_queues
 
 
 async def test_callers_that_fight_for_a_key_need_two_tries_at_most(kv: AsyncClient) -> None:

@@ -150,7 +150,7 @@ async def test_a_conflict_is_one_even_if_nobody_can_say_which_key_has_changed(
     async def too_late(*_: object) -> None:
         raise DeadlineExceeded("the deadline passed")
 
-    monkeypatch.setattr(transaction, "changed_key", too_late)
+    monkeypatch.setattr(transaction, "find_changed_key", too_late)
     txn = await kv.begin().__aenter__()
     await txn.get_many(["{t}a", "{t}b"])
     await kv.put("{t}b", "1")

@@ -91,7 +91,7 @@ async def test_a_block_whose_commit_has_failed_does_not_end_as_a_success(kv: Asy
 async def test_the_outcome_of_a_cancelled_commit_is_unknown(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
-    node = cluster.leader_of(b"{t}n")
+    node = cluster.connect_to_leader(b"{t}n")
     node.on_write = fake.hang
     txn = await kv.begin().__aenter__()
     txn.increment("{t}n")
@@ -229,7 +229,7 @@ async def test_its_error_is_the_cause_if_its_reads_cannot_be_confirmed(
 ) -> None:
     async def work(txn: Any) -> None:
         await txn.get("{t}a")
-        cluster.leader_of(b"{t}a").always = fake.abort(fake.grpc.StatusCode.UNIMPLEMENTED)
+        cluster.connect_to_leader(b"{t}a").always = fake.abort(fake.grpc.StatusCode.UNIMPLEMENTED)
         raise Declined
 
     with pytest.raises(Unavailable) as caught:

@@ -16,7 +16,7 @@ from kvstore import AsyncClient, ClusterReplaced, HistoryGone, InvalidArgument, 
 from kvstore.client.dispatch import routing
 from kvstore.client.watch import inbox
 from kvstore.client.watch import initial_scan as snapshot
-from kvstore.client.watch.poll import NOBODY_CAN_WATCH
+from kvstore.client.watch.poll import WATCHES_DISABLED
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from tests.client.cache.test_near_cache import cached
 from tests.client.fake_cluster import FakeCluster, FakeNode, abort, until
@@ -55,7 +55,7 @@ async def test_a_cursor_from_after_the_copy_is_refused(
     async with AsyncExitStack() as stack:
         if beside_another:
             await stack.enter_async_context(kv.watch())
-        with pytest.raises(HistoryGone, match=r"at revision 0, .* come to 1: .* rolled back"):
+        with pytest.raises(HistoryGone, match=r"at revision 0, .* has reached 1: .* rolled back"):
             await stack.enter_async_context(kv.watch(cursor=cursor))
 
 
@@ -86,7 +86,7 @@ async def test_a_watch_that_paused_during_a_rollback_ends_beside_newer_ones(
 async def test_a_snapshot_does_not_continue_after_a_rollback(
     kv: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(snapshot, "STINT_S", 0.0)
+    monkeypatch.setattr(snapshot, "LEG_S", 0.0)
     keys = [b"{user}/%d" % number for number in range(5)]
     for key in keys:
         await kv.put(key, bytes(inbox.BYTES_MAX))
@@ -193,7 +193,7 @@ async def test_waiting_ends_when_another_cluster_takes_the_addresses(
 async def test_a_snapshot_ends_when_another_cluster_takes_the_addresses(
     kv: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(snapshot, "STINT_S", 0.0)
+    monkeypatch.setattr(snapshot, "LEG_S", 0.0)
     for number in range(5):
         await kv.put(f"{{user}}/{number}", bytes(inbox.BYTES_MAX))
     async with kv.snapshot_and_watch(prefix="{user}/", timeout_s=2) as changes:
@@ -204,7 +204,7 @@ async def test_a_snapshot_ends_when_another_cluster_takes_the_addresses(
 
 
 async def refuse(node: FakeNode, request: pb.EventsRequest, context: Any) -> pb.EventsResponse:
-    await context.abort(grpc.StatusCode.FAILED_PRECONDITION, f"{NOBODY_CAN_WATCH}; history-s is 0")
+    await context.abort(grpc.StatusCode.FAILED_PRECONDITION, f"{WATCHES_DISABLED}; history-s is 0")
     raise AssertionError
 
 
@@ -232,9 +232,9 @@ def test_one_foreign_node_does_not_replace_a_cluster() -> None:
         node._held.close()
     known = routing.Routing(Random(1), lambda: now_s, lambda _address: False)
     for message in (own, foreign, own, foreign):
-        known.adopt(message)
+        known.adopt_map(message)
         known.require_own_cluster()
         now_s += routing.REPLACED_S
-    known.adopt(foreign)
+    known.adopt_map(foreign)
     with pytest.raises(ClusterReplaced):
         known.require_own_cluster()

@@ -14,7 +14,7 @@ import pytest
 from kvstore import AsyncWatch, HistoryGone, Unavailable
 from kvstore.client import AsyncClient
 from kvstore.client.watch import feed, long_poll
-from kvstore.client.watch.feeds import Feeds
+from kvstore.client.watch.feeds import ClientFeeds
 from kvstore.client.watch.inbox import BYTES_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from tests.client.fake_cluster import FakeCluster, FakeNode, cut_off, until
@@ -38,9 +38,9 @@ def _is_after(question: pb.EventsRequest, partition: int, revision: int) -> bool
 
 def is_busy(kv: AsyncClient) -> bool:
     """Whether a feed of the client asks for anything."""
-    feeds = kv._core.shared(Feeds)
+    feeds = kv._core.shared(ClientFeeds)
     return any(
-        each._followings or each._long_polls or each._readers for each in feeds._feeds.values()
+        each._subscriptions or each._long_polls or each._readers for each in feeds._feeds.values()
     )
 
 
@@ -72,7 +72,7 @@ async def test_nothing_is_missed_when_a_node_dies(kv: AsyncClient, cluster: Fake
     (key,) = cluster.keys_of(1, 1)
     async with kv.watch(key) as changes:
         await kv.put(key, "1")
-        await cut_off(kv, cluster.leader_of(key))
+        await cut_off(kv, cluster.connect_to_leader(key))
         cluster.partitions[1].leader = 3
         await kv.put(key, "2")
         assert await values(changes, 2) == [b"1", b"2"]
@@ -89,7 +89,7 @@ async def test_a_node_that_hangs_is_left_for_another(
         return pb.EventsResponse()
 
     async with kv.watch(key) as changes:
-        cluster.leader_of(key).on_events = hang
+        cluster.connect_to_leader(key).on_events = hang
         await kv.put(key, "v")
         assert await values(changes, 1) == [b"v"]
 
@@ -126,14 +126,14 @@ async def test_who_catches_up_misses_nothing_while_a_question_is_under_way(
     await kv.put(first, "0")
     async with kv.watch(first) as changes:
         await until(lambda: len(parked(cluster)) >= 1)
-        cluster.leader_of(other).on_events = hang
+        cluster.connect_to_leader(other).on_events = hang
         late = kv.watch(cursor=cursor)
         assert await values(late, 1) == [b"0"]
         for number in range(RECORD_EVENTS):
             await kv.put(second, b"%d" % number)
         await kv.put(first, "v")
         assert await values(changes, 1) == [b"v"]
-        cluster.leader_of(other).release.set()
+        cluster.connect_to_leader(other).release.set()
         assert await values(late, 4) == [b"0", b"1", b"2", b"v"]
         await late.aclose()
 
@@ -142,8 +142,8 @@ async def test_who_joins_others_misses_nothing_though_their_question_goes_on(
     kv: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One that lacks a few keys is not always asked anew at once."""
-    monkeypatch.setattr(long_poll, "SETTLE_S", 5.0)
-    monkeypatch.setattr(long_poll, "SETTLE_S_MAX", 5.0)
+    monkeypatch.setattr(long_poll, "GRACE_STEP_S", 5.0)
+    monkeypatch.setattr(long_poll, "GRACE_S_MAX", 5.0)
     first, second, third = cluster.keys_of(0, 3)
     async with kv.watch(first) as changes, kv.watch(second):
         await until(lambda: any(len(each.ranges) == 2 for each in parked(cluster)))

@@ -47,7 +47,7 @@ def size(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str
     """Whether a page of each partition has it all. If not, it takes many stints."""
     if request.param == "large":
         monkeypatch.setattr(snapshot, "SMALL_BYTES", 1)
-        monkeypatch.setattr(snapshot, "STINT_S", 0.0)
+        monkeypatch.setattr(snapshot, "LEG_S", 0.0)
     return str(request.param)
 
 
@@ -206,5 +206,5 @@ async def test_the_first_pages_are_not_all_collected_if_the_values_are_large() -
     asked = [asyncio.get_running_loop().create_future() for _ in range(16)]
     for page in asked[-3:]:
         page.set_result(Page([b"key"], [bytes(snapshot.SMALL_BYTES)], more=False))
-    assert await snapshot._if_small(asked) is None
+    assert await snapshot._pages_if_small(asked) is None
     assert all(page.cancelled() for page in asked[:-3])

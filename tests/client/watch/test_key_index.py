@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.client.watch.key_index import KeyIndex, united
+from kvstore.client.watch.key_index import SubscriberIndex, covering_ranges
 from kvstore.codec.key_ranges import KeyRange, are_within
 
 keys = st.binary(min_size=1, max_size=3)
@@ -32,17 +32,17 @@ def _any_holds(some: list[KeyRange], key: bytes) -> bool:
 
 @given(st.lists(ranges, max_size=12), st.integers(1, 12), keys)
 def test_united_ranges_are_few_and_hold_all(some: list[KeyRange], at_most: int, key: bytes) -> None:
-    found = united(some, at_most)
+    found = covering_ranges(some, at_most)
     assert len(found) <= at_most
     assert are_within(some, found)
     assert all(before[1] is not None and before[1] < after[0] for before, after in pairwise(found))
-    if len(united(some, 99)) <= at_most:
+    if len(covering_ranges(some, 99)) <= at_most:
         assert any(_holds(each, key) for each in found) == any(_holds(each, key) for each in some)
 
 
 def test_neighbours_with_most_in_common_become_one() -> None:
     users = [(b"user/%d/" % number, b"user/%d0" % number) for number in range(10, 20)]
-    assert united([(b"a/", b"a0"), *users, (b"z/", b"z0")], at_most=3) == (
+    assert covering_ranges([(b"a/", b"a0"), *users, (b"z/", b"z0")], at_most=3) == (
         (b"a/", b"a0"),
         (b"user/10/", b"user/190"),
         (b"z/", b"z0"),
@@ -69,12 +69,12 @@ def test_whether_ranges_hold_another(wanted: KeyRange, is_held: bool) -> None:
 def test_the_index_finds_those_who_are_interested(
     interests: list[list[KeyRange]], key: bytes
 ) -> None:
-    index: KeyIndex[int] = KeyIndex()
+    index: SubscriberIndex[int] = SubscriberIndex()
     for who, some in enumerate(interests):
-        index.add(who, united(some, 99))
+        index.add(who, covering_ranges(some, 99))
     for gone in range(len(interests) + 1):
         wanted = [who for who in range(gone, len(interests)) if _any_holds(interests[who], key)]
-        assert list(index.at(key)) == wanted
+        assert list(index.subscribers_of(key)) == wanted
         if gone < len(interests):
-            index.remove(gone, united(interests[gone], 99))
+            index.remove(gone, covering_ranges(interests[gone], 99))
     assert index._bounds == [b""]

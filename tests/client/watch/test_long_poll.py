@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvstore.client.watch.long_poll import SETTLE_S_MAX, LongPoll
+from kvstore.client.watch.long_poll import GRACE_S_MAX, LongPoll
 
 
 def test_it_is_asked_anew_at_once_and_then_later_each_time() -> None:
@@ -10,33 +10,33 @@ def test_it_is_asked_anew_at_once_and_then_later_each_time() -> None:
     graces: list[float] = []
     for number in range(30):
         question.partitions, question.ranges = [0], ((b"%03d" % number, None),)
-        question.ask([0], now_s=0.0)
-        assert not question.lacks_something()
+        question.record_send([0], now_s=0.0)
+        assert not question.is_outdated()
         question.ranges = ((b"", None),)
-        assert question.lacks_something()
+        assert question.is_outdated()
         graces.append(question.grace_s(now_s=0.0))
         question.drop()
     assert graces[0] == 0
     assert graces == sorted(graces)
-    assert graces[-1] == SETTLE_S_MAX
+    assert graces[-1] == GRACE_S_MAX
 
 
 def test_an_answer_ends_the_waiting_and_so_does_time() -> None:
     question = LongPoll()
     for _ in range(3):
-        question.ask([0], now_s=5.0)
+        question.record_send([0], now_s=5.0)
         question.drop()
-    question.ask([0], now_s=5.0)
+    question.record_send([0], now_s=5.0)
     assert question.grace_s(now_s=5.0) > 0
     assert question.grace_s(now_s=6.0) == 0
-    question.answered()
-    question.ask([0], now_s=7.0)
+    question.record_finish()
+    question.record_send([0], now_s=7.0)
     assert question.grace_s(now_s=7.0) == 0
 
 
 def test_a_partition_more_is_something_that_it_lacks() -> None:
     question = LongPoll()
     question.partitions, question.ranges = [1], ((b"a", b"b"),)
-    question.ask([1], now_s=0.0)
+    question.record_send([1], now_s=0.0)
     question.partitions = [1, 2]
-    assert question.lacks_something()
+    assert question.is_outdated()

@@ -10,8 +10,8 @@ import pytest
 
 from kvstore.client import AsyncClient
 from kvstore.client.watch.feed import WAIT_MS
-from kvstore.client.watch.feeds import Feeds
-from kvstore.client.watch.pace import LATE_S, SUGGESTED_MS_MAX, Pace
+from kvstore.client.watch.feeds import ClientFeeds
+from kvstore.client.watch.pace import SUGGESTED_MS_MAX, TIMEOUT_MARGIN_S, PollThrottle
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from tests.client.fake_cluster import FakeCluster, FakeNode, dispatcher_of, until
 from tests.client.fake_events import honest_events
@@ -20,9 +20,9 @@ from tests.client.watch.test_feed import parked, values
 SUGGESTED_MS = 30_000
 
 
-def suggested(seed: int, wait_ms: int = SUGGESTED_MS) -> Pace:
-    pace = Pace(Random(seed))
-    pace.note(wait_ms)
+def suggested(seed: int, wait_ms: int = SUGGESTED_MS) -> PollThrottle:
+    pace = PollThrottle(Random(seed))
+    pace.record_suggestion(wait_ms)
     return pace
 
 
@@ -30,13 +30,13 @@ def test_without_a_suggestion_nothing_is_delayed() -> None:
     pace = suggested(1, 0)
     pace.pause([0], now_s=1.0)
     assert pace.ready([0, 1], now_s=1.0) == ([0, 1], 0.0)
-    assert pace.timeout_s(WAIT_MS, is_paced=False) == WAIT_MS / 1000 + LATE_S
+    assert pace.timeout_s(WAIT_MS, is_throttled=False) == WAIT_MS / 1000 + TIMEOUT_MARGIN_S
 
 
 def test_clients_wait_for_different_times_within_one_timeout() -> None:
     paces = [suggested(seed) for seed in range(100)]
     waits_ms = {pace.wait_ms(WAIT_MS) for pace in paces}
-    (timeout_s,) = {pace.timeout_s(WAIT_MS, is_paced=True) for pace in paces}
+    (timeout_s,) = {pace.timeout_s(WAIT_MS, is_throttled=True) for pace in paces}
     assert len(waits_ms) > 90
     assert SUGGESTED_MS / 2 < min(waits_ms) < max(waits_ms) <= SUGGESTED_MS < timeout_s * 900
     assert suggested(1, 1 << 31).wait_ms(WAIT_MS) <= SUGGESTED_MS_MAX
@@ -87,8 +87,8 @@ async def test_a_subscriber_that_needs_progress_restores_the_usual_wait(
 ) -> None:
     async with kv.watch(key):
         await until(lambda: bool(parked(cluster)))
-        feed = kv._core.shared(Feeds).feed()
-        following = feed.follow([(key, key + b"\0")], {0: 0}, lambda _: True, lambda _: None)
+        feed = kv._core.shared(ClientFeeds).feed()
+        following = feed.subscribe([(key, key + b"\0")], {0: 0}, lambda _: True, lambda _: None)
         await until(lambda: parked(cluster)[-1].wait_ms == WAIT_MS)
         following.close()
 
@@ -97,7 +97,7 @@ async def test_a_failed_poll_pauses_without_asking_for_the_map_until_a_new_watch
     kv: AsyncClient, cluster: FakeCluster, key: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvstore.client.watch.pace._PAUSE_SHARE", 1e6)
-    leader, refreshes = cluster.leader_of(key), []
+    leader, refreshes = cluster.connect_to_leader(key), []
 
     async def fail(node: FakeNode, request: pb.EventsRequest, context: Any) -> pb.EventsResponse:
         if request.wait_ms:
@@ -109,7 +109,7 @@ async def test_a_failed_poll_pauses_without_asking_for_the_map_until_a_new_watch
     with monkeypatch.context() as patch:
         patch.setattr(dispatcher_of(kv).refresher, "request", lambda **how: refreshes.append(how))
         changes = await kv.watch(key).__aenter__()
-        await until(lambda: "the node fails" in kv._core.shared(Feeds).feed().problem)
+        await until(lambda: "the node fails" in kv._core.shared(ClientFeeds).feed().problem)
         await asyncio.sleep(0.05)
     assert (len(parked(cluster)), refreshes) == (1, [])
     leader.on_events = crowded_events
@@ -122,7 +122,7 @@ async def test_new_watches_that_keep_restarting_the_poll_do_not_starve_it_of_pro
     kv: AsyncClient, cluster: FakeCluster, key: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(f"{__name__}.SUGGESTED_MS", 50)
-    monkeypatch.setattr(Pace, "wait_ms", lambda *_: 60_000)
+    monkeypatch.setattr(PollThrottle, "wait_ms", lambda *_: 60_000)
     async with kv.watch(key):
         await until(lambda: bool(parked(cluster)))
         await asyncio.sleep(0.06)

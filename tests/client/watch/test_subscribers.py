@@ -10,13 +10,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from kvstore.client.watch.key_index import united
+from kvstore.client.watch.key_index import covering_ranges
 from kvstore.client.watch.subscribers import (
     RANGES_MAX,
-    PartitionAnswer,
+    FeedSubscriber,
+    FeedSubscribers,
     PartitionProgress,
-    Subscriber,
-    Subscribers,
+    PartitionResponse,
 )
 from kvstore.codec.command import OperationKind
 from kvstore.codec.key_ranges import KeyRange, are_within
@@ -37,7 +37,9 @@ class Reader:
         self.takes = takes
         """Every so many deliveries it is full."""
         self.deliveries = 0
-        self.who = Subscriber([(first, first + b"\0")], positions, self.deliver, events_only=False)
+        self.who = FeedSubscriber(
+            [(first, first + b"\0")], positions, self.deliver, events_only=False
+        )
 
     def deliver(self, news: PartitionProgress) -> bool:
         self.given[news.partition] += [each.revision for each in news.events]
@@ -52,7 +54,7 @@ class SubscribersMachine(RuleBasedStateMachine):
 
     @initialize()
     def begin(self) -> None:
-        self.subscribers = Subscribers(keys_only=False)
+        self.subscribers = FeedSubscribers(keys_only=False)
         self.keys: dict[int, list[bytes]] = {partition: [] for partition in PARTITIONS}
         self.readers: list[Reader] = []
         self.asked: list[tuple[int, int, int, int, Sequence[KeyRange]]] = []
@@ -60,7 +62,7 @@ class SubscribersMachine(RuleBasedStateMachine):
 
     def answer(
         self, partition: int, after: int, most: int, lag: int, ranges: Sequence[KeyRange]
-    ) -> PartitionAnswer:
+    ) -> PartitionResponse:
         """About `ranges`, of a replica that has not applied the last `lag` writes."""
         keys = self.keys[partition]
         known = len(keys) - min(lag, len(keys))
@@ -74,7 +76,7 @@ class SubscribersMachine(RuleBasedStateMachine):
         kinds = bytes((OperationKind.PUT,)) * len(told)
         record = encode_events(Events(told, kinds, names, [b""] * len(told)))
         is_all = through >= known
-        return PartitionAnswer(partition, after, [record], min(through, known), int(is_all))
+        return PartitionResponse(partition, after, [record], min(through, known), int(is_all))
 
     @rule(partition=st.sampled_from(PARTITIONS), key=st.sampled_from(KEYS))
     def write(self, partition: int, key: bytes) -> None:
@@ -86,21 +88,21 @@ class SubscribersMachine(RuleBasedStateMachine):
         reader = Reader(first, positions, takes + 1)
         self.readers.append(reader)
         for partition in PARTITIONS:
-            if partition in self.subscribers.through:
+            if partition in self.subscribers.positions:
                 self.subscribers.join(reader.who, partition)
 
     @rule(partition=st.sampled_from(PARTITIONS), most=st.integers(1, 5), lag=st.integers(0, 2))
     def ask_for_all(self, partition: int, most: int, lag: int) -> None:
-        after = self.subscribers.through.get(partition)
+        after = self.subscribers.positions.get(partition)
         if after is not None:
             self.asked.append((partition, after, most, lag, self.subscribers.ranges))
 
     @rule()
     def tell_all(self) -> None:
         for question in self.asked:
-            self.subscribers.part_with_new(question[:1], question[-1])
-            self.subscribers.news(self.answer(*question))
-            self.subscribers.part_with_full()
+            self.subscribers.detach_uncovered(question[:1], question[-1])
+            self.subscribers.deliver_shared(self.answer(*question))
+            self.subscribers.detach_full()
         self.asked.clear()
 
     @rule(most=st.integers(1, 5), lag=st.integers(0, 2))
@@ -109,9 +111,9 @@ class SubscribersMachine(RuleBasedStateMachine):
             who = reader.who
             who.is_full = False
             for partition in sorted(who.behind):
-                answer = self.answer(partition, who.seen[partition], most, lag, who.asked)
-                self.subscribers.past(who, answer)
-            self.subscribers.part_with_full()
+                answer = self.answer(partition, who.seen[partition], most, lag, who.polled_ranges)
+                self.subscribers.deliver_history(who, answer)
+            self.subscribers.detach_full()
 
     @rule(which=st.integers(0, 9))
     def leave(self, which: int) -> None:
@@ -142,8 +144,8 @@ def test_events_of_a_transaction_carry_its_id_and_size(keys_only: bool) -> None:
     events.transactions = [TransactionEvents(1, 2, 7, b"\x0f")]
     given: list[PartitionProgress] = []
     reader.who.deliver = lambda news: bool(given.append(news)) or True
-    subscribers = Subscribers(keys_only=keys_only)
-    subscribers.past(reader.who, PartitionAnswer(0, 0, [encode_events(events)], 2, 5))
+    subscribers = FeedSubscribers(keys_only=keys_only)
+    subscribers.deliver_history(reader.who, PartitionResponse(0, 0, [encode_events(events)], 2, 5))
     first, second = given[0].events
     assert (first.value, first.transaction) == (None if keys_only else b"v", None)
     assert (second.value, second.transaction, second.transaction_writes) == (None, "0f", 7)
@@ -152,31 +154,31 @@ def test_events_of_a_transaction_carry_its_id_and_size(keys_only: bool) -> None:
 def test_nothing_is_asked_for_between_the_keys_of_a_user_who_may_not_read_it() -> None:
     """Else all who follow would be refused, and ask for themselves again and again."""
     subscribers, ranges = (
-        Subscribers(keys_only=False),
+        FeedSubscribers(keys_only=False),
         [(b"%03d" % n, b"%03d!" % n) for n in range(99)],
     )
     readers = [
-        Subscriber([each], {0: 0}, lambda _news: True, events_only=True) for each in ranges[:98]
+        FeedSubscriber([each], {0: 0}, lambda _news: True, events_only=True) for each in ranges[:98]
     ]
-    readers.append(Subscriber(ranges, {0: 0}, lambda _news: True, events_only=True))
+    readers.append(FeedSubscriber(ranges, {0: 0}, lambda _news: True, events_only=True))
     for who in readers:
         assert subscribers.join(who, 0)
-    assert len(subscribers.ranges) == len(readers[-1].asked) == RANGES_MAX
+    assert len(subscribers.ranges) == len(readers[-1].polled_ranges) == RANGES_MAX
     assert subscribers.narrow(readers)
-    assert subscribers.ranges == readers[-1].asked == tuple(ranges)
+    assert subscribers.ranges == readers[-1].polled_ranges == tuple(ranges)
     assert not subscribers.narrow(readers)
 
 
 def test_followers_come_and_go_without_a_look_at_all_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    subscribers = Subscribers(keys_only=False)
+    subscribers = FeedSubscribers(keys_only=False)
     readers = [Reader(b"%04d" % number, {0: 0}, 1).who for number in range(2100)]
     for who in readers[:2000]:
         subscribers.join(who, 0)
     assert subscribers.ranges
-    unite = Mock(wraps=united)
-    monkeypatch.setattr("kvstore.client.watch.subscribers.united", unite)
+    unite = Mock(wraps=covering_ranges)
+    monkeypatch.setattr("kvstore.client.watch.subscribers.covering_ranges", unite)
     for leaving, coming in zip(readers, readers[2000:], strict=False):
         subscribers.leave(leaving)
         subscribers.join(coming, 0)

@@ -60,7 +60,7 @@ async def test_a_moment_is_enough(kv: AsyncClient, cluster: FakeCluster, until: 
             partition._remove(b"k")
         return answer
 
-    cluster.leader_of(b"k").faults.append(look)
+    cluster.connect_to_leader(b"k").faults.append(look)
     found = await kv.wait_for("k", until)
     assert (found and found.value) == (b"v" if until == "exists" else None)
 

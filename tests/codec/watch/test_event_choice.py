@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvstore.codec.command import OperationKind
-from kvstore.codec.watch.event_choice import encode_some
+from kvstore.codec.watch.event_choice import encode_selected_events
 from kvstore.codec.watch.events import Events, TransactionEvents, decode_events
 
 PUT, DELETE = OperationKind.PUT, OperationKind.DELETE
@@ -18,7 +18,7 @@ EVENTS = Events(
 
 
 def test_the_chosen_events_keep_all_that_belongs_to_them() -> None:
-    some = decode_events(encode_some(EVENTS, [1, 3], keys_only=False, previous=True))
+    some = decode_events(encode_selected_events(EVENTS, [1, 3], keys_only=False, previous=True))
     assert some == Events(
         (6, 8),
         bytes((DELETE, PUT)),
@@ -30,10 +30,10 @@ def test_the_chosen_events_keep_all_that_belongs_to_them() -> None:
 
 
 def test_values_and_previous_records_can_be_left_out() -> None:
-    some = decode_events(encode_some(EVENTS, [0, 2, 3], keys_only=True, previous=False))
+    some = decode_events(encode_selected_events(EVENTS, [0, 2, 3], keys_only=True, previous=False))
     assert (some.keys, some.arguments, some.previous) == ([b"a", b"c", b"d"], [b""] * 3, None)
 
 
 def test_a_transaction_without_chosen_events_is_not_named() -> None:
-    some = decode_events(encode_some(EVENTS, [2, 3], keys_only=False, previous=False))
+    some = decode_events(encode_selected_events(EVENTS, [2, 3], keys_only=False, previous=False))
     assert some.transactions == [TransactionEvents(0, 2, 9, b"second")]

@@ -7,15 +7,15 @@ import pytest
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.watch.history import (
     HistoryHead,
-    HistoryOrder,
     HistoryPoint,
+    RetentionCommand,
     decode_head,
-    decode_order,
+    decode_retention,
     encode_head,
-    encode_order,
+    encode_retention,
 )
 
-ORDER = HistoryOrder(keeps=True, trim_through=7, previous=True)
+ORDER = RetentionCommand(is_enabled=True, trim_through=7, previous=True)
 ORDER_BYTES = bytes.fromhex("01 03 0700000000000000")
 HEAD = HistoryHead((HistoryPoint(1, 2, 3), HistoryPoint(4, 5, 6)), previous=True)
 HEAD_BYTES = bytes.fromhex(
@@ -26,14 +26,14 @@ HEAD_BYTES = bytes.fromhex(
 
 
 def test_the_bytes_are_as_documented() -> None:
-    assert encode_order(ORDER) == ORDER_BYTES
-    assert decode_order(ORDER_BYTES) == ORDER
+    assert encode_retention(ORDER) == ORDER_BYTES
+    assert decode_retention(ORDER_BYTES) == ORDER
     assert encode_head(HEAD) == HEAD_BYTES
     assert decode_head(HEAD_BYTES) == HEAD
 
 
 def test_what_was_cut_or_grew_or_is_of_another_format_is_refused() -> None:
-    for decode, data in ((decode_order, ORDER_BYTES), (decode_head, HEAD_BYTES)):
+    for decode, data in ((decode_retention, ORDER_BYTES), (decode_head, HEAD_BYTES)):
         for end in range(len(data)):
             with pytest.raises(CodecError):
                 decode(data[:end])

@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from kvstore.cli.fast.short_wire import opening
+from kvstore.cli.fast.short_wire import encode_headers
 from kvstore.net.http2 import frames
 from kvstore.net.http2.blocking import BlockingConnection
 from kvstore.net.http2.frames import ErrorCode, Setting
@@ -66,5 +66,5 @@ def test_the_names_of_a_host(host: str, in_handshake: bytes | None, in_header: s
 
 @pytest.mark.parametrize("length", [126, 127, 128, 259])
 def test_short_commands_name_hosts_of_any_length(length: int) -> None:
-    headers = decode(opening("/a.B/C", "https", "h" * length))
+    headers = decode(encode_headers("/a.B/C", "https", "h" * length))
     assert (headers[":scheme"], headers[":authority"]) == ("https", "h" * length)

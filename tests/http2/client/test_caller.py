@@ -54,7 +54,7 @@ async def test_a_first_goaway_that_names_all_streams_fails_none() -> None:
 
 async def test_a_caller_that_has_used_up_its_numbers_opens_no_more() -> None:
     client, pipe = calling()
-    client._next = frames.STREAM_MAX
+    client._next_stream_id = frames.STREAM_MAX
     assert holds(client.is_open)
     future = client.unary(path("Echo"), b"", None, bytes)
     assert pipe.taken()[0][2] == frames.STREAM_MAX

@@ -64,7 +64,7 @@ async def test_every_address_of_a_name_is_tried(names: Names) -> None:
         with hole("127.0.0.3", port):
             link = await connect(f"store.test:{port}", 20)
             assert await link.unary(path("Echo"), b"here", 20, bytes) == b"here"
-            link.lose("done")
+            link.disconnect("done")
 
 
 async def test_where_no_address_answers_the_error_names_each(names: Names) -> None:
@@ -86,11 +86,11 @@ async def test_nodes_behind_one_name_are_reached_one_after_another(names: Names)
             await stack.enter_async_context(direct_server(Service(), port=port, host=host))
         links = dict([await reached() for _ in hosts])
         assert list(links) == hosts
-        links["127.0.0.2"].lose("its node ends")
+        links["127.0.0.2"].disconnect("its node ends")
         again, link = await reached()
         assert again == "127.0.0.2"
         for each in (link, *links.values()):
-            each.lose("done")
+            each.disconnect("done")
 
 
 def test_a_peer_that_resets_the_connection_at_once_is_no_surprise_to_uvloop() -> None:
@@ -103,6 +103,6 @@ def test_a_peer_that_resets_the_connection_at_once_is_no_surprise_to_uvloop() ->
             loop = asyncio.get_running_loop()
             transport, _ = await loop.create_connection(asyncio.Protocol, sock=ours)
             await asyncio.sleep(0)
-            assert not connecting._is_own_end(transport)
+            assert not connecting._is_self_connected(transport)
 
     uvloop.run(main())

@@ -42,7 +42,7 @@ def dialer_to(
         backoff_s_min=backoff_s_min,
         backoff_s_max=backoff_s_max,
         idle_s=idle_s,
-        answer_s=answer_s,
+        ping_timeout_s=answer_s,
     )
 
 
@@ -214,7 +214,7 @@ async def test_a_peer_that_was_only_busy_keeps_its_connection() -> None:
         link = await link_of(dialer)
         call = link.unary(path("Wait"), b"", None, bytes)
         await until(lambda: len(visitors) == 2)
-        await until(lambda: dialer._comparing is None)
+        await until(lambda: dialer._probe_task is None)
         assert dialer.link is link
         assert not call.done()
         await dialer.close()
@@ -240,7 +240,7 @@ async def test_numbers_that_are_used_up_make_another_connection_while_calls_fini
     async with direct_server(service, links) as address:
         dialer = dialer_to(address, idle_s=0.01)
         first = await link_of(dialer)
-        first._next = frames.STREAM_MAX
+        first._next_stream_id = frames.STREAM_MAX
         last = first.unary(path("Wait"), b"last", 60, bytes)
         assert dialer.link is None
         second = await link_of(dialer)
@@ -259,7 +259,7 @@ async def test_connections_that_were_replaced_are_not_kept() -> None:
     async with direct_server(Service(), links) as address:
         dialer = dialer_to(address)
         for _ in range(5):
-            (await link_of(dialer))._next = frames.STREAM_MAX + 2
+            (await link_of(dialer))._next_stream_id = frames.STREAM_MAX + 2
         await link_of(dialer)
         assert not dialer._retiring
         await until(lambda: sum(not link.is_closed for link in links) == 1)

@@ -16,7 +16,7 @@ from kvstore.client.admin.scrub import SCRUB
 from kvstore.client.transport.channel import GET_MAP, STATUS, DirectChannel
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.status import CallFailed, Code
-from kvstore.service.rpc.handlers import ADMIN, service
+from kvstore.service.rpc.handlers import ADMIN, service_methods
 from kvstore.service.server import NodeServer
 from tests.http2.support import OPTIONS, generic, until, unused_port
 
@@ -55,10 +55,10 @@ async def address(admin: Admin, request: pytest.FixtureRequest) -> AsyncIterator
     server: Any
     if request.param == "a node":
         server = NodeServer(f"127.0.0.1:{port}")
-        await server.start([service(ADMIN, admin)])
+        await server.start([service_methods(ADMIN, admin)])
     else:
         server = grpc.aio.server(options=OPTIONS)
-        server.add_generic_rpc_handlers((generic(service(ADMIN, admin)),))
+        server.add_generic_rpc_handlers((generic(service_methods(ADMIN, admin)),))
         server.add_insecure_port(f"127.0.0.1:{port}")
         await server.start()
     yield f"127.0.0.1:{port}"

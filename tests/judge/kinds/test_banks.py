@@ -6,14 +6,14 @@ from random import Random
 
 import pytest
 
-from kvstore.proof.judge.banks import judge_bank, usual_total
+from kvstore.proof.judge.banks import judge_bank, most_common_total
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.operation import Ending, Kind, Operation
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 
 
 def balances(*numbers: int) -> Operation:
     outputs = tuple([b"%d" % number for number in numbers])
-    return Operation(1, Kind.BALANCES, b"bank", 0, Ending.OK, 1, outputs=outputs)
+    return Operation(1, OpKind.BALANCES, b"bank", 0, OpOutcome.OK, 1, outputs=outputs)
 
 
 def bank(*rows: str) -> History:
@@ -22,23 +22,25 @@ def bank(*rows: str) -> History:
     for row in rows:
         times, what = row.split(" ", 1)
         invoked, returned = times.split("-")
-        ending = {"?": Ending.UNKNOWN, "!": Ending.FAIL}.get(returned[-1], Ending.OK)
-        end_ns = None if ending is Ending.UNKNOWN else int(returned.rstrip("!"))
+        ending = {"?": OpOutcome.UNKNOWN, "!": OpOutcome.FAIL}.get(returned[-1], OpOutcome.OK)
+        end_ns = None if ending is OpOutcome.UNKNOWN else int(returned.rstrip("!"))
         begin_ns = int(invoked)
         if what.startswith("="):
             held = tuple([number.encode() for number in what.split()[1:]])
             history.add(
-                Operation(1, Kind.BALANCES, b"bank", begin_ns, ending, end_ns, outputs=held)
+                Operation(1, OpKind.BALANCES, b"bank", begin_ns, ending, end_ns, outputs=held)
             )
         else:
             history.add(
-                Operation(2, Kind.TRANSFER, b"bank", begin_ns, ending, end_ns, input=what.encode())
+                Operation(
+                    2, OpKind.TRANSFER, b"bank", begin_ns, ending, end_ns, input=what.encode()
+                )
             )
     return history
 
 
 def test_money_may_move() -> None:
-    transfer = Operation(1, Kind.TRANSFER, b"bank", 0, Ending.UNKNOWN)
+    transfer = Operation(1, OpKind.TRANSFER, b"bank", 0, OpOutcome.UNKNOWN)
     history = History([balances(50, 50), transfer, balances(0, 100), balances(120, -20)])
     assert judge_bank(history.operations, 100) == []
 
@@ -50,7 +52,7 @@ def test_money_that_was_made_or_lost_is_found(numbers: tuple[int, ...]) -> None:
 
 
 def test_what_is_no_number_is_found() -> None:
-    read = Operation(1, Kind.BALANCES, b"bank", 0, Ending.OK, 1, outputs=(b"50", b"many"))
+    read = Operation(1, OpKind.BALANCES, b"bank", 0, OpOutcome.OK, 1, outputs=(b"50", b"many"))
     (finding,) = judge_bank([read], 50)
     assert "not a number" in finding.detail
 
@@ -120,6 +122,10 @@ def test_an_atomic_bank_is_not_accused(seed: int) -> None:
 
 
 def test_the_total_that_most_reads_add_up_to_is_told() -> None:
-    assert usual_total([balances(50, 50), balances(90), balances(100), balances(1)]) == (100, 2, 4)
-    assert usual_total([balances(7), balances(8)]) == (7, 1, 2)
-    assert usual_total([]) is None
+    assert most_common_total([balances(50, 50), balances(90), balances(100), balances(1)]) == (
+        100,
+        2,
+        4,
+    )
+    assert most_common_total([balances(7), balances(8)]) == (7, 1, 2)
+    assert most_common_total([]) is None

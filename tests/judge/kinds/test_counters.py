@@ -7,7 +7,7 @@ import pytest
 from kvstore.errors import ConfigurationError
 from kvstore.proof.judge.counters import judge_counter
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.operation import Ending, Kind, Operation, Receipt
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
 
 
 def counter(*rows: str) -> History:
@@ -18,18 +18,20 @@ def counter(*rows: str) -> History:
         times, what = row.split()
         invoked, returned = times.split("-")
         failed = returned.endswith("!")
-        ending = Ending.UNKNOWN if returned == "?" else Ending.FAIL if failed else Ending.OK
+        ending = (
+            OpOutcome.UNKNOWN if returned == "?" else OpOutcome.FAIL if failed else OpOutcome.OK
+        )
         end_ns = None if returned == "?" else int(returned.rstrip("!"))
         begin_ns = int(invoked)
         if what.startswith("="):
             output = None if what == "=" else what[1:].encode()
-            read = Operation(client, Kind.GET, b"c", begin_ns, ending, end_ns, output=output)
+            read = Operation(client, OpKind.GET, b"c", begin_ns, ending, end_ns, output=output)
             history.add(read)
         else:
             amount, _, came_to = what.encode().partition(b"=")
             increment = Operation(
                 client,
-                Kind.INCREMENT,
+                OpKind.INCREMENT,
                 b"c",
                 begin_ns,
                 ending,
@@ -83,7 +85,7 @@ def test_what_a_counter_cannot_hold_is_found(rows: tuple[str, ...], bounds: str)
 
 def test_a_read_that_asked_for_less_is_not_judged() -> None:
     history = counter("0-1 +1", "2-3 =")
-    history.operations[-1].receipt = Receipt(0, level="stale")
+    history.operations[-1].receipt = RecordedReceipt(0, level="stale")
     assert judge_counter(history.operations) == []
 
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from kvstore.errors import ConfigurationError
 from kvstore.proof.judge.lists import elements_of, judge_list
-from kvstore.proof.judge.operation import Ending, Kind, Operation, Receipt
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
 
 
 def operations(*rows: str) -> list[Operation]:
@@ -21,13 +21,15 @@ def operations(*rows: str) -> list[Operation]:
         times, op, *words = row.split()
         invoked, returned = times.split("-")
         failed = returned.endswith("!")
-        ending = Ending.UNKNOWN if returned == "?" else Ending.FAIL if failed else Ending.OK
+        ending = (
+            OpOutcome.UNKNOWN if returned == "?" else OpOutcome.FAIL if failed else OpOutcome.OK
+        )
         end_ns = None if returned == "?" else int(returned.rstrip("!"))
         value = words[0].encode() if words else None
         is_read = op == "get"
         found.append(
             Operation(
-                *(client, Kind(op), b"l", int(invoked), ending, end_ns),
+                *(client, OpKind(op), b"l", int(invoked), ending, end_ns),
                 input=None if is_read else value,
                 output=value if is_read else words[1].encode() if words[1:] else None,
             )
@@ -89,12 +91,12 @@ def test_an_element_that_two_operations_append_cannot_be_judged() -> None:
 @pytest.mark.parametrize("element", [b"", b"a;b"])
 def test_an_element_is_something_without_a_separator(element: bytes) -> None:
     with pytest.raises(ValueError, match=r"input is .* does not fit op append"):
-        Operation(1, Kind.APPEND, b"l", 0, Ending.OK, 1, input=element)
+        Operation(1, OpKind.APPEND, b"l", 0, OpOutcome.OK, 1, input=element)
 
 
 def test_reads_that_asked_for_less_are_not_judged() -> None:
     asked = operations("0-1 append a", "2-3 get")
-    asked[1].receipt = Receipt(1, level="stale")
+    asked[1].receipt = RecordedReceipt(1, level="stale")
     assert judge_list(asked) == []
 
 
@@ -119,13 +121,13 @@ def small_lists(draw: st.DrawFn) -> list[Operation]:
 
 def can_be_ordered(left: list[Operation], content: tuple[bytes, ...] = ()) -> bool:
     """The definition: by trying all orders."""
-    if all(each.outcome is Ending.UNKNOWN for each in left):
+    if all(each.outcome is OpOutcome.UNKNOWN for each in left):
         return True
     for operation in left:
         others = [each for each in left if each is not operation]
         if any(e.returned_ns is not None and e.returned_ns < operation.invoked_ns for e in others):
             continue
-        if operation.op is Kind.APPEND and operation.input is not None:
+        if operation.op is OpKind.APPEND and operation.input is not None:
             if can_be_ordered(others, (*content, operation.input)):
                 return True
         elif elements_of(operation.output) == list(content) and can_be_ordered(others, content):
@@ -136,5 +138,5 @@ def can_be_ordered(left: list[Operation], content: tuple[bytes, ...] = ()) -> bo
 @settings(max_examples=200)
 @given(small_lists())
 def test_the_verdict_is_that_of_trying_all_orders(asked: list[Operation]) -> None:
-    left = [each for each in asked if each.outcome is not Ending.FAIL]
+    left = [each for each in asked if each.outcome is not OpOutcome.FAIL]
     assert (judge_list(asked) == []) == can_be_ordered(left)

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.operation import Ending, Kind, Operation, Receipt
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
 from kvstore.proof.judge.sets import judge_set
 
 
@@ -18,12 +18,14 @@ def operations(*rows: str) -> History:
         times, op, *elements = row.split()
         invoked, returned = times.split("-")
         failed = returned.endswith("!")
-        ending = Ending.UNKNOWN if returned == "?" else Ending.FAIL if failed else Ending.OK
+        ending = (
+            OpOutcome.UNKNOWN if returned == "?" else OpOutcome.FAIL if failed else OpOutcome.OK
+        )
         end_ns = None if returned == "?" else int(returned.rstrip("!"))
         values = tuple([element.encode() for element in elements])
         is_read = op == "members"
         operation = Operation(
-            *(client, Kind(op), b"s", int(invoked), ending, end_ns),
+            *(client, OpKind(op), b"s", int(invoked), ending, end_ns),
             input=None if is_read else values[0],
             outputs=values if is_read else None,
         )
@@ -78,7 +80,7 @@ def test_what_a_set_cannot_hold_is_found(rows: tuple[str, ...], detail: str) -> 
 
 def test_reads_that_asked_for_less_are_not_judged() -> None:
     history = operations("0-1 add a", "2-3 members")
-    history.operations[1].receipt = Receipt(0, level="session")
+    history.operations[1].receipt = RecordedReceipt(0, level="session")
     assert judge_set(history.operations) == []
 
 
@@ -106,17 +108,17 @@ def test_an_atomic_set_is_not_accused(seed: int) -> None:
     for effect_ns, spread_ns in effects:
         begin_ns = max(0, effect_ns - random.randrange(spread_ns + 1))
         end_ns = effect_ns + random.randrange(spread_ns + 1)
-        kind = random.choice([Kind.ADD, Kind.REMOVE, Kind.MEMBERS])
+        kind = random.choice([OpKind.ADD, OpKind.REMOVE, OpKind.MEMBERS])
         element = b"%d" % random.randrange(20)
-        if kind is Kind.MEMBERS:
+        if kind is OpKind.MEMBERS:
             history.add(
-                Operation(1, kind, b"s", begin_ns, Ending.OK, end_ns, outputs=tuple(members))
+                Operation(1, kind, b"s", begin_ns, OpOutcome.OK, end_ns, outputs=tuple(members))
             )
             continue
         is_unknown = random.random() < 0.2
         if not is_unknown or random.random() < 0.5:
             members = [each for each in members if each != element]
-            members += [element] if kind is Kind.ADD else []
-        ending, returned_ns = (Ending.UNKNOWN, None) if is_unknown else (Ending.OK, end_ns)
+            members += [element] if kind is OpKind.ADD else []
+        ending, returned_ns = (OpOutcome.UNKNOWN, None) if is_unknown else (OpOutcome.OK, end_ns)
         history.add(Operation(1, kind, b"s", begin_ns, ending, returned_ns, input=element))
     assert judge_set(history.operations) == []

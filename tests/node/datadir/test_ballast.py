@@ -25,7 +25,7 @@ def test_it_keeps_room_and_gives_all_of_it_up(files: MemoryFileSystem) -> None:
     ballast.restore()
     assert files.used_bytes == SIZE
     again = Ballast(files, "/data", SIZE)
-    again.give_up()
+    again.release()
     assert files.used_bytes == 0
 
 
@@ -41,7 +41,7 @@ def test_with_little_room_it_is_halved_and_made_whole_later(
     ballast.restore()
     assert files.used_bytes == kept
     assert files.exists(PATH) is bool(kept)
-    assert ballast.is_whole is (kept == SIZE)
+    assert ballast.is_fully_reserved is (kept == SIZE)
     files.capacity_bytes = None
     ballast.restore()
     assert files.used_bytes == SIZE
@@ -50,7 +50,7 @@ def test_with_little_room_it_is_halved_and_made_whole_later(
 def test_without_a_size_there_is_none(files: MemoryFileSystem) -> None:
     ballast = Ballast(files, "/data", 1000)
     ballast.restore()
-    assert ballast.is_whole
+    assert ballast.is_fully_reserved
     assert not files.exists(PATH)
 
 

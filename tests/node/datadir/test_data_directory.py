@@ -122,7 +122,7 @@ def test_rebuilds_in_a_row_are_counted_until_they_are_forgotten() -> None:
         directory = opened(files)
         assert directory.rebuilds == number
     assert b'"rebuilds": 3' in files.contents(IDENTITY)
-    directory.forget_rebuilds()
+    directory.reset_rebuilds()
     files.crash()
     directory = opened(files)
     assert (directory.rebuilds, directory.replica_id) == (0, 10)

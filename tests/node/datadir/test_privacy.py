@@ -6,7 +6,7 @@ import os
 import stat
 from pathlib import Path
 
-from kvstore.node.datadir.privacy import keep_private
+from kvstore.node.datadir.privacy import make_private
 
 
 def modes(folder: Path) -> set[str]:
@@ -21,9 +21,9 @@ def test_the_rights_of_others_are_taken_away(tmp_path: Path) -> None:
         (data / name).chmod(0o644)
     data.chmod(0o755)
     (data / "log").chmod(0o777)
-    assert keep_private(data) == 4
+    assert make_private(data) == 4
     assert modes(data) == {"0o700", "0o600"}
-    assert keep_private(data) == 0
+    assert make_private(data) == 0
 
 
 def test_what_a_link_leads_to_elsewhere_is_left_alone(tmp_path: Path) -> None:
@@ -34,6 +34,6 @@ def test_what_a_link_leads_to_elsewhere_is_left_alone(tmp_path: Path) -> None:
     data.mkdir(mode=0o755)
     (data / "link").symlink_to(outside)
     os.symlink(data, name)
-    keep_private(name)
+    make_private(name)
     assert oct(outside.stat().st_mode)[-3:] == "644"
     assert oct(data.stat().st_mode)[-3:] == "700"

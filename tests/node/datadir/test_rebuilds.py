@@ -9,7 +9,7 @@ import pytest
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.errors import ConfigurationError
 from kvstore.node.datadir.data_directory import DataDirectory
-from kvstore.node.datadir.rebuilds import REBUILDS_FORGOTTEN_S, RebuildWatch, check_rebuilds
+from kvstore.node.datadir.rebuilds import REBUILDS_RESET_S, RebuildResetTimer, check_rebuilds
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 
 PATH = "/data/n1"
@@ -53,8 +53,8 @@ def test_from_then_on_the_node_stays_out(times: int, most: int) -> None:
 
 def test_after_hours_without_damage_the_count_begins_anew() -> None:
     _, directory = rebuilt(3)
-    watch = RebuildWatch(directory, TICK_MS)
-    for _ in range(REBUILDS_FORGOTTEN_S - 1):
+    watch = RebuildResetTimer(directory, TICK_MS)
+    for _ in range(REBUILDS_RESET_S - 1):
         watch.tick()
     assert directory.rebuilds == 3
     watch.tick()
@@ -64,8 +64,8 @@ def test_after_hours_without_damage_the_count_begins_anew() -> None:
 def test_a_restart_is_no_time_without_damage() -> None:
     _, directory = rebuilt(3)
     for _ in range(3):
-        watch = RebuildWatch(directory, TICK_MS)
-        for _ in range(REBUILDS_FORGOTTEN_S // 2):
+        watch = RebuildResetTimer(directory, TICK_MS)
+        for _ in range(REBUILDS_RESET_S // 2):
             watch.tick()
     assert directory.rebuilds == 3
 
@@ -73,7 +73,7 @@ def test_a_restart_is_no_time_without_damage() -> None:
 def test_nothing_is_written_where_nothing_was_counted() -> None:
     files, directory = rebuilt(0)
     operations = files.operations
-    watch = RebuildWatch(directory, TICK_MS)
-    for _ in range(2 * REBUILDS_FORGOTTEN_S):
+    watch = RebuildResetTimer(directory, TICK_MS)
+    for _ in range(2 * REBUILDS_RESET_S):
         watch.tick()
     assert files.operations == operations

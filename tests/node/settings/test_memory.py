@@ -119,9 +119,9 @@ def test_the_limit_is_the_lowest_of_the_cgroup_and_its_ancestors(
 def test_the_engine_keeps_to_its_sizes(tmp_path: Path) -> None:
     engine = RocksEngine(str(tmp_path), block_cache_bytes=20 * MIB, memtables_bytes=24 * MIB)
     with closing(engine):
-        assert engine.number("block-cache-capacity") == 20 * MIB
+        assert engine.int_property("block-cache-capacity") == 20 * MIB
         for number in range(30):
             batch = engine.new_batch()
             batch.put(b"%d" % number, bytes(100_000))
             engine.write(batch)
-        assert engine.number("cur-size-active-mem-table") < 2 * MIB
+        assert engine.int_property("cur-size-active-mem-table") < 2 * MIB

@@ -13,7 +13,7 @@ from kvstore.node.settings.settings_fields import parse_nodes
 from kvstore.node.settings.settings_sources import load_settings
 from kvstore.spelling.misspelt import unknown_variables
 from kvstore.spelling.values import split_list
-from kvstore.system.machine import with_home
+from kvstore.system.machine import expand_home
 
 OWN: dict[str, object] = {"node_id": "n1", "listen": "h:1", "initial_nodes": "n1=h:1"}
 
@@ -110,7 +110,7 @@ def test_a_folder_that_has_that_very_name_stays_the_data_directory() -> None:
 
 def test_a_user_that_is_not_there_is_named() -> None:
     with pytest.raises(ConfigurationError, match="there is no user nobody-of-that-name"):
-        with_home(Path("~nobody-of-that-name/data"))
+        expand_home(Path("~nobody-of-that-name/data"))
 
 
 # The file

@@ -14,7 +14,7 @@ from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.status import CallFailed, Code
-from kvstore.node.seams import Seams
+from kvstore.node.seams import NodeDependencies
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_sources import load_settings
 from kvstore.node.supervised import discovery
@@ -43,7 +43,7 @@ class Network:
         self.hosts = dict(hosts)
         self.handlers: dict[str, dict[str, Any]] = {}
 
-    def seams(self, host: str) -> Seams:
+    def dependencies(self, host: str) -> NodeDependencies:
         async def start(services: Sequence[Mapping[str, Any]]) -> None:
             self.handlers[host] = {path: each[path] for each in services for path in each}
 
@@ -51,14 +51,16 @@ class Network:
             del self.handlers[host]
 
         server = SimpleNamespace(start=start, stop=stop)
-        return cast("Seams", SimpleNamespace(bind=lambda _: server, open_channel=self._channel))
+        return cast(
+            "NodeDependencies", SimpleNamespace(bind=lambda _: server, open_channel=self._channel)
+        )
 
     def _channel(self, address: str) -> Any:
         host = address.removesuffix(":1")
 
         async def call(method: Any, request: Any, _timeout_s: float) -> Any:
             if host in self.handlers:
-                return await self.handlers[host][method.path].answer(request, None)
+                return await self.handlers[host][method.path].serve(request, None)
             response = self.hosts.get(host, "connection refused")
             if isinstance(response, str):
                 raise CallFailed(Code.UNAVAILABLE, response)
@@ -74,7 +76,9 @@ class Network:
 def outcome(settings: NodeSettings, hosts: Mapping[str, Response]) -> object:
     async def start() -> object:
         try:
-            found = await asyncio.wait_for(discover(settings, Network(hosts).seams("me")), 60)
+            found = await asyncio.wait_for(
+                discover(settings, Network(hosts).dependencies("me")), 60
+            )
         except TimeoutError:
             return WAITS
         return FOUNDS if found is None else found
@@ -133,7 +137,7 @@ def test_every_address_of_a_name_in_join_must_be_empty_too(
     async def addresses_of(_name: str) -> tuple[str, ...]:
         return ("d", "e")
 
-    monkeypatch.setattr(discovery, "addresses_of", addresses_of)
+    monkeypatch.setattr(discovery, "resolve_host", addresses_of)
     founders = {"b": READY_TO_FOUND, "c": READY_TO_FOUND}
     assert outcome(settings_of("n1", join="all:1"), {**founders, **later_nodes}) == expected
 
@@ -146,7 +150,7 @@ def test_initial_nodes_that_start_at_any_time_all_found_the_cluster(
 
     async def start(node: str, host: str, delay_s: float) -> object:
         await asyncio.sleep(delay_s)
-        found = await discover(settings_of(node), network.seams(host))
+        found = await discover(settings_of(node), network.dependencies(host))
         network.hosts[host] = NEW_FOUNDER
         if len(network.hosts) >= 2:  # a majority founds the cluster at once
             network.hosts = dict.fromkeys(network.hosts, MEMBER)

@@ -115,7 +115,7 @@ def test_a_group_grows_by_one_member_at_a_time_which_learns_first() -> None:
     cluster.fail(coming)
     for _ in range(9):
         cluster.step()
-    assert cluster.leader_of(cluster.first_group) == 1
+    assert cluster.connect_to_leader(cluster.first_group) == 1
     assert set(cluster.map.partitions_of(second + third - coming)) == {0}
 
 

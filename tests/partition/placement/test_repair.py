@@ -95,7 +95,7 @@ def test_a_dead_replica_is_replaced_in_a_group_of_full_size() -> None:
     while cluster.map.partitions[0].is_moving or not cluster.moves:
         cluster.step()
         assert len(cluster.groups[group].voters) == 3
-    assert cluster.leader_of(group) is not None
+    assert cluster.connect_to_leader(group) is not None
 
 
 def test_a_new_incarnation_that_dies_before_it_has_caught_up_is_replaced() -> None:

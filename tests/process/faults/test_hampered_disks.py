@@ -68,7 +68,7 @@ class Disks:
             self._folders[node] = folder
             shutil.copytree(aside, folder, dirs_exist_ok=True)
 
-    async def hang(self, nodes: list[str]) -> None:
+    async def pause_process(self, nodes: list[str]) -> None:
         """Nothing that is written there returns for a while; all that is read does."""
         try:
             for node in nodes:
@@ -173,7 +173,7 @@ async def followers(client: AsyncClient) -> list[str]:
 async def test_leaders_stay_while_the_disks_of_their_followers_hang(disks: Disks) -> None:
     async with steady_load(disks) as client:
         for _ in range(HANGS):
-            await disks.hang(await followers(client))
+            await disks.pause_process(await followers(client))
             await asyncio.sleep(0.5)
 
 

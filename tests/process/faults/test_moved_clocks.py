@@ -12,7 +12,7 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.client.admin.status import NodeStatus
 from kvstore.proof.chaos.local_target import LocalTarget
-from kvstore.proof.chaos.target import ClockMove, Part
+from kvstore.proof.chaos.target import ClockMove, ClusterPart
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(120)]
 
@@ -24,7 +24,7 @@ WAIT_S = 60.0
 async def target(tmp_path: Path) -> AsyncIterator[LocalTarget]:
     target = LocalTarget(nodes=3, partitions=4)
     try:
-        await target.open(frozenset({Part.CLOCKS}), tmp_path / "cluster")
+        await target.open(frozenset({ClusterPart.CLOCKS}), tmp_path / "cluster")
         yield target
     finally:
         await target.close()

@@ -12,12 +12,12 @@ import pytest
 from kvstore import AsyncClient
 from kvstore.client.admin.scrub import ScrubRun, ScrubVerdict
 from kvstore.client.transport.channel import DirectChannel
-from kvstore.client.transport.connection import Connections
+from kvstore.client.transport.connection import ConnectionPool
 from kvstore.cluster.ids import GroupId, ReplicaId, group_of
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.record import HEADER_BYTES
 from kvstore.local import LocalCluster
-from kvstore.storage.engine.keys import Keyspace, section_end, section_prefix
+from kvstore.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from tests.conftest import Command
 
@@ -29,8 +29,8 @@ GROUP = GroupId(1)
 def change_a_value(folder: Path) -> None:
     """Writes one value of partition 0 anew, as RocksDB would: all its checksums are right."""
     engine = RocksEngine(str(folder / "engine"))
-    start = section_prefix(GROUP, 0, Keyspace.DATA)
-    end = section_end(GROUP, 0, Keyspace.DATA)
+    start = keyspace_prefix(GROUP, 0, Keyspace.DATA)
+    end = keyspace_end(GROUP, 0, Keyspace.DATA)
     page = engine.scan(start, end, limit=1, bytes_max=1 << 20)
     record = page.values[0]
     batch = engine.new_batch()
@@ -61,7 +61,7 @@ async def test_a_scrub_goes_on_with_nodes_that_have_become_other_replicas(
 ) -> None:
     async with AsyncClient(cluster.endpoints) as client:
         newest = await client.cluster_map()
-        connections = Connections(lambda _address: False, DirectChannel)
+        connections = ConnectionPool(lambda _address: False, DirectChannel)
         groups = [group_of(info.partition) for info in newest.partitions]
         run = ScrubRun(
             connections,

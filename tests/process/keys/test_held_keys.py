@@ -10,7 +10,7 @@ import pytest
 
 from kvstore import AsyncClient, LocalCluster, Stale
 from kvstore.client.txn import two_phase
-from kvstore.client.txn.two_phase import TwoPhase
+from kvstore.client.txn.two_phase import TwoPhaseCommit
 from kvstore.codec.backup import decode_rows
 from kvstore.codec.record import record_value
 
@@ -45,7 +45,7 @@ async def _dies_after_the_decision(client: AsyncClient, patch: pytest.MonkeyPatc
         pass
 
     with patch.context() as while_it_lives:
-        while_it_lives.setattr(TwoPhase, "_do_parts", nothing)
+        while_it_lives.setattr(TwoPhaseCommit, "_resolve_intents", nothing)
         await _write_all(client)
 
 
@@ -57,7 +57,7 @@ async def _dies_before_the_decision(client: AsyncClient, patch: pytest.MonkeyPat
         prepared.set()
 
     with patch.context() as while_it_lives:
-        while_it_lives.setattr(TwoPhase, "_decide", nothing)
+        while_it_lives.setattr(TwoPhaseCommit, "_decide", nothing)
         task = asyncio.create_task(_write_all(client))
         await prepared.wait()
         task.cancel()

@@ -14,8 +14,8 @@ from kvstore.errors import KVStoreError, Unavailable
 from kvstore.proof.chaos import NetworkKind, commands
 from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.mesh import both_ways
-from kvstore.proof.chaos.target import Part
-from kvstore.proof.chaos.watcher import Wholeness
+from kvstore.proof.chaos.target import ClusterPart
+from kvstore.proof.chaos.watcher import HealthCheck
 
 WAIT_S = 60.0
 
@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(150)]
 @pytest.fixture(autouse=True)
 def _where_they_can_be_made() -> None:
     """Root in a container may have all commands, and not be allowed to use them."""
-    lacking = commands.missing()
+    lacking = commands.why_namespaces_unavailable()
     if lacking is None:
         name = f"kvprobe-{os.getpid()}"
         rule = ("iptables", "-w", "5", "-A", "INPUT", "-s", "10.0.0.1", "-j", "DROP")
@@ -57,7 +57,7 @@ def own_names() -> list[str]:
 async def test_a_leader_that_is_cut_off_loses_its_partitions_and_comes_back(tmp_path: Path) -> None:
     target = LocalTarget(nodes=3, partitions=4, network=NetworkKind.NAMESPACES)
     try:
-        await target.open(frozenset({Part.LINKS}), tmp_path / "cluster")
+        await target.open(frozenset({ClusterPart.LINKS}), tmp_path / "cluster")
         assert len(own_names()) == len(("hub", "n1", "n2", "n3", "link"))
         async with AsyncClient(target.endpoints, timeout_s=WAIT_S) as client:
             await client.gather_leaders("n2")
@@ -74,11 +74,11 @@ async def test_a_leader_that_is_cut_off_loses_its_partitions_and_comes_back(tmp_
                 await client.put(b"key/%d" % number, b"2")
             await client.put(b"key", b"2")
             await target.mesh.clear(cut)
-            whole = Wholeness(target.nodes)
+            whole = HealthCheck(target.nodes)
 
             async def is_whole() -> bool:
                 try:
-                    return not whole.missing(await client.status())
+                    return not whole.describe_problem(await client.status())
                 except KVStoreError:
                     return False
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kvstore import AsyncClient, Client, LocalCluster, Put, Receipt
-from kvstore.client.txn.two_phase import TwoPhase
+from kvstore.client.txn.two_phase import TwoPhaseCommit
 from tests.client.cache.test_near_cache import cached
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(120)]
@@ -24,7 +24,7 @@ async def two_keys(kv: AsyncClient, prefix: str) -> tuple[str, str]:
 
 def slow_down(patch: pytest.MonkeyPatch, between: Callable[[], Awaitable[object]]) -> None:
     """Transactions await `between` after their prepare, and their resolve is a little late."""
-    decide, do_parts = TwoPhase._decide, TwoPhase._do_parts
+    decide, do_parts = TwoPhaseCommit._decide, TwoPhaseCommit._resolve_intents
 
     async def decide_later(*arguments: Any) -> None:
         await between()
@@ -34,8 +34,8 @@ def slow_down(patch: pytest.MonkeyPatch, between: Callable[[], Awaitable[object]
         await asyncio.sleep(0.05)
         await do_parts(*arguments)
 
-    patch.setattr(TwoPhase, "_decide", decide_later)
-    patch.setattr(TwoPhase, "_do_parts", late)
+    patch.setattr(TwoPhaseCommit, "_decide", decide_later)
+    patch.setattr(TwoPhaseCommit, "_resolve_intents", late)
 
 
 @pytest.mark.parametrize("near_cache_bytes", [0, 1 << 20])

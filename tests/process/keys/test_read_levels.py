@@ -12,7 +12,7 @@ import pytest
 from kvstore import AsyncClient, Client, LocalCluster, Stale
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.operation import Ending, Kind, Operation, Receipt
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
 from kvstore.proof.judge.receipts import judge_sessions
 from tests.support.leading import leading_node
 from tests.support.sessions import SessionWorkload
@@ -56,8 +56,13 @@ async def test_a_session_goes_on_in_another_client_and_its_history_is_judged_goo
             assert answer.value == str(number).encode()
             partition, receipt = answer.receipt.partition, answer.receipt
             for kind, begin, end, at in (
-                (Kind.PUT, started, wrote, Receipt(revision)),
-                (Kind.GET, wrote, read, Receipt(receipt.revision, receipt.term, "session")),
+                (OpKind.PUT, started, wrote, RecordedReceipt(revision)),
+                (
+                    OpKind.GET,
+                    wrote,
+                    read,
+                    RecordedReceipt(receipt.revision, receipt.term, "session"),
+                ),
             ):
                 history.add(
                     Operation(
@@ -65,10 +70,10 @@ async def test_a_session_goes_on_in_another_client_and_its_history_is_judged_goo
                         op=kind,
                         key=key.encode(),
                         invoked_ns=int(begin * 1e9) + 1,
-                        outcome=Ending.OK,
+                        outcome=OpOutcome.OK,
                         returned_ns=int(end * 1e9),
-                        input=str(number).encode() if kind is Kind.PUT else None,
-                        output=answer.value if kind is Kind.GET else None,
+                        input=str(number).encode() if kind is OpKind.PUT else None,
+                        output=answer.value if kind is OpKind.GET else None,
                         partition=partition,
                         receipt=at,
                     )

@@ -21,7 +21,7 @@ from kvstore import (
     TransactionResult,
 )
 from kvstore.client.txn import transaction
-from kvstore.client.txn.two_phase import TwoPhase
+from kvstore.client.txn.two_phase import TwoPhaseCommit
 
 pytestmark = pytest.mark.process
 
@@ -62,7 +62,7 @@ async def test_an_error_from_a_state_that_never_was_is_tried_again(
     async def misses_it(*arguments: Any) -> None:
         arguments[-1].update({(0, 0), (1, 0)})
 
-    monkeypatch.setattr(transaction, "changed_key", misses_it)
+    monkeypatch.setattr(transaction, "find_changed_key", misses_it)
     await kv.run(find)
     assert tries > 1
 
@@ -86,13 +86,13 @@ async def test_a_get_after_a_put_has_the_revisions_that_are_stored(
     prepared, home = tags
     old, new, untouched = (f"{prepared}{name}" for name in ("old", "new", "untouched"))
     await kv.put_many({old: "0", untouched: "0"})
-    decide = TwoPhase._decide
+    decide = TwoPhaseCommit._decide
 
     async def after_another_write(*arguments: Any) -> None:
         await kv.put(f"{prepared}other", "1")
         await decide(*arguments)
 
-    monkeypatch.setattr(TwoPhase, "_decide", after_another_write)
+    monkeypatch.setattr(TwoPhaseCommit, "_decide", after_another_write)
     keys = [old, new, home, untouched]
     done = await kv.transaction(then=[*(Put(key, "1") for key in keys[:3]), *map(Get, keys)])
     assert done.results[3:] == [await kv.get_record(key) for key in keys]
@@ -103,7 +103,7 @@ async def test_revisions_are_found_when_a_node_resolves_the_part_first(
     kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch, is_new: bool
 ) -> None:
     prepared, home = tags
-    decide, do_parts = TwoPhase._decide, TwoPhase._do_parts
+    decide, do_parts = TwoPhaseCommit._decide, TwoPhaseCommit._resolve_intents
 
     async def after_another_write(*arguments: Any) -> None:
         await kv.put(f"{prepared}other", "1")
@@ -115,8 +115,8 @@ async def test_revisions_are_found_when_a_node_resolves_the_part_first(
 
     if not is_new:
         await kv.put(prepared, "0")
-        monkeypatch.setattr(TwoPhase, "_decide", after_another_write)
-    monkeypatch.setattr(TwoPhase, "_do_parts", after_a_reader)
+        monkeypatch.setattr(TwoPhaseCommit, "_decide", after_another_write)
+    monkeypatch.setattr(TwoPhaseCommit, "_resolve_intents", after_a_reader)
     done = await kv.transaction(then=[Put(prepared, "1"), Put(home, "1"), Get(prepared)])
     assert done.results[2] == await kv.get_record(prepared)
 
@@ -126,7 +126,7 @@ async def test_a_revision_that_the_client_cannot_learn_is_zero(
     kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch, later: str
 ) -> None:
     prepared, home = tags
-    do_parts = TwoPhase._do_parts
+    do_parts = TwoPhaseCommit._resolve_intents
 
     async def after_a_reader(*arguments: Any) -> None:
         await kv.get(prepared)  # makes the node resolve the part
@@ -135,7 +135,7 @@ async def test_a_revision_that_the_client_cannot_learn_is_zero(
         await (kv.touch(prepared, 60) if later == "touch" else kv.put(prepared, "1"))
         await do_parts(*arguments)
 
-    monkeypatch.setattr(TwoPhase, "_do_parts", after_a_reader)
+    monkeypatch.setattr(TwoPhaseCommit, "_resolve_intents", after_a_reader)
     done = await kv.transaction(then=[Put(prepared, "1"), Put(home, "1"), Get(prepared)])
     assert done.results[2] == Record(b"1", version=1, create_revision=0, mod_revision=0)
 
@@ -152,7 +152,7 @@ async def test_closing_during_a_commit_tells_the_outcome_and_leaves_no_task(
         await asyncio.sleep(0)
     await client.aclose()
     (outcome,) = await asyncio.gather(commit, return_exceptions=True)
-    assert not client._core.endings
+    assert not client._core.txn_cleanups
     if isinstance(outcome, ClientClosed):
         assert await kv.get(tags[1]) == b"0"
     else:
@@ -164,7 +164,7 @@ async def test_a_watched_change_counts_as_read_while_a_transaction_is_open(
 ) -> None:
     """The open transaction keeps the stream's own index behind the change."""
     prepared, _home = tags
-    key, decide = f"{prepared}watched", TwoPhase._decide
+    key, decide = f"{prepared}watched", TwoPhaseCommit._decide
     indexes: list[int] = []
 
     async def after_a_change(*arguments: Any) -> None:
@@ -174,8 +174,8 @@ async def test_a_watched_change_counts_as_read_while_a_transaction_is_open(
         await decide(*arguments)
 
     partition = (await kv.locate(key)).partition
-    monkeypatch.setattr(TwoPhase, "_decide", after_a_change)
-    async with AsyncClient(cluster.endpoints) as other, other.watch(kv._full(key)) as changes:
+    monkeypatch.setattr(TwoPhaseCommit, "_decide", after_a_change)
+    async with AsyncClient(cluster.endpoints) as other, other.watch(kv._full_key(key)) as changes:
         clients: list[Any] = [kv, other]
         await kv.transaction(then=[Put(tag, "1") for tag in tags])
     written, seen = indexes

@@ -13,20 +13,20 @@ import pytest
 from kvstore import AsyncClient
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, replica_of
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.codec.peer.host_messages import StateChunk
+from kvstore.codec.peer.host_messages import SnapshotChunk
 from kvstore.local.plan import free_ports
 from kvstore.node.node import Node
-from kvstore.node.process import real_seams
+from kvstore.node.process import real_dependencies
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.replica.snapshot.receiver import SnapshotReceiver
-from kvstore.system.machine import COMPILED, installed_form
+from kvstore.system.machine import COMPILED, installed_build
 from kvstore.system.real import SystemClock
 from tests.support.turns import settled
 
 pytestmark = [
     pytest.mark.process,
     pytest.mark.timeout(300),
-    pytest.mark.skipif(installed_form() == COMPILED, reason="its methods cannot be replaced"),
+    pytest.mark.skipif(installed_build() == COMPILED, reason="its methods cannot be replaced"),
 ]
 
 NAMES = ("n1", "n2", "n3")
@@ -58,7 +58,7 @@ class Cluster:
                 **begins_by,
             }
         )
-        seams = real_seams(asyncio.get_running_loop(), SystemClock(), {})
+        seams = real_dependencies(asyncio.get_running_loop(), SystemClock(), {})
         self.nodes.append(await Node.start(settings, seams))
 
     async def until(self, condition: Callable[[], object]) -> None:
@@ -100,7 +100,7 @@ async def test_a_node_that_joins_receives_its_fair_share_and_nothing_moves_betwe
     received: dict[tuple[ReplicaId, int, int], int] = {}
     take = SnapshotReceiver.on_chunk
 
-    def count(self: SnapshotReceiver, group: GroupId, chunk: StateChunk) -> None:
+    def count(self: SnapshotReceiver, group: GroupId, chunk: SnapshotChunk) -> None:
         received[replica_of(chunk.to), chunk.stream, chunk.sequence] = len(chunk.data)
         take(self, group, chunk)
 

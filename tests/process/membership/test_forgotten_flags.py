@@ -19,8 +19,8 @@ from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed
 from kvstore.node.datadir.identity import IDENTITY_NAME, decode_identity, encode_identity
-from kvstore.security.requirements import Requirements
-from kvstore.security.tls import Credentials
+from kvstore.security.requirements import SecurityRequirements
+from kvstore.security.tls import TlsCredentials
 from kvstore.service.admin.admin_service import AdminService
 from tests.support.certs import Certs
 from tests.support.guarded import NAMES, Guarded, guarded
@@ -60,7 +60,7 @@ def peers_of_any_release(request: pytest.FixtureRequest, monkeypatch: pytest.Mon
 
 
 async def answers_anybody(cluster: Guarded, name: str) -> bool:
-    channel = DirectChannel(cluster.addresses[name], Credentials(cluster.tls()))
+    channel = DirectChannel(cluster.addresses[name], TlsCredentials(cluster.tls()))
     async with asyncio.timeout(60):
         while not await channel.connected(20):  # an attempt can time out on a busy machine
             await asyncio.sleep(0.05)
@@ -78,7 +78,7 @@ async def stop_all(cluster: Guarded) -> None:
 def as_of_older_release(cluster: Guarded, name: str) -> None:
     """Release 0.2.0 recorded no requirements."""
     file = cluster.folder / name / IDENTITY_NAME
-    identity = replace(decode_identity(file.read_bytes()), requirements=Requirements())
+    identity = replace(decode_identity(file.read_bytes()), requirements=SecurityRequirements())
     file.write_bytes(encode_identity(identity))
 
 

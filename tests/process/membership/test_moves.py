@@ -16,7 +16,7 @@ from kvstore.cluster.partition.meta import MetaCommand, Move, PauseBalance
 from kvstore.control.replica_gc import has_state
 from kvstore.local.plan import free_ports
 from kvstore.node.node import Node
-from kvstore.node.process import real_seams
+from kvstore.node.process import real_dependencies
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.system.real import SystemClock
 from tests.support.turns import settled
@@ -53,7 +53,7 @@ class Cluster:
         self.nodes: dict[str, Node] = {}
 
     async def start(self, name: str) -> None:
-        seams = real_seams(asyncio.get_running_loop(), SystemClock(), {})
+        seams = real_dependencies(asyncio.get_running_loop(), SystemClock(), {})
         self.nodes[name] = await Node.start(self._settings[name], seams)
 
     async def until(self, condition: Callable[[], object]) -> None:

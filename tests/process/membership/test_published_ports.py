@@ -28,7 +28,7 @@ class Published:
         *ports, self.own_port = free_ports("127.0.0.1", len(NODES) + 1)
         self.ports = {node: f"127.0.0.1:{port}" for node, port in zip(NODES, ports, strict=True)}
         self._folder = folder
-        self._running: dict[str, subprocess.Popen[bytes]] = {}
+        self._require_process: dict[str, subprocess.Popen[bytes]] = {}
 
     @property
     def addresses(self) -> dict[str, str]:
@@ -46,15 +46,15 @@ class Published:
         command += ["--listen", self.ports[node], "--data-dir", str(self._folder / node)]
         command += ["--initial-nodes", names, "--peer-via", via]
         with (self._folder / f"{node}.log").open("ab") as log:
-            self._running[node] = subprocess.Popen(command, stderr=log, stdout=log)
+            self._require_process[node] = subprocess.Popen(command, stderr=log, stdout=log)
 
     def kill(self, node: str) -> None:
-        process = self._running.pop(node)
+        process = self._require_process.pop(node)
         process.kill()
         process.wait()
 
     def end(self) -> None:
-        for node in list(self._running):
+        for node in list(self._require_process):
             self.kill(node)
 
     def run(self, *words: str, said: str | None = None) -> str:

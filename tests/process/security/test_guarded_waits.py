@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvstore import Fenced, Unauthenticated
-from kvstore.client.admin.access import Users
+from kvstore.client.admin.access import UserManager
 from kvstore.security import slowdown
 from kvstore.security.access import Role
 from tests.support.guarded import Guarded, guarded
@@ -60,7 +60,7 @@ async def test_a_revoked_caller_is_told_why_however_long_wrong_tokens_are_delaye
         ]
         while not await kv.count(prefix=LOCK + b"/queue/"):
             await asyncio.sleep(0.01)
-        await Users(root).revoke_token("alice")
+        await UserManager(root).revoke_token("alice")
         ends = await asyncio.wait_for(asyncio.gather(*waits, return_exceptions=True), 90)
         assert [type(end) for end in ends] == [Unauthenticated] * 3
         with pytest.raises(Unauthenticated):

@@ -18,7 +18,7 @@ import grpc.aio
 import pytest
 from google.protobuf.message_factory import GetMessageClass
 
-from kvstore.client.admin.access import Users
+from kvstore.client.admin.access import UserManager
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.byteslist import encode_list
@@ -29,10 +29,10 @@ from kvstore.net.http2.connecting import connect
 from kvstore.net.status import CallFailed, Code
 from kvstore.security import certificates
 from kvstore.security.access import Role
-from kvstore.security.login import Headers, new_token, passed_on_for, with_token
-from kvstore.security.tls import Credentials, Tls
+from kvstore.security.login import Headers, forwarding_login, new_token, with_token
+from kvstore.security.tls import Tls, TlsCredentials
 from kvstore.service.auth import interceptor as auth_interceptor
-from kvstore.service.auth.permissions import NEEDS, Need
+from kvstore.service.auth.permissions import REQUIRED_CALLERS, RequiredCaller
 from kvstore.service.rpc.handlers import ADMIN, KV, PEER, RECOVERY
 from tests.support.guarded import PARTITIONS, Guarded, guarded
 
@@ -73,12 +73,12 @@ KEYS: Final[dict[str, tuple[dict[str, Any], frozenset[str]]]] = {
     "Snapshot": ({"step": "SNAPSHOT_STEP_CHECK", "partition_ids": [0]}, READS | {"other"}),
 }
 """The calls about keys: a request, and who is answered."""
-BY_NEED: Final[dict[Need, frozenset[str]]] = {
-    Need.USER: frozenset({*ROLES, "node", "passed on"}),
-    Need.READ_ALL: frozenset({"auditor"}),
-    Need.RESTORE: frozenset({"admin", "node"}),
-    Need.ADMIN: frozenset({"admin", "node"}),
-    Need.NODE: frozenset({"node"}),
+BY_NEED: Final[dict[RequiredCaller, frozenset[str]]] = {
+    RequiredCaller.USER: frozenset({*ROLES, "node", "passed on"}),
+    RequiredCaller.READ_ALL: frozenset({"auditor"}),
+    RequiredCaller.RESTORE: frozenset({"admin", "node"}),
+    RequiredCaller.ADMIN: frozenset({"admin", "node"}),
+    RequiredCaller.NODE: frozenset({"node"}),
 }
 STRANGERS: Final = frozenset({"nobody", "revoked", "stranger"})
 METHODS: Final = {
@@ -103,7 +103,7 @@ def expected(path: str, caller: str) -> Code | None:
     if caller in STRANGERS and path != ROUNDS:  # which no token can open
         return Code.UNAUTHENTICATED
     name = path.rpartition("/")[2]
-    allowed = KEYS[name][1] if name in KEYS else BY_NEED[NEEDS[path]]
+    allowed = KEYS[name][1] if name in KEYS else BY_NEED[REQUIRED_CALLERS[path]]
     return None if caller in allowed else Code.PERMISSION_DENIED
 
 
@@ -206,9 +206,9 @@ def tls_of(cluster: Guarded, caller: str) -> Tls:
 def make_bad_certificates(cluster: Guarded) -> None:
     """One that has expired, and one that another CA has signed."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(certificates, "_CLOCKS_DIFFER", timedelta(days=9))
-        certificates.create(cluster.certs, [], ["old"], days=-1)
-    certificates.create(cluster.folder, [], ["eve"])
+        patch.setattr(certificates, "_CLOCK_SKEW", timedelta(days=9))
+        certificates.create_certificates(cluster.certs, [], ["old"], days=-1)
+    certificates.create_certificates(cluster.folder, [], ["eve"])
 
 
 async def make_callers(cluster: Guarded) -> dict[str, Headers]:
@@ -217,14 +217,14 @@ async def make_callers(cluster: Guarded) -> dict[str, Headers]:
         await cluster.make(user, *roles)
     await cluster.make("revoked")
     async with cluster.client(certificate="n1") as client:
-        await Users(client).revoke_token("revoked")
+        await UserManager(client).revoke_token("revoked")
     cluster.tokens["stranger"] = new_token()
     shown = {user: with_token(token).headers for user, token in cluster.tokens.items()}
-    return shown | {"passed on": passed_on_for("reader").headers}
+    return shown | {"passed on": forwarding_login("reader").headers}
 
 
 def test_each_call_of_proto_has_its_place_in_the_table() -> None:
-    assert METHODS.keys() == NEEDS.keys()
+    assert METHODS.keys() == REQUIRED_CALLERS.keys()
     assert {path.rpartition("/")[2] for path in METHODS if "/kvstore.v1.KV/" in path} == KEYS.keys()
 
 
@@ -251,13 +251,13 @@ async def test_each_caller_is_answered_what_its_roles_allow(
             return found is wanted
 
         cells: dict[str, tuple[Ours | Foreign, str, str]] = {}
-        leader = cluster.leader_of(PARTITION)
+        leader = cluster.connect_to_leader(PARTITION)
         for (name, address), caller in product(cluster.addresses.items(), CALLERS):
             tls = tls_of(cluster, caller)
             link = None
             with suppress(ConnectionError if caller in UNCONNECTED else ()):
-                link = await connect(address, 20.0, tls=Credentials(tls))
-                stack.callback(link.lose, "the test is over")
+                link = await connect(address, 20.0, tls=TlsCredentials(tls))
+                stack.callback(link.disconnect, "the test is over")
             assert (link is None) == (caller in UNCONNECTED)
             channel = grpc.aio.secure_channel(address, in_grpc(tls))
             await stack.enter_async_context(channel)

@@ -22,7 +22,7 @@ from kvstore import (
     Put,
     Unauthenticated,
 )
-from kvstore.client.admin.access import Users
+from kvstore.client.admin.access import UserManager
 from kvstore.client.txn.resolve import holder_of
 from kvstore.codec.command import OperationKind
 from kvstore.codec.steps import Prepare, encode_prepare
@@ -32,8 +32,8 @@ from kvstore.net.http2.connecting import connect
 from kvstore.net.status import CallFailed, Code
 from kvstore.security import certificates
 from kvstore.security.access import Role
-from kvstore.security.login import new_token, passed_on_for, with_token
-from kvstore.security.tls import Credentials
+from kvstore.security.login import forwarding_login, new_token, with_token
+from kvstore.security.tls import TlsCredentials
 from tests.support.guarded import Guarded, guarded
 from tests.support.solo_time import unstalled_s
 
@@ -104,8 +104,8 @@ async def test_users_read_and_write_their_own_keys_and_no_others(cluster: Guarde
         await denied(anext(alice.scan(prefix="web/", consistent=True)))
         await denied(anext(alice.backup(0)))
         await denied(alice.reshape("pause"))
-        await denied(Users(alice).list())
-        await denied(Users(alice).grant("alice", "all"))
+        await denied(UserManager(alice).list())
+        await denied(UserManager(alice).grant("alice", "all"))
     async with cluster.client(None) as nobody:
         with pytest.raises(Unauthenticated, match="present a token"):
             await nobody.get("app/1")
@@ -229,7 +229,7 @@ async def test_one_client_watches_many_prefixes_between_which_it_may_not_read(
 
 
 async def ends_soon(
-    cluster: Guarded, change: Callable[[Users], Awaitable[None]], kind: type[Exception]
+    cluster: Guarded, change: Callable[[UserManager], Awaitable[None]], kind: type[Exception]
 ) -> None:
     """Whether a watch that waits for changes ends within a second of `change`."""
     async with (
@@ -241,7 +241,7 @@ async def ends_soon(
         assert await changes.take(1, wait_s=20)
         waiting = asyncio.create_task(changes.take(1, wait_s=30))
         await asyncio.sleep(0.1)  # its question is with the nodes by then
-        await change(Users(root))
+        await change(UserManager(root))
         began_s = unstalled_s()
         with pytest.raises(kind):
             await waiting
@@ -269,7 +269,7 @@ async def test_a_long_scan_ends_when_it_is_not_allowed_any_more(own_cluster: Gua
         await root.put_many({f"app/{number:05}": "x" * 1000 for number in range(8000)})
         scan = alice.scan(prefix="app/", consistent=True)
         assert await anext(scan)
-        await Users(root).revoke("alice", "app")
+        await UserManager(root).revoke("alice", "app")
         with pytest.raises(PermissionDenied):
             async for _entry in scan:
                 pass
@@ -287,14 +287,14 @@ async def test_a_program_goes_on_when_the_token_in_its_file_is_replaced(
     ):
         await alice.put("app/1", "x")
         assert await changes.take(1, wait_s=20)
-        file.write_text(await Users(root).new_token("alice", revoke_others=True))
+        file.write_text(await UserManager(root).new_token("alice", revoke_others=True))
         await alice.put("app/2", "x")
         assert [change.key for change in await changes.take(1, wait_s=20)] == [b"app/2"]
 
 
 async def test_users_are_made_once_and_what_cannot_be_done_is_said(own_cluster: Guarded) -> None:
     async with own_cluster.client("root") as root:
-        users = Users(root)
+        users = UserManager(root)
         await users.add("bob")
         await users.add("bob")
         await users.grant("bob", "app")
@@ -323,25 +323,25 @@ async def test_a_certificate_proves_a_user_as_a_token_does(cluster: Guarded) -> 
 
 async def test_only_nodes_of_the_cluster_speak_for_users(cluster: Guarded) -> None:
     """Not those that were removed, though they have their certificates, nor users."""
-    certificates.create(cluster.certs, ["n9"])
+    certificates.create_certificates(cluster.certs, ["n9"])
     for certificate in ("n9", "ada", None):
         async with cluster.client(certificate=certificate) as stranger:
             with pytest.raises((PermissionDenied, Unauthenticated)):
-                await Users(stranger).list()
-        tls = Credentials(cluster.tls(certificate))
+                await UserManager(stranger).list()
+        tls = TlsCredentials(cluster.tls(certificate))
         link = await connect(cluster.addresses["n1"], 20, tls=tls)
         try:
             request = kv_pb2.GetRequest(key=b"app/1").SerializeToString()
-            call = link.unary(GET, request, 20, bytes, passed_on_for("root").headers)
+            call = link.unary(GET, request, 20, bytes, forwarding_login("root").headers)
             with pytest.raises(CallFailed, match="only nodes of this cluster may forward calls"):
                 await call
         finally:
-            link.lose("the test is over")
+            link.disconnect("the test is over")
 
 
 async def test_a_node_that_joins_knows_the_users(own_cluster: Guarded) -> None:
     await own_cluster.join("n4")
-    tls = Credentials(own_cluster.tls())
+    tls = TlsCredentials(own_cluster.tls())
     link = await connect(own_cluster.addresses["n4"], 20, tls=tls)
     request = kv_pb2.GetRequest(key=b"app/1").SerializeToString()
 
@@ -362,11 +362,11 @@ async def test_a_node_that_joins_knows_the_users(own_cluster: Guarded) -> None:
         assert await ask(with_token(own_cluster.tokens["alice"]).headers) == ""
         assert "present a token" in await ask()
     finally:
-        link.lose("the test is over")
+        link.disconnect("the test is over")
 
 
 async def test_wrong_tokens_are_slowed_down_and_others_are_not(own_cluster: Guarded) -> None:
-    tls = Credentials(own_cluster.tls())
+    tls = TlsCredentials(own_cluster.tls())
     link = await connect(own_cluster.addresses["n1"], 20, tls=tls)
 
     async def try_token(token: str) -> float:
@@ -391,7 +391,7 @@ async def test_wrong_tokens_are_slowed_down_and_others_are_not(own_cluster: Guar
         for guess in guesses:
             guess.cancel()
     finally:
-        link.lose("the test is over")
+        link.disconnect("the test is over")
 
 
 async def test_clients_are_served_while_one_node_after_another_begins_to_ask(
@@ -428,8 +428,8 @@ async def test_a_change_that_comes_late_does_not_undo_a_later_one(
     cluster: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with cluster.client("root") as root:
-        users = Users(root)
-        ask = users._ask
+        users = UserManager(root)
+        ask = users._call
         sent: list[Any] = []
 
         async def noted(method: Any, request: Any) -> Any:
@@ -438,7 +438,7 @@ async def test_a_change_that_comes_late_does_not_undo_a_later_one(
 
         await users.add("late")
         with monkeypatch.context() as patch:
-            patch.setattr(users, "_ask", noted)
+            patch.setattr(users, "_call", noted)
             await users.grant("late", "app")
         await users.revoke("late", "app")
         assert (await ask(*sent[-1])).is_outdated

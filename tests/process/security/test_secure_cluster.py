@@ -21,7 +21,7 @@ from kvstore.client.transport.channel import DirectChannel, call_once
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1.admin_pb2 import MetricsRequest
 from kvstore.local.plan import free_ports
-from kvstore.security.tls import Credentials, Tls
+from kvstore.security.tls import Tls, TlsCredentials
 from tests.conftest import Command
 from tests.support.certs import Certs
 from tests.support.open_files import open_files
@@ -91,7 +91,7 @@ def set_variables(monkeypatch: pytest.MonkeyPatch, cluster: LocalCluster) -> Non
 
 async def metrics_of(cluster: LocalCluster, node: str) -> str:
     assert cluster.tls is not None
-    channel = DirectChannel(cluster.addresses[node], Credentials(cluster.tls))
+    channel = DirectChannel(cluster.addresses[node], TlsCredentials(cluster.tls))
     return (await call_once(channel, METRICS, MetricsRequest(), 20)).text
 
 

@@ -13,7 +13,7 @@ from kvstore.cluster.ids import Index, ReplicaId, Term
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.configuration import Configuration, MembershipChange
 from kvstore.cluster.raft.configuration_format import decode_configuration, encode_configuration
-from kvstore.cluster.raft.configurations import Configurations
+from kvstore.cluster.raft.configurations import ConfigurationHistory
 from kvstore.cluster.raft.core import Raft
 from kvstore.cluster.raft.ready import HardState
 from tests.raft.memory_log import MemoryLogStorage
@@ -78,13 +78,13 @@ def test_a_change_of_voters_goes_through_joint_consensus_and_one_of_learners_doe
     expected: Configuration,
     then: Configuration | None,
 ) -> None:
-    begun = members((1, 2, 3), (), (4, 5)).changed_by(change(*asked))
+    begun = members((1, 2, 3), (), (4, 5)).with_change(change(*asked))
     assert begun == expected
     if then is None:
         assert not begun.is_joint
     else:
         assert begun.is_joint
-        assert begun.left() == then
+        assert begun.leave_joint() == then
 
 
 SOME = st.frozensets(st.integers(1, (1 << 64) - 1), max_size=5)
@@ -96,7 +96,7 @@ def configurations(draw: st.DrawFn) -> Configuration:
     voters = draw(SOME.filter(bool))
     learners = draw(SOME) | draw(st.sampled_from([before.voters, frozenset()]))
     change = MembershipChange(replicas(voters), replicas(learners - voters))
-    return Configuration(before.voters).changed_by(change)
+    return Configuration(before.voters).with_change(change)
 
 
 @given(configurations())
@@ -147,19 +147,19 @@ def test_replicas_that_do_not_rise_are_refused(ids: tuple[int, int]) -> None:
 
 def test_what_is_appended_is_in_force_and_what_is_cut_is_not() -> None:
     first, second, third = members((1,)), members((1, 2)), members((1, 2, 3))
-    held = Configurations(Index(5), first)
+    held = ConfigurationHistory(Index(5), first)
     held.add(Index(7), second)
     held.add(Index(9), third)
     assert (held.current, held.current_index) == (third, 9)
-    held.cut(9)
+    held.truncate(9)
     assert (held.current, held.current_index) == (second, 7)
-    held.cut(6)
+    held.truncate(6)
     assert (held.current, held.current_index) == (first, 5)
 
 
 def test_the_configuration_of_the_applied_state_is_kept() -> None:
     first, second, third = members((1,)), members((1, 2)), members((1, 2, 3))
-    held = Configurations(Index(5), first)
+    held = ConfigurationHistory(Index(5), first)
     held.add(Index(7), second)
     held.add(Index(9), third)
     assert [held.at(i) for i in (5, 6, 7, 8, 9, 20)] == [first, first, *[second] * 2, *[third] * 2]

@@ -37,10 +37,10 @@ class Host:
 
     def hand_out(self) -> int:
         self.number += 1
-        snapshot = self.log.hand_out_snapshot(self.number)
+        snapshot = self.log.take_snapshot(self.number)
         if snapshot is not None:
             self.storage.install(snapshot.index, snapshot.term)
-        self.storage.append(self.log.hand_out(self.number))
+        self.storage.append(self.log.take_unstable(self.number))
         return self.number
 
     def terms(self) -> list[int]:
@@ -64,7 +64,7 @@ def test_a_log_that_lost_something_is_not_opened(
 
 def test_what_was_applied_is_committed_even_if_the_hard_state_is_older() -> None:
     log = Host([1, 1, 1], commit=1, applied=2).log
-    assert (log.commit, log.handed_out, log.persisted, log.last_index) == (2, 2, 3, 3)
+    assert (log.commit, log.applying, log.persisted, log.last_index) == (2, 2, 3, 3)
 
 
 LOG = [1, 1, 2, 3, 3]
@@ -92,7 +92,7 @@ def test_merging_cuts_only_at_a_conflict(
     host.log.merge(log_of(terms, first))
     assert host.terms() == expected
     assert (host.log.last_index, host.log.last_term) == (len(expected), expected[-1])
-    new = indexes(host.log.hand_out(1))
+    new = indexes(host.log.take_unstable(1))
     assert new[-len(handed_out) :] == handed_out if handed_out else set(new) <= {1, 2, 3, 4, 5}
 
 
@@ -144,7 +144,7 @@ def test_a_later_last_term_beats_a_longer_log(
 def test_the_last_that_could_match_has_no_higher_term(
     index: int, term: int, floor: int, expected: int
 ) -> None:
-    assert Host(LOG).log.last_that_could_match(index, term, floor) == expected
+    assert Host(LOG).log.find_conflict_by_term(index, term, floor) == expected
 
 
 @given(
@@ -158,14 +158,14 @@ def test_searching_by_halves_finds_what_searching_one_by_one_finds(
     expected = min(index, len(terms))
     while expected > 0 and terms[expected - 1] > term:
         expected -= 1
-    assert Host(terms).log.last_that_could_match(index, term, 0) == expected
+    assert Host(terms).log.find_conflict_by_term(index, term, 0) == expected
 
 
 def test_below_what_was_compacted_only_the_position_is_known() -> None:
     log = Host(LOG, compacted=3, applied=3).log
-    assert log.last_that_could_match(5, 1, 0) == 2
-    assert log.last_that_could_match(2, 9, 0) == 2
-    assert log.last_that_could_match(5, 2, 0) == 3
+    assert log.find_conflict_by_term(5, 1, 0) == 2
+    assert log.find_conflict_by_term(2, 9, 0) == 2
+    assert log.find_conflict_by_term(5, 2, 0) == 3
 
 
 @pytest.mark.parametrize("stored", range(7))
@@ -228,11 +228,11 @@ def test_committed_entries_wait_until_they_are_persisted_here() -> None:
     host.log.merge(log_of([1, 1], 2))
     number = host.hand_out()
     host.log.commit_to(Index(3))
-    assert indexes(host.log.hand_out_committed(100)) == [1]
-    assert (host.log.has_committed, host.log.hand_out_committed(100)) == (False, ())
+    assert indexes(host.log.take_committed(100)) == [1]
+    assert (host.log.has_committed, host.log.take_committed(100)) == (False, ())
     host.log.on_persisted(number)
     assert host.log.has_committed
-    assert indexes(host.log.hand_out_committed(100)) == [2, 3]
+    assert indexes(host.log.take_committed(100)) == [2, 3]
 
 
 def test_committed_entries_come_in_bundles_of_bounded_size() -> None:
@@ -242,14 +242,14 @@ def test_committed_entries_come_in_bundles_of_bounded_size() -> None:
     host.log.commit_to(Index(5))
     got = []
     while host.log.has_committed:
-        got.append(indexes(host.log.hand_out_committed(25)))
+        got.append(indexes(host.log.take_committed(25)))
     assert got == [[1, 2], [3, 4], [5]]
 
 
 @pytest.mark.parametrize("index", [1, 4])
 def test_applied_moves_forward_and_not_beyond_what_was_handed_out(index: int) -> None:
     host = Host(LOG, commit=3, applied=2)
-    host.log.hand_out_committed(100)
+    host.log.take_committed(100)
     host.log.on_applied(Index(3))
     with pytest.raises(InvariantViolation, match=f"applied {index} after"):
         host.log.on_applied(Index(index))
@@ -284,11 +284,11 @@ class Model:
         host.log.on_persisted(number)
 
     def hand_out(self, host: Host) -> None:
-        snapshot = host.log.hand_out_snapshot(host.number + 1)
+        snapshot = host.log.take_snapshot(host.number + 1)
         host.number += 1
         if snapshot is not None:
             host.storage.install(snapshot.index, snapshot.term)
-        entries = host.log.hand_out(host.number)
+        entries = host.log.take_unstable(host.number)
         host.storage.append(entries)
         self.under_way.append((host.number, snapshot, entries))
 
@@ -346,13 +346,13 @@ def test_a_restored_log_begins_behind_the_snapshot_before_the_host_has_it() -> N
     host.log.restore(meta(9, 4))
     log = host.log
     assert (log.first_index(), log.last_index, log.last_term, log.term(9)) == (10, 9, 4, 4)
-    assert (log.commit, log.handed_out, log.applied, log.persisted) == (9, 9, 0, 2)
+    assert (log.commit, log.applying, log.applied, log.persisted) == (9, 9, 0, 2)
     assert log.configurations.current == configuration(2)
     log.merge(log_of([4, 5], 10))
     assert (log.term(9), log.term(10), log.last_term) == (4, 4, 5)
     with pytest.raises(IndexError):
         log.term(8)
-    assert log.last_that_could_match(11, 3, 0) == 8
+    assert log.find_conflict_by_term(11, 3, 0) == 8
 
 
 @pytest.mark.parametrize("index", [1, 3])

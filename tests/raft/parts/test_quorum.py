@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.raft.configuration import Configuration
-from kvstore.cluster.raft.quorum import Tally, agreed, is_majority, tally
+from kvstore.cluster.raft.quorum import VoteResult, is_majority, quorum_value, tally
 from tests.raft.solo import replicas
 
 
@@ -39,37 +39,37 @@ def joint(voters: Collection[int], outgoing: Collection[int]) -> Configuration:
 def test_agreed_is_the_highest_value_that_a_majority_has_reached(
     reached: list[int], expected: int
 ) -> None:
-    assert agreed(group(len(reached)), lambda voter: reached[voter - 1]) == expected
+    assert quorum_value(group(len(reached)), lambda voter: reached[voter - 1]) == expected
 
 
 @given(st.lists(st.integers(0, 20), min_size=1, max_size=7))
 def test_agreed_is_what_the_best_majority_has_in_common(reached: list[int]) -> None:
     size = len(reached)
     common = max(min(some) for some in combinations(reached, size // 2 + 1))
-    assert agreed(group(size), lambda voter: reached[voter - 1]) == common
+    assert quorum_value(group(size), lambda voter: reached[voter - 1]) == common
 
 
 @pytest.mark.parametrize(
     ("size", "votes", "expected"),
     [
-        (1, {1: True}, Tally.WON),
-        (2, {1: True}, Tally.OPEN),
-        (2, {1: True, 2: False}, Tally.LOST),
-        (3, {1: True}, Tally.OPEN),
-        (3, {1: True, 2: True}, Tally.WON),
-        (3, {1: True, 2: False}, Tally.OPEN),
-        (3, {1: True, 2: False, 3: False}, Tally.LOST),
-        (4, {1: True, 2: True}, Tally.OPEN),
-        (4, {1: True, 2: True, 3: False, 4: False}, Tally.LOST),
-        (4, {1: True, 2: False, 3: False}, Tally.LOST),
-        (5, {1: True, 2: True, 3: False, 4: False}, Tally.OPEN),
-        (5, {1: True, 2: True, 3: True}, Tally.WON),
-        (3, {1: True, 8: True, 9: True}, Tally.OPEN),
-        (3, {1: True, 8: False, 9: False}, Tally.OPEN),
+        (1, {1: True}, VoteResult.WON),
+        (2, {1: True}, VoteResult.OPEN),
+        (2, {1: True, 2: False}, VoteResult.LOST),
+        (3, {1: True}, VoteResult.OPEN),
+        (3, {1: True, 2: True}, VoteResult.WON),
+        (3, {1: True, 2: False}, VoteResult.OPEN),
+        (3, {1: True, 2: False, 3: False}, VoteResult.LOST),
+        (4, {1: True, 2: True}, VoteResult.OPEN),
+        (4, {1: True, 2: True, 3: False, 4: False}, VoteResult.LOST),
+        (4, {1: True, 2: False, 3: False}, VoteResult.LOST),
+        (5, {1: True, 2: True, 3: False, 4: False}, VoteResult.OPEN),
+        (5, {1: True, 2: True, 3: True}, VoteResult.WON),
+        (3, {1: True, 8: True, 9: True}, VoteResult.OPEN),
+        (3, {1: True, 8: False, 9: False}, VoteResult.OPEN),
     ],
 )
 def test_a_vote_is_won_or_lost_as_soon_as_nothing_can_change_it(
-    size: int, votes: dict[int, bool], expected: Tally
+    size: int, votes: dict[int, bool], expected: VoteResult
 ) -> None:
     assert tally(group(size), {ReplicaId(i): vote for i, vote in votes.items()}) is expected
 
@@ -110,24 +110,26 @@ def test_under_joint_consensus_both_sets_have_to_agree(
     voters: set[int], outgoing: set[int], reached: dict[int, int], expected: int
 ) -> None:
     both = joint(voters, outgoing)
-    assert agreed(both, lambda voter: reached.get(voter, 0)) == expected
+    assert quorum_value(both, lambda voter: reached.get(voter, 0)) == expected
     assert is_majority(both, lambda voter: voter in reached) is (expected > 0)
 
 
 @pytest.mark.parametrize(
     ("votes", "expected"),
     [
-        ({1: True, 4: True}, Tally.OPEN),  # of {1, 4, 5}, but not of {1, 2, 3}
-        ({1: True, 2: True}, Tally.OPEN),  # and the other way round
-        ({1: True, 2: True, 4: True}, Tally.WON),
-        ({2: True, 3: True, 4: True, 5: True}, Tally.WON),
-        ({4: False, 5: False}, Tally.LOST),  # either set can refuse
-        ({2: False, 3: False, 1: True, 4: True, 5: True}, Tally.LOST),
-        ({2: False, 4: False}, Tally.OPEN),
-        ({8: True, 9: True, 2: True, 3: True}, Tally.OPEN),
+        ({1: True, 4: True}, VoteResult.OPEN),  # of {1, 4, 5}, but not of {1, 2, 3}
+        ({1: True, 2: True}, VoteResult.OPEN),  # and the other way round
+        ({1: True, 2: True, 4: True}, VoteResult.WON),
+        ({2: True, 3: True, 4: True, 5: True}, VoteResult.WON),
+        ({4: False, 5: False}, VoteResult.LOST),  # either set can refuse
+        ({2: False, 3: False, 1: True, 4: True, 5: True}, VoteResult.LOST),
+        ({2: False, 4: False}, VoteResult.OPEN),
+        ({8: True, 9: True, 2: True, 3: True}, VoteResult.OPEN),
     ],
 )
-def test_a_vote_under_joint_consensus_is_two_votes(votes: dict[int, bool], expected: Tally) -> None:
+def test_a_vote_under_joint_consensus_is_two_votes(
+    votes: dict[int, bool], expected: VoteResult
+) -> None:
     both = joint({1, 4, 5}, {1, 2, 3})
     assert tally(both, {ReplicaId(i): vote for i, vote in votes.items()}) is expected
 
@@ -148,11 +150,11 @@ def test_joint_is_what_each_set_alone_would_say(
     def is_high(voter: ReplicaId) -> bool:
         return index(voter) > 4
 
-    assert agreed(both, index) == min(agreed(each, index) for each in alone)
+    assert quorum_value(both, index) == min(quorum_value(each, index) for each in alone)
     assert is_majority(both, is_high) == all(is_majority(each, is_high) for each in alone)
     votes = {ReplicaId(i): value > 4 for i, value in reached.items()}
     tallies = {tally(each, votes) for each in alone}
-    expected = next(t for t in (Tally.LOST, Tally.OPEN, Tally.WON) if t in tallies)
+    expected = next(t for t in (VoteResult.LOST, VoteResult.OPEN, VoteResult.WON) if t in tallies)
     assert tally(both, votes) is expected
 
 

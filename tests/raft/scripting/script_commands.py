@@ -227,7 +227,7 @@ class Commands:
 
     def _network(self, words: Words) -> None:
         for message in self.world.network.messages:
-            waits = " (the link is cut)" if self.world.network.is_cut(message) else ""
+            waits = " (the link is cut)" if self.world.network.is_truncated(message) else ""
             self.world.say(message_line(message) + waits)
 
     def _cut(self, words: Words) -> None:

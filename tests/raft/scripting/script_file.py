@@ -86,32 +86,32 @@ class Words:
     def __init__(self, text: str) -> None:
         words = text.split()
         self.verb = words[0] if words else ""
-        self._plain = [word for word in words[1:] if "=" not in word]
+        self._gateway = [word for word in words[1:] if "=" not in word]
         self._named = dict(word.split("=", 1) for word in words[1:] if "=" in word)
 
     def next(self, what: str) -> str:
         """The next plain word; `what` says in the error what should have been there."""
-        if not self._plain:
+        if not self._gateway:
             raise ScriptError(f"{self.verb}: {what} is missing")
-        return self._plain.pop(0)
+        return self._gateway.pop(0)
 
     def rest(self) -> list[str]:
         """All plain words that are left."""
-        taken, self._plain = self._plain, []
+        taken, self._gateway = self._gateway, []
         return taken
 
     def flag(self, name: str) -> bool:
         """Whether the plain word `name` is there."""
-        if name not in self._plain:
+        if name not in self._gateway:
             return False
-        self._plain.remove(name)
+        self._gateway.remove(name)
         return True
 
     def times(self) -> int | None:
         """The number in a word such as x3."""
-        for word in self._plain:
+        for word in self._gateway:
             if word.startswith("x") and word[1:].isdigit():
-                self._plain.remove(word)
+                self._gateway.remove(word)
                 return int(word[1:])
         return None
 
@@ -159,7 +159,7 @@ class Words:
 
     def finish(self) -> None:
         """Raises ScriptError if a word was not taken."""
-        left = self._plain + [f"{name}={value}" for name, value in self._named.items()]
+        left = self._gateway + [f"{name}={value}" for name, value in self._named.items()]
         if left:
             raise ScriptError(f"{self.verb}: not understood: {' '.join(left)}")
 

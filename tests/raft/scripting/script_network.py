@@ -15,11 +15,11 @@ class Network:
 
     def __init__(self) -> None:
         self.messages: list[Message] = []
-        self._cuts: set[tuple[ReplicaId, ReplicaId]] = set()
+        self._snapshot_faults: set[tuple[ReplicaId, ReplicaId]] = set()
         """Links (from, to) that carry nothing."""
 
-    def is_cut(self, message: Message) -> bool:
-        return (message.sender, message.to) in self._cuts
+    def is_truncated(self, message: Message) -> bool:
+        return (message.sender, message.to) in self._snapshot_faults
 
     def take(self, message: Message) -> Message:
         """Takes out exactly this one: a duplicate is equal to it."""
@@ -45,7 +45,7 @@ class Network:
             if (sender is None or message.sender in sender)
             and (to is None or message.to in to)
             and kind in (None, kind_of(message))
-            and not (deliverable and self.is_cut(message))
+            and not (deliverable and self.is_truncated(message))
         ]
         if not chosen:
             raise ScriptError(f"{words.verb}: no such message is under way")
@@ -59,11 +59,15 @@ class Network:
         for word in words.rest():
             if "->" in word:
                 one, _, other = word.partition("->")
-                self._cuts |= {(a, b) for a in words.span(one) for b in words.span(other)}
+                self._snapshot_faults |= {
+                    (a, b) for a in words.span(one) for b in words.span(other)
+                }
             else:
                 inside.update(words.span(word))
         ends = list(replicas)
-        self._cuts |= {(a, b) for a in ends for b in ends if (a in inside) != (b in inside)}
+        self._snapshot_faults |= {
+            (a, b) for a in ends for b in ends if (a in inside) != (b in inside)
+        }
 
     def heal(self) -> None:
-        self._cuts.clear()
+        self._snapshot_faults.clear()

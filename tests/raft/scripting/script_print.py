@@ -72,7 +72,7 @@ def _body(message: Message) -> str:
             return f" lacks {message.index}, could match {hint}"
         case HeartbeatRequest():
             asked = f", read round {message.read_round}" if message.read_round else ""
-            quiet = ", fall quiet" if message.fall_quiet else ""
+            quiet = ", fall quiet" if message.quiesce else ""
             return f" commit {message.commit}{asked}{quiet}"
         case HeartbeatResponse():
             return f" read round {message.read_round}" if message.read_round else ""

@@ -195,7 +195,7 @@ class World:
     def send(self, messages: Iterable[Message]) -> None:
         """What is sent while its link is cut is lost; what was under way waits for the link."""
         for message in messages:
-            if self.network.is_cut(message):
+            if self.network.is_truncated(message):
                 self.say(f"lost {message_line(message)}", 1)
             else:
                 self.network.messages.append(message)
@@ -240,7 +240,7 @@ class World:
                 votes = [
                     m
                     for m in self.network.messages
-                    if kind_of(m) in VOTES and not self.network.is_cut(m)
+                    if kind_of(m) in VOTES and not self.network.is_truncated(m)
                 ]
                 if not votes:
                     break
@@ -263,7 +263,7 @@ class World:
                 for message in self.network.messages
                 if message.to in replicas
                 and message.sender in replicas
-                and not self.network.is_cut(message)
+                and not self.network.is_truncated(message)
             ]
             if not deliverable:
                 return

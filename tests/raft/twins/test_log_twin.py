@@ -96,11 +96,11 @@ class LogTwin(RuleBasedStateMachine):
         """What a bundle takes, and what a host does with it at once."""
         self.number += 1
         twin = self.twin
-        snapshot = self.log.hand_out_snapshot(self.number)
+        snapshot = self.log.take_snapshot(self.number)
         assert snapshot == twin.snapshot
         if snapshot is not None:
             self.storage.install(snapshot.index, snapshot.term)
-        entries = self.log.hand_out(self.number)
+        entries = self.log.take_unstable(self.number)
         assert list(entries) == twin.new
         self.storage.append(entries)
         twin.hand_out(self.number)
@@ -113,12 +113,12 @@ class LogTwin(RuleBasedStateMachine):
 
     @precondition(lambda self: self.twin.snapshot is None)
     @rule(bytes_max=st.integers(1, 30))
-    def hand_out_committed(self, bytes_max: int) -> None:
+    def take_committed(self, bytes_max: int) -> None:
         self._hand_out_committed(bytes_max)
 
     def _hand_out_committed(self, bytes_max: int) -> None:
         expected = fitting(self.twin.ready_to_apply(), bytes_max)
-        assert list(self.log.hand_out_committed(bytes_max)) == expected
+        assert list(self.log.take_committed(bytes_max)) == expected
         self.twin.handed_out += len(expected)
 
     # The host
@@ -179,14 +179,14 @@ class LogTwin(RuleBasedStateMachine):
         assert list(self.log.entries(low + 1, bytes_max)) == fitting(held[low:], bytes_max)
 
     @rule(index=SMALL, term=SMALL, floor=SMALL)
-    def last_that_could_match(self, index: int, term: int, floor: int) -> None:
+    def find_conflict_by_term(self, index: int, term: int, floor: int) -> None:
         """Position by position, down to what is known."""
         twin = self.twin
         floor = max(floor % (len(twin.entries) + 1), twin.compacted)
         expected = min(index, len(twin.entries))
         while expected > floor and twin.term(expected) > term:
             expected -= 1
-        assert self.log.last_that_could_match(index, term, floor) == max(expected, floor)
+        assert self.log.find_conflict_by_term(index, term, floor) == max(expected, floor)
 
     @rule(index=SMALL, term=SMALL)
     def compare(self, index: int, term: int) -> None:
@@ -206,7 +206,7 @@ class LogTwin(RuleBasedStateMachine):
         assert (log.last_index, log.last_term) == (last, twin.term(last))
         span = range(twin.compacted, last + 1)
         assert [log.term(i) for i in span] == [twin.term(i) for i in span]
-        assert (log.commit, log.handed_out, log.applied) == (
+        assert (log.commit, log.applying, log.applied) == (
             twin.commit,
             twin.handed_out,
             twin.applied,

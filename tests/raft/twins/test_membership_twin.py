@@ -22,7 +22,7 @@ from hypothesis.stateful import (
 from kvstore.cluster.ids import Index, ReplicaId
 from kvstore.cluster.raft.configuration import Configuration, MembershipChange
 from kvstore.cluster.raft.configuration_format import decode_configuration, encode_configuration
-from kvstore.cluster.raft.configurations import Configurations
+from kvstore.cluster.raft.configurations import ConfigurationHistory
 from tests.raft.twins import CASES, INCARNATIONS
 from tests.raft.twins.quorums import have_common_voters
 
@@ -59,7 +59,7 @@ class MembershipTwin(RuleBasedStateMachine):
     @precondition(lambda self: not self.group.is_joint)
     @rule(change=CHANGES)
     def change(self, change: MembershipChange) -> None:
-        self.before, self.group = self.group, self.group.changed_by(change)
+        self.before, self.group = self.group, self.group.with_change(change)
         self.target = change
         simple = all(part.votes is (one in change.voters) for one, part in self.table.items())
         for one, part in self.table.items():
@@ -75,7 +75,7 @@ class MembershipTwin(RuleBasedStateMachine):
     @precondition(lambda self: self.group.is_joint)
     @rule()
     def leave(self) -> None:
-        self.before, self.group = self.group, self.group.left()
+        self.before, self.group = self.group, self.group.leave_joint()
         for part in self.table.values():
             part.learns = part.learns or part.will_learn
             part.voted = part.will_learn = False
@@ -87,13 +87,13 @@ class MembershipTwin(RuleBasedStateMachine):
         assert group.outgoing == {one for one in IDS if table[one].voted}
         assert group.learners == {one for one in IDS if table[one].learns}
         assert group.demoted == {one for one in IDS if table[one].will_learn}
-        assert [one for one in IDS if group.elects(one)] == sorted(group.electors)
+        assert [one for one in IDS if group.is_voter(one)] == sorted(group.all_voters)
 
     @invariant()
     def each_member_has_one_part(self) -> None:
         group = self.group
-        assert not group.learners & group.electors
-        assert group.members == group.learners | group.electors
+        assert not group.learners & group.all_voters
+        assert group.members == group.learners | group.all_voters
         for one in IDS:
             others = sorted(group.members - {one})
             assert list(group.peers_of(one)) == others
@@ -135,7 +135,7 @@ class ConfigurationsTwin(RuleBasedStateMachine):
         self.log: list[Configuration | None] = [group]
         """By index: the configuration that stands there."""
         self.applied = 0
-        self.held = Configurations(Index(0), group)
+        self.held = ConfigurationHistory(Index(0), group)
 
     def in_force(self, index: int) -> Configuration:
         return next(one for one in reversed(self.log[: index + 1]) if one is not None)
@@ -151,7 +151,7 @@ class ConfigurationsTwin(RuleBasedStateMachine):
     def cut(self, first: int) -> None:
         first = self.applied + 1 + first % (len(self.log) - self.applied - 1)
         del self.log[first:]
-        self.held.cut(first)
+        self.held.truncate(first)
 
     @rule(count=st.integers(1, 4))
     def apply(self, count: int) -> None:
@@ -164,7 +164,7 @@ class ConfigurationsTwin(RuleBasedStateMachine):
         commit = min(self.applied + ahead, len(self.log) - 1)
         ends = [self.in_force(index) for index in range(commit, len(self.log))]
         expected = any(replica in group.voters for group in ends)
-        assert self.held.elects(replica, commit) is expected
+        assert self.held.may_be_voter(replica, commit) is expected
 
     @invariant()
     def the_last_is_in_force(self) -> None:

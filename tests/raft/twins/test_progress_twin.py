@@ -60,7 +60,7 @@ class ProgressTwin(RuleBasedStateMachine):
         """Up to here the follower's log is the leader's, and persisted."""
         self.length = self.same + other
         self.progress = Progress(
-            next_index=leader + 1, heard_at=0, messages_max=MESSAGES_MAX, bytes_max=BYTES_MAX
+            next_index=leader + 1, last_contact_at=0, messages_max=MESSAGES_MAX, bytes_max=BYTES_MAX
         )
         self.requests: list[Request] = []
         self.answers: list[Answer] = []
@@ -94,25 +94,25 @@ class ProgressTwin(RuleBasedStateMachine):
             return self._send_snapshot()
         prev = made.next - 1
         count = min(count, self.last - prev)
-        if count == 0 or made.room() <= 0 or not made.fits(size):
-            if not made.owes_request:
+        if count == 0 or made.sendable_bytes() <= 0 or not made.fits(size):
+            if not made.is_request_due:
                 return False
             count = size = 0
         replicating = made.state is ProgressState.REPLICATE
-        made.sent(count, size, self.now)
+        made.on_sent(count, size, self.now)
         request = Request(prev, count, size)
         self.requests.append(request)
         if count and replicating:
             self.under_way.append(request)
-        assert not made.owes_request
+        assert not made.is_request_due
         return True
 
     def _send_snapshot(self) -> bool:
         made = self.progress
-        if made.state is ProgressState.SNAPSHOT or not made.wants(self.last):
+        if made.state is ProgressState.SNAPSHOT or not made.needs_append(self.last):
             return False
         self.now += 1
-        made.snapshot_sent(self.last, self.now)
+        made.on_snapshot_sent(self.last, self.now)
         assert made.snapshot_at == self.now
         self.snapshot = self.last
         self.under_way = []
@@ -123,10 +123,10 @@ class ProgressTwin(RuleBasedStateMachine):
     @rule()
     def report_failed(self) -> None:
         """Even if it may yet arrive."""
-        self.progress.snapshot_failed()
+        self.progress.on_snapshot_failed()
         self.snapshot = 0
         assert self.progress.state is ProgressState.PROBE
-        assert not self.progress.wants(self.last), "only when the follower is heard"
+        assert not self.progress.needs_append(self.last), "only when the follower is heard"
 
     # The network
 
@@ -157,7 +157,7 @@ class ProgressTwin(RuleBasedStateMachine):
             self.answers.remove(answer)
         made = self.progress
         if answer.accepted:
-            moved = made.accepted(answer.index)
+            moved = made.on_accepted(answer.index)
             assert moved is (answer.index > self.match)
             self.match = max(self.match, answer.index)
             self.under_way = [r for r in self.under_way if r.last > answer.index]
@@ -170,7 +170,7 @@ class ProgressTwin(RuleBasedStateMachine):
                 ProgressState.REPLICATE: answer.index > self.match,
                 ProgressState.SNAPSHOT: False,
             }[made.state]
-            assert made.rejected(answer.index, answer.could_match) is news
+            assert made.on_rejected(answer.index, answer.could_match) is news
             if news:
                 assert made.state is ProgressState.PROBE
                 self.under_way = []
@@ -186,7 +186,7 @@ class ProgressTwin(RuleBasedStateMachine):
         size=st.integers(0, 60),
         ends=st.sampled_from(["sent", "received", "answered"]),
     )
-    def exchange(self, counts: list[int], size: int, ends: str) -> None:
+    def replace_members(self, counts: list[int], size: int, ends: str) -> None:
         """Some requests and their answers in the order they were sent, as it mostly is; or cut off
         in the middle."""
         self.heartbeat()
@@ -202,7 +202,7 @@ class ProgressTwin(RuleBasedStateMachine):
 
     @rule()
     def heartbeat(self) -> None:
-        self.progress.heartbeat_answered(self.last)
+        self.progress.on_heartbeat_response(self.last)
 
     def teardown(self) -> None:
         """In the end the network is well again: all arrives, and nothing stays under way."""
@@ -212,7 +212,7 @@ class ProgressTwin(RuleBasedStateMachine):
             self.report_failed()
         for _ in range(self.last + 3):
             self.heartbeat()
-            while self.progress.wants(self.last) and self._send(4, 10):
+            while self.progress.needs_append(self.last) and self._send(4, 10):
                 pass
             while self.requests:
                 self.deliver_request(0, again=False)
@@ -222,7 +222,7 @@ class ProgressTwin(RuleBasedStateMachine):
                 break
         assert self.progress.match == self.same == self.last
         assert self.under_way == []
-        assert not self.progress.wants(self.last)
+        assert not self.progress.needs_append(self.last)
 
     # What must hold
 

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.raft.configuration import Configuration
-from kvstore.cluster.raft.quorum import Tally, agreed, is_majority, tally
+from kvstore.cluster.raft.quorum import VoteResult, is_majority, quorum_value, tally
 from tests.raft.twins import CASES
 from tests.raft.twins.quorums import have_common_voters, quorums
 
@@ -27,7 +27,7 @@ def test_agreed_is_the_most_that_a_whole_quorum_has_reached(
     electorate: Configuration, reached: dict[ReplicaId, int]
 ) -> None:
     expected = max(min(reached[one] for one in quorum) for quorum in quorums(electorate))
-    assert agreed(electorate, reached.__getitem__) == expected
+    assert quorum_value(electorate, reached.__getitem__) == expected
 
 
 @given(ELECTORATES, st.frozensets(st.sampled_from(IDS)))
@@ -47,11 +47,11 @@ def test_a_vote_is_won_with_a_quorum_and_lost_when_none_can_come_about(
     refused = {one for one, vote in votes.items() if not vote}
     granted = {one for one, vote in votes.items() if vote}
     if any(quorum <= granted for quorum in quorums(electorate)):
-        expected = Tally.WON
+        expected = VoteResult.WON
     elif all(quorum & refused for quorum in quorums(electorate)):
-        expected = Tally.LOST
+        expected = VoteResult.LOST
     else:
-        expected = Tally.OPEN
+        expected = VoteResult.OPEN
     assert tally(electorate, votes) is expected
 
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from kvstore.cluster.ids import Index
-from kvstore.cluster.raft.reads import Reads, TooManyReads
+from kvstore.cluster.raft.reads import ReadIndexQueue, TooManyReads
 from kvstore.cluster.raft.ready import ReadState
 from tests.raft.twins import INCARNATIONS
 
@@ -30,7 +30,7 @@ class ReadsTwin(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.reads = Reads(COUNT_MAX)
+        self.reads = ReadIndexQueue(COUNT_MAX)
         self.twin: list[Read] = []
         self.confirmed: list[ReadState] = []
         self.round = 0
@@ -51,9 +51,9 @@ class ReadsTwin(RuleBasedStateMachine):
         """One that a lease answers; it is bounded as well, in what waits to be handed out."""
         if len(self.confirmed) >= COUNT_MAX:
             with pytest.raises(TooManyReads):
-                self.reads.serve(context, Index(self.commit))
+                self.reads.add_confirmed(context, Index(self.commit))
         else:
-            self.reads.serve(context, Index(self.commit))
+            self.reads.add_confirmed(context, Index(self.commit))
             self.confirmed.append(ReadState(context, Index(self.commit)))
 
     @rule()

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kvstore.redis.core.replies import NULL_ARRAY
-from kvstore.redis.core.transaction import Blocked
+from kvstore.redis.core.transaction import CommandBlocked
 from tests.redis.conftest import Commands
 
 WRONG_TYPE = "-WRONGTYPE Operation against a key holding the wrong kind of value"
@@ -121,7 +121,7 @@ async def test_transcript(redis: Commands, name: str) -> None:
 
 
 async def test_blocking_commands_wait_only_outside_transactions(redis: Commands) -> None:
-    with pytest.raises(Blocked) as blocked:
+    with pytest.raises(CommandBlocked) as blocked:
         await redis("BLMOVE from to LEFT LEFT 1.5")
     assert (blocked.value.keys, blocked.value.timeout_s) == ([b"redis/0/from"], 1.5)
     assert await redis.multi("BLMOVE from to LEFT LEFT 0", "BZPOPMIN z 0") == [None, NULL_ARRAY]
@@ -129,7 +129,7 @@ async def test_blocking_commands_wait_only_outside_transactions(redis: Commands)
 
 async def test_xread_waits_for_entries_after_those_that_it_first_saw(redis: Commands) -> None:
     await redis("XADD x 5-1 f v")
-    with pytest.raises(Blocked) as blocked:
+    with pytest.raises(CommandBlocked) as blocked:
         await redis("XREAD BLOCK 0 STREAMS x absent $ $")
     assert blocked.value.arguments == b"BLOCK 0 STREAMS x absent 5-1 0-0".split()
 

@@ -14,16 +14,16 @@ from kvstore import PermissionDenied, TransactionConflict, Unavailable
 from kvstore.backup.reader import BackupReader
 from kvstore.cli.files.importer import Importer
 from kvstore.cli.files.restore_jobs import backup_rows
-from kvstore.mirror.sides import STATE_NAME
+from kvstore.mirror.sides import STATE_KEY_SUFFIX
 from kvstore.redis.collections import sweeper
-from kvstore.redis.core.buffer import Buffer
+from kvstore.redis.core.buffer import TransactionBuffer
 from kvstore.redis.core.layout import MARKER
-from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.core.transaction import RedisTransaction
 from kvstore.redis.structures import maps
 from kvstore.redis.tree import budget, layout, pages
 from kvstore.redis.tree.cache import PageCache
 from kvstore.redis.tree.changes import LEASE_S
-from kvstore.redis.tree.errors import TooMuchWork
+from kvstore.redis.tree.errors import BudgetExceeded
 from tests.backup.files import write_file
 from tests.redis.conftest import Commands, words_of
 from tests.redis.memory import VALUE_BYTES_MAX, MemoryClient
@@ -57,8 +57,8 @@ async def sweep(redis: Commands) -> None:
 async def uncommitted(redis: Commands, *request: Any) -> Any:
     """Runs a command up to its commit, and returns the transaction of the client."""
     native = redis.client.begin()
-    buffer = Buffer(redis.store, native)
-    await redis.table.parse(words_of(request)).run(Transaction(buffer, 0, 2))
+    buffer = TransactionBuffer(redis.store, native)
+    await redis.table.parse(words_of(request)).run(RedisTransaction(buffer, 0, 2))
     await buffer.flush()
     return native
 
@@ -125,7 +125,7 @@ async def test_repeating_a_key_does_not_buy_unlimited_work(
 ) -> None:
     monkeypatch.setattr(budget, "VISITED_BYTES_MAX", 1 << 20)
     await redis("SADD s", *ELEMENTS[:100])
-    with pytest.raises(TooMuchWork):
+    with pytest.raises(BudgetExceeded):
         await redis("SUNION", *["s"] * 1000)
 
 
@@ -227,10 +227,10 @@ async def test_the_target_of_a_mirror_is_not_swept_until_its_state_is_deleted(
     await redis("RPUSH l", *ELEMENTS)
     arrived = stored(redis)
     redis.client.write(b"redis/0/l", None)
-    redis.client.write(prefix + STATE_NAME, b"{}")
+    redis.client.write(prefix + STATE_KEY_SUFFIX, b"{}")
     await sweep(redis)
     assert stored(redis) == arrived
-    redis.client.write(prefix + STATE_NAME, None)
+    redis.client.write(prefix + STATE_KEY_SUFFIX, None)
     await sweep(redis)
     assert not stored(redis)
 
@@ -253,7 +253,7 @@ async def test_a_sweep_after_any_write_of_a_restore_deletes_nothing(
     target = Swept()
     with BackupReader.open(tmp_path / "backup") as reader:
         rows = list(backup_rows(reader))
-    assert all(layout.OWNERS in row.key for row in rows[-4:])
+    assert all(layout.REGISTRY in row.key for row in rows[-4:])
     await Importer(iter(rows), lambda _done: None).run(target)
     assert {key: record.value for key, record in target.records.items()} == data
 

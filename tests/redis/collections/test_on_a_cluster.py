@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import pytest
 
 from kvstore import AsyncClient, LocalCluster, Tls
-from kvstore.client.admin.access import Users
+from kvstore.client.admin.access import UserManager
 from kvstore.redis.collections import sweeper
-from kvstore.redis.server.gateway import Gateway, GatewaySettings
+from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.redis.tree.layout import RESERVED
 from kvstore.security.access import Role
 from tests.redis.server.conftest import Peer
@@ -28,7 +28,7 @@ def secure() -> Iterator[LocalCluster]:
 
 
 async def token_for_one_database(admin: AsyncClient) -> str:
-    users = Users(admin)
+    users = UserManager(admin)
     await users.set_role(Role("app", read=(DATABASE,), write=(DATABASE,)))
     await users.add("app")
     await users.grant("app", "app")
@@ -47,7 +47,7 @@ async def test_a_user_of_one_database_copies_deletes_and_sweeps_more_than_one_co
 
     async with (
         AsyncClient(secure.endpoints, tls=secure.tls, timeout_s=TIMEOUT_S) as admin,
-        Gateway(connect, GatewaySettings(timeout_s=TIMEOUT_S)) as gateway,
+        RedisGateway(connect, GatewaySettings(timeout_s=TIMEOUT_S)) as gateway,
     ):
         redis = Peer(gateway)
         assert await redis("AUTH", await token_for_one_database(admin)) == "OK"

@@ -16,8 +16,8 @@ import pytest
 
 from kvstore.local.plan import HOST, free_ports
 from kvstore.redis.core.replies import encode
-from kvstore.redis.server.gateway import Gateway, GatewaySettings
-from kvstore.redis.server.users import Connect
+from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.redis.server.users import ClientFactory
 
 
 @pytest.fixture(scope="session")
@@ -86,9 +86,9 @@ async def connected(port: int, protocol: int) -> AsyncIterator[Connection]:
 
 
 @asynccontextmanager
-async def gateway_port(connect: Connect) -> AsyncIterator[int]:
+async def gateway_port(connect: ClientFactory) -> AsyncIterator[int]:
     settings = GatewaySettings(prefix=b"comparison/", timeout_s=60)
-    async with Gateway(connect, settings) as gateway:
+    async with RedisGateway(connect, settings) as gateway:
         bound = socket.create_server((HOST, 0))
         await gateway.listen(bound)
         yield bound.getsockname()[1]

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from kvstore import AsyncClient, LocalCluster
-from kvstore.redis.server.users import Connect
+from kvstore.redis.server.users import ClientFactory
 from kvstore.redis.tree import node, pages, tree
 from tests.redis.comparison.conftest import connected, gateway_port
 from tests.redis.comparison.grammar import draw_command
@@ -30,7 +30,7 @@ UNORDERED = {b"SMEMBERS", b"SUNION", b"SINTER", b"SDIFF", b"KEYS"}
 CLOCKS_PER_S = {b"TTL": 1, b"EXPIRETIME": 1, b"PTTL": 1000, b"PEXPIRETIME": 1000}
 
 
-def in_memory() -> Connect:
+def in_memory() -> ClientFactory:
     client: Any = MemoryClient()
     return lambda _token: client
 
@@ -97,7 +97,7 @@ def of_step(step: list[Words], replies: list[Any], *, is_expected: bool) -> list
     return [(words, comparable(words, each, is_expected=is_expected)) for words, each in pairs]
 
 
-async def compare(redis_port: int, connect: Connect, seed: int, steps: int) -> None:
+async def compare(redis_port: int, connect: ClientFactory, seed: int, steps: int) -> None:
     random, protocol = Random(seed), 2 + seed % 2
     async with (
         gateway_port(connect) as port,

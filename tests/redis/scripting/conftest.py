@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.redis.server.gateway import Gateway, GatewaySettings
+from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.redis.server.conftest import kv, peer
 
 __all__ = ["kv", "peer"]
@@ -16,12 +16,12 @@ PATIENT = GatewaySettings(timeout_s=90)
 
 
 @pytest.fixture
-async def gateway(kv: Any) -> AsyncIterator[Gateway]:
-    async with Gateway(lambda _token: kv, PATIENT) as running:
+async def gateway(kv: Any) -> AsyncIterator[RedisGateway]:
+    async with RedisGateway(lambda _token: kv, PATIENT) as running:
         yield running
 
 
 @pytest.fixture
-async def other_gateway(kv: Any) -> AsyncIterator[Gateway]:
-    async with Gateway(lambda _token: kv, PATIENT) as running:
+async def other_gateway(kv: Any) -> AsyncIterator[RedisGateway]:
+    async with RedisGateway(lambda _token: kv, PATIENT) as running:
         yield running

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.redis.scripting import limits
-from kvstore.redis.server.gateway import Gateway
+from kvstore.redis.server.gateway import RedisGateway
 from tests.redis.server.conftest import Peer
 
 pytestmark = pytest.mark.process
@@ -76,7 +76,9 @@ async def test_what_the_gateway_holds_for_a_script_is_limited(
 
 
 @pytest.mark.usefixtures("without_time_limits")
-async def test_others_go_on_until_script_kill_stops_a_loop(gateway: Gateway, peer: Peer) -> None:
+async def test_others_go_on_until_script_kill_stops_a_loop(
+    gateway: RedisGateway, peer: Peer
+) -> None:
     looping = Peer(gateway)
     assert await peer("SCRIPT KILL") == "-NOTBUSY No scripts in execution right now."
     looping.send("EVAL", f"redis.call('set', 'k', 'lost') {FOR_EVER}", 0)
@@ -90,7 +92,7 @@ async def test_others_go_on_until_script_kill_stops_a_loop(gateway: Gateway, pee
 
 @pytest.mark.usefixtures("without_time_limits")
 async def test_a_script_is_refused_if_no_worker_becomes_free(
-    gateway: Gateway, peer: Peer, monkeypatch: pytest.MonkeyPatch
+    gateway: RedisGateway, peer: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "WORKERS_PER_USER_MAX", 1)
     monkeypatch.setattr(limits, "WAIT_S_MAX", 0.01)

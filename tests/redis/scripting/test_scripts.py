@@ -10,7 +10,7 @@ import pytest
 from kvstore import PermissionDenied, TransactionConflict, Unavailable
 from kvstore.redis.scripting import library, pool
 from kvstore.redis.scripting.script import sha1_of
-from kvstore.redis.server.gateway import Gateway
+from kvstore.redis.server.gateway import RedisGateway
 from tests.redis.memory import MemoryClient
 from tests.redis.server.conftest import Peer
 
@@ -33,7 +33,7 @@ async def test_a_script_that_runs_again_takes_effect_once(peer: Peer, kv: Memory
 
 
 async def test_undeclared_keys_are_guarded_across_gateways(
-    gateway: Gateway, other_gateway: Gateway, peer: Peer
+    gateway: RedisGateway, other_gateway: RedisGateway, peer: Peer
 ) -> None:
     peers = [Peer(each) for each in (gateway, other_gateway) * 2]
     await asyncio.gather(*(each("EVAL", "return 1", 0) for each in peers))
@@ -79,7 +79,7 @@ async def test_read_only_scripts_cannot_write(peer: Peer) -> None:
 
 @pytest.mark.usefixtures("without_cache")
 async def test_texts_are_loaded_and_flushed_for_all_gateways(
-    peer: Peer, other_gateway: Gateway, kv: MemoryClient
+    peer: Peer, other_gateway: RedisGateway, kv: MemoryClient
 ) -> None:
     other = Peer(other_gateway)
     loaded, evaluated = await peer("SCRIPT LOAD", "return 1"), sha1_of(b"return 2")

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.redis.server.gateway import Gateway, GatewaySettings
+from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.redis.conftest import words_of
 from tests.redis.memory import MemoryClient
 from tests.support.virtual_time import VirtualLoop
@@ -47,7 +47,7 @@ def _decoded(stream: BytesIO) -> Any:
 class Peer(asyncio.Transport):
     """A client, and the gateway's transport to it. `await peer("SET key", value)` is a command."""
 
-    def __init__(self, gateway: Gateway) -> None:
+    def __init__(self, gateway: RedisGateway) -> None:
         super().__init__({"peername": ("127.0.0.1", 5000), "sockname": ("127.0.0.1", 5001)})
         self.replies: asyncio.Queue[Any] = asyncio.Queue()
         self.unread_bytes = 0
@@ -108,17 +108,17 @@ def kv() -> MemoryClient:
 
 
 @pytest.fixture
-async def gateway(kv: Any) -> AsyncIterator[Gateway]:
-    async with Gateway(lambda _token: kv, GatewaySettings()) as running:
+async def gateway(kv: Any) -> AsyncIterator[RedisGateway]:
+    async with RedisGateway(lambda _token: kv, GatewaySettings()) as running:
         yield running
 
 
 @pytest.fixture
-async def other_gateway(kv: Any) -> AsyncIterator[Gateway]:
-    async with Gateway(lambda _token: kv, GatewaySettings()) as running:
+async def other_gateway(kv: Any) -> AsyncIterator[RedisGateway]:
+    async with RedisGateway(lambda _token: kv, GatewaySettings()) as running:
         yield running
 
 
 @pytest.fixture
-async def peer(gateway: Gateway) -> Peer:
+async def peer(gateway: RedisGateway) -> Peer:
     return Peer(gateway)

@@ -9,7 +9,7 @@ import pytest
 
 from kvstore.redis.core import replies
 from kvstore.redis.server import limits
-from kvstore.redis.server.gateway import SERVED, Gateway, GatewaySettings
+from kvstore.redis.server.gateway import ALL_COMMANDS, GatewaySettings, RedisGateway
 from tests.redis.server.conftest import Peer, encoded
 
 
@@ -45,8 +45,8 @@ async def test_command_describes_the_table(peer: Peer) -> None:
     assert await peer("COMMAND GETKEYS MSET a 1 b 2") == [b"a", b"b"]
 
 
-async def test_no_command_fails_unexpectedly_on_odd_arguments(gateway: Gateway) -> None:
-    for command in SERVED:
+async def test_no_command_fails_unexpectedly_on_odd_arguments(gateway: RedisGateway) -> None:
+    for command in ALL_COMMANDS:
         for word in ("", "1", "-1", "x"):
             words = max(0, abs(command.arity) - len(command.name.split()))
             peer = Peer(gateway)
@@ -109,7 +109,7 @@ async def test_requests_that_arrived_before_the_end_of_input_are_answered(peer: 
 
 
 async def test_connections_beyond_the_limit_are_refused(kv: Any) -> None:
-    async with Gateway(lambda _token: kv, GatewaySettings(connections_max=1)) as gateway:
+    async with RedisGateway(lambda _token: kv, GatewaySettings(connections_max=1)) as gateway:
         first = Peer(gateway)
         assert await Peer(gateway).reply() == "-ERR max number of clients reached"
         assert await first("QUIT") == "OK"
@@ -127,7 +127,7 @@ async def test_a_reply_is_not_built_beyond_its_limit(
 
 
 async def test_a_client_that_reads_nothing_is_slowed_and_then_dropped(
-    peer: Peer, gateway: Gateway, monkeypatch: pytest.MonkeyPatch
+    peer: Peer, gateway: RedisGateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "PIPELINE_BYTES_MAX", 100_000)
     peer.protocol.pause_writing()
@@ -141,7 +141,7 @@ async def test_a_client_that_reads_nothing_is_slowed_and_then_dropped(
 
 
 async def test_connections_together_buffer_a_limited_amount(
-    gateway: Gateway, monkeypatch: pytest.MonkeyPatch
+    gateway: RedisGateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "INPUT_BYTES_MAX", 150_000)
     first, second = Peer(gateway), Peer(gateway)
@@ -152,7 +152,7 @@ async def test_connections_together_buffer_a_limited_amount(
 
 
 async def test_a_stop_answers_the_commands_that_are_running(kv: Any) -> None:
-    async with Gateway(lambda _token: kv, GatewaySettings()) as gateway:
+    async with RedisGateway(lambda _token: kv, GatewaySettings()) as gateway:
         writer, blocked, idle = Peer(gateway), Peer(gateway), Peer(gateway)
         blocked.send("BLPOP jobs 0")
         assert await blocked.received() == []

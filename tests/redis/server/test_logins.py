@@ -10,7 +10,7 @@ import pytest
 
 from kvstore import Unauthenticated
 from kvstore.redis.server import users
-from kvstore.redis.server.gateway import Gateway, GatewaySettings
+from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.redis.memory import MemoryClient
 from tests.redis.server.conftest import Peer
 
@@ -38,12 +38,12 @@ def logins() -> list[Login]:
 
 
 @pytest.fixture
-async def gateway(logins: list[Login]) -> AsyncIterator[Gateway]:
+async def gateway(logins: list[Login]) -> AsyncIterator[RedisGateway]:
     def connect(token: str | None) -> Any:
         logins.append(Login(token))
         return logins[-1]
 
-    async with Gateway(connect, GatewaySettings(allows_anonymous=False)) as running:
+    async with RedisGateway(connect, GatewaySettings(allows_anonymous=False)) as running:
         yield running
     assert all(each.is_closed for each in logins)
 
@@ -58,7 +58,7 @@ async def test_nothing_is_served_before_the_login(peer: Peer) -> None:
     assert (await peer("GET a")).startswith("-NOAUTH")
 
 
-async def test_large_requests_need_a_login(gateway: Gateway, peer: Peer) -> None:
+async def test_large_requests_need_a_login(gateway: RedisGateway, peer: Peer) -> None:
     assert (await Peer(gateway)("ECHO", bytes(100_000))).startswith("-ERR Protocol error")
     peer.send("AUTH kvstore_good")
     peer.send("SET a", bytes(100_000))
@@ -67,7 +67,7 @@ async def test_large_requests_need_a_login(gateway: Gateway, peer: Peer) -> None
 
 
 async def test_connections_share_the_client_of_their_token_until_it_is_idle(
-    gateway: Gateway, logins: list[Login]
+    gateway: RedisGateway, logins: list[Login]
 ) -> None:
     peers = [Peer(gateway) for _ in range(3)]
     await asyncio.gather(*(each("AUTH kvstore_good") for each in peers))
@@ -80,7 +80,7 @@ async def test_connections_share_the_client_of_their_token_until_it_is_idle(
 
 
 async def test_a_revoked_token_stops_working(
-    gateway: Gateway, peer: Peer, logins: list[Login]
+    gateway: RedisGateway, peer: Peer, logins: list[Login]
 ) -> None:
     await peer("AUTH kvstore_good")
     logins[-1].is_valid = False
@@ -89,7 +89,7 @@ async def test_a_revoked_token_stops_working(
 
 
 async def test_a_user_cannot_see_or_end_the_connections_of_another(
-    gateway: Gateway, peer: Peer
+    gateway: RedisGateway, peer: Peer
 ) -> None:
     other = Peer(gateway)
     await peer("AUTH kvstore_good")
@@ -99,7 +99,7 @@ async def test_a_user_cannot_see_or_end_the_connections_of_another(
 
 
 async def test_the_number_of_tokens_in_use_is_limited(
-    gateway: Gateway, peer: Peer, monkeypatch: pytest.MonkeyPatch
+    gateway: RedisGateway, peer: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(users, "TOKENS_MAX", 1)
     await peer("AUTH kvstore_good")

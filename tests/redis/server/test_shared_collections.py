@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from kvstore.redis.server.gateway import Gateway
+from kvstore.redis.server.gateway import RedisGateway
 from kvstore.redis.tree.layout import PAGES
 from tests.redis.memory import MemoryClient
 from tests.redis.server.conftest import Peer
@@ -13,7 +13,7 @@ ELEMENTS = [b"%04d" % number * 100 for number in range(300)]
 
 
 async def test_every_element_is_popped_once_and_readers_see_whole_lists(
-    gateway: Gateway, other_gateway: Gateway
+    gateway: RedisGateway, other_gateway: RedisGateway
 ) -> None:
     first, second, reader = Peer(gateway), Peer(other_gateway), Peer(other_gateway)
     await first("RPUSH list", *ELEMENTS)
@@ -30,7 +30,7 @@ async def test_every_element_is_popped_once_and_readers_see_whole_lists(
 
 
 async def test_a_lost_page_is_an_error_and_the_key_can_be_deleted(
-    kv: MemoryClient, peer: Peer, other_gateway: Gateway
+    kv: MemoryClient, peer: Peer, other_gateway: RedisGateway
 ) -> None:
     await peer("RPUSH list", *ELEMENTS)
     await kv.delete(next(key for key in kv.records if PAGES in key))

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kvstore import InvalidArgument, OutcomeUnknown, TransactionConflict, Unavailable
-from kvstore.redis.server.gateway import Gateway
+from kvstore.redis.server.gateway import RedisGateway
 from tests.redis.server.conftest import Peer
 
 
@@ -56,7 +56,7 @@ async def test_the_first_read_is_confirmed_together_with_later_ones(peer: Peer, 
 
 
 async def test_pages_that_change_during_a_read_are_no_damage(
-    peer: Peer, other_gateway: Gateway, kv: Any
+    peer: Peer, other_gateway: RedisGateway, kv: Any
 ) -> None:
     await Peer(other_gateway)("RPUSH jobs", *[b"x" * 1000] * 20)
     peer.send("LRANGE jobs 0 -1")
@@ -78,7 +78,7 @@ async def test_select_in_multi_lasts(peer: Peer, kv: Any) -> None:
 
 @pytest.mark.parametrize("change", ["SET a 1", "DEL a", "EXPIRE a 10", "SET absent 1"])
 async def test_exec_fails_after_a_watched_key_has_changed(
-    peer: Peer, other_gateway: Gateway, change: str
+    peer: Peer, other_gateway: RedisGateway, change: str
 ) -> None:
     await peer.pipeline("SET a 1", "WATCH a absent")
     await Peer(other_gateway)(change)
@@ -86,7 +86,9 @@ async def test_exec_fails_after_a_watched_key_has_changed(
     assert (await peer.pipeline("MULTI", "INCR b", "EXEC"))[-1] == [1]
 
 
-async def test_of_watchers_that_share_a_transaction_only_the_first_wins(gateway: Gateway) -> None:
+async def test_of_watchers_that_share_a_transaction_only_the_first_wins(
+    gateway: RedisGateway,
+) -> None:
     peers = [Peer(gateway) for _ in range(4)]
     for each in peers:
         await each.pipeline("WATCH a", "MULTI", "INCR a")
@@ -95,14 +97,16 @@ async def test_of_watchers_that_share_a_transaction_only_the_first_wins(gateway:
     assert await asyncio.gather(*(each("EXEC") for each in peers)) == [[1], None, None, None]
 
 
-async def test_commands_that_wait_for_a_key_share_a_transaction(gateway: Gateway, kv: Any) -> None:
+async def test_commands_that_wait_for_a_key_share_a_transaction(
+    gateway: RedisGateway, kv: Any
+) -> None:
     answers = await asyncio.gather(*(Peer(gateway)("INCR a") for _ in range(50)))
     assert sorted(answers) == list(range(1, 51))
     assert (kv.commits, gateway.shared.statistics.conflicts) == (1, 0)
 
 
 async def test_a_command_joins_a_transaction_until_its_keys_are_read(
-    gateway: Gateway, kv: Any
+    gateway: RedisGateway, kv: Any
 ) -> None:
     peers = [Peer(gateway) for _ in range(3)]
     for each in peers:
@@ -114,13 +118,13 @@ async def test_a_command_joins_a_transaction_until_its_keys_are_read(
     assert kv.commits == 2
 
 
-async def test_a_command_that_joins_overtakes_no_other(gateway: Gateway) -> None:
+async def test_a_command_that_joins_overtakes_no_other(gateway: RedisGateway) -> None:
     requests = ["APPEND a 1", "RENAME a b", "APPEND a 2"]
     assert await asyncio.gather(*(Peer(gateway)(each) for each in requests)) == [1, "OK", 1]
 
 
 async def test_a_late_command_gets_no_read_from_before_its_arrival(
-    gateway: Gateway, peer: Peer, kv: Any
+    gateway: RedisGateway, peer: Peer, kv: Any
 ) -> None:
     async def slow_response(key: bytes) -> Any:
         record = kv.records.get(key)
@@ -141,7 +145,9 @@ async def test_a_command_that_outlasts_the_timeout_is_not_committed(peer: Peer, 
     assert not kv.records
 
 
-async def test_a_command_that_the_cluster_refuses_fails_alone(gateway: Gateway, kv: Any) -> None:
+async def test_a_command_that_the_cluster_refuses_fails_alone(
+    gateway: RedisGateway, kv: Any
+) -> None:
     def begin(**_options: Any) -> Any:
         txn = type(kv).begin(kv)
         put = txn.put
@@ -158,7 +164,7 @@ async def test_a_command_that_the_cluster_refuses_fails_alone(gateway: Gateway, 
 
 
 async def test_slow_commands_do_not_use_up_the_time_of_a_shared_transaction(
-    gateway: Gateway, peer: Peer, kv: Any
+    gateway: RedisGateway, peer: Peer, kv: Any
 ) -> None:
     async def slow_ttl(_key: bytes) -> None:
         await asyncio.sleep(3)
@@ -192,7 +198,9 @@ def _raise(problem: Exception) -> None:
     raise problem
 
 
-async def test_gateways_take_turns_on_a_busy_key(gateway: Gateway, other_gateway: Gateway) -> None:
+async def test_gateways_take_turns_on_a_busy_key(
+    gateway: RedisGateway, other_gateway: RedisGateway
+) -> None:
     clock = asyncio.get_running_loop().time
 
     async def longest_wait_s(peer: Peer) -> float:
@@ -225,7 +233,7 @@ async def test_a_failure_says_whether_the_write_may_have_happened(
 
 
 async def test_writes_with_an_unknown_outcome_are_never_repeated(
-    gateway: Gateway, peer: Peer, kv: Any
+    gateway: RedisGateway, peer: Peer, kv: Any
 ) -> None:
     kv.failures = [OutcomeUnknown("late")]
     assert [each[:8] for each in await peer.pipeline("INCR a", "INCR b")] == ["-UNKNOWN"] * 2

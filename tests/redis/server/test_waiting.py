@@ -6,12 +6,12 @@ import asyncio
 from typing import Any
 
 from kvstore import HistoryGone, PermissionDenied, Unavailable
-from kvstore.redis.server.gateway import Gateway
+from kvstore.redis.server.gateway import RedisGateway
 from kvstore.redis.server.limits import SUBSCRIBER_BYTES_MAX
 from tests.redis.server.conftest import Peer
 
 
-async def blocked(gateway: Gateway, request: str) -> Peer:
+async def blocked(gateway: RedisGateway, request: str) -> Peer:
     peer = Peer(gateway)
     peer.send(request)
     assert await peer.received() == []
@@ -19,7 +19,7 @@ async def blocked(gateway: Gateway, request: str) -> Peer:
 
 
 async def test_a_push_at_another_gateway_wakes_a_waiter(
-    peer: Peer, other_gateway: Gateway, kv: Any
+    peer: Peer, other_gateway: RedisGateway, kv: Any
 ) -> None:
     waiter = await blocked(other_gateway, "BLPOP other jobs 0")
     await peer("RPUSH jobs a")
@@ -37,7 +37,7 @@ async def test_a_push_while_the_watch_begins_is_not_missed(peer: Peer, kv: Any) 
 
 
 async def test_waiters_are_served_in_order_and_before_later_commands(
-    gateway: Gateway, peer: Peer
+    gateway: RedisGateway, peer: Peer
 ) -> None:
     waiters = [await blocked(gateway, "BLPOP jobs 0") for _ in range(3)]
     assert b"blocked_clients:3" in await peer("INFO clients")
@@ -48,7 +48,7 @@ async def test_waiters_are_served_in_order_and_before_later_commands(
 
 
 async def test_a_waiter_that_has_just_arrived_overtakes_nobody(
-    gateway: Gateway, peer: Peer, kv: Any
+    gateway: RedisGateway, peer: Peer, kv: Any
 ) -> None:
     for steps in range(16):
         first, second = await blocked(gateway, "BLPOP jobs 0"), Peer(gateway)
@@ -65,7 +65,7 @@ async def test_a_wait_ends_at_its_timeout_and_the_pipeline_goes_on(peer: Peer) -
 
 
 async def test_a_timeout_does_not_lose_the_element_that_is_being_taken(
-    gateway: Gateway, peer: Peer, kv: Any
+    gateway: RedisGateway, peer: Peer, kv: Any
 ) -> None:
     for steps in range(16):
         waiter = await blocked(gateway, "BLPOP jobs 2")
@@ -74,14 +74,14 @@ async def test_a_timeout_does_not_lose_the_element_that_is_being_taken(
         assert [await waiter.reply(), await peer("LPOP jobs")].count(None) == 1
 
 
-async def test_a_client_that_has_left_takes_nothing(gateway: Gateway, peer: Peer) -> None:
+async def test_a_client_that_has_left_takes_nothing(gateway: RedisGateway, peer: Peer) -> None:
     (await blocked(gateway, "BLPOP jobs 0")).close()
     await peer("RPUSH jobs a")
     assert await peer("LLEN jobs") == 1
 
 
 async def test_a_wait_outlasts_another_type_and_an_outage(
-    gateway: Gateway, peer: Peer, kv: Any
+    gateway: RedisGateway, peer: Peer, kv: Any
 ) -> None:
     waiter = await blocked(gateway, "BLPOP jobs 0")
     await peer("SET jobs text")
@@ -91,7 +91,7 @@ async def test_a_wait_outlasts_another_type_and_an_outage(
     assert await waiter.received() == [[b"jobs", b"a"]]
 
 
-async def test_a_wait_ends_when_its_watch_is_refused(gateway: Gateway, kv: Any) -> None:
+async def test_a_wait_ends_when_its_watch_is_refused(gateway: RedisGateway, kv: Any) -> None:
     waiter = await blocked(gateway, "BLPOP jobs 0")
     kv.watches[0].changes.put_nowait(HistoryGone("behind"))
     assert await waiter.received() == []
@@ -99,14 +99,14 @@ async def test_a_wait_ends_when_its_watch_is_refused(gateway: Gateway, kv: Any) 
     assert await waiter.received() == ["-NOPERM revoked"]
 
 
-async def test_a_client_can_be_unblocked(gateway: Gateway, peer: Peer) -> None:
+async def test_a_client_can_be_unblocked(gateway: RedisGateway, peer: Peer) -> None:
     waiter = await blocked(gateway, "BLPOP jobs 0")
     assert await peer("CLIENT UNBLOCK 2 ERROR") == 1
     assert (await waiter.reply()).startswith("-UNBLOCKED")
 
 
 async def test_messages_reach_all_gateways_in_order(
-    gateway: Gateway, other_gateway: Gateway, peer: Peer
+    gateway: RedisGateway, other_gateway: RedisGateway, peer: Peer
 ) -> None:
     near, far = Peer(gateway), Peer(other_gateway)
     assert await near("SUBSCRIBE news") == [b"subscribe", b"news", 1]
@@ -117,7 +117,7 @@ async def test_messages_reach_all_gateways_in_order(
 
 
 async def test_a_message_goes_out_only_if_its_transaction_commits(
-    gateway: Gateway, peer: Peer
+    gateway: RedisGateway, peer: Peer
 ) -> None:
     subscriber = Peer(gateway)
     await subscriber("SUBSCRIBE news")
@@ -127,7 +127,7 @@ async def test_a_message_goes_out_only_if_its_transaction_commits(
 
 
 async def test_a_subscriber_gets_no_message_from_before_it_subscribed(
-    gateway: Gateway, peer: Peer, kv: Any
+    gateway: RedisGateway, peer: Peer, kv: Any
 ) -> None:
     await Peer(gateway)("SUBSCRIBE other")
     watch = kv.watches.pop()
@@ -151,7 +151,7 @@ async def test_only_resp3_may_send_commands_while_subscribed(peer: Peer, kv: Any
 
 
 async def test_a_subscriber_that_could_miss_messages_is_disconnected(
-    gateway: Gateway, peer: Peer, kv: Any
+    gateway: RedisGateway, peer: Peer, kv: Any
 ) -> None:
     slow, healthy = Peer(gateway), Peer(gateway)
     for each in (slow, healthy):

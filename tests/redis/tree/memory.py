@@ -7,11 +7,11 @@ from contextlib import asynccontextmanager
 
 from kvstore.redis.tree import layout
 from kvstore.redis.tree.cache import PageCache
-from kvstore.redis.tree.collection import Collection
-from kvstore.redis.tree.layout import Place
-from kvstore.redis.tree.pages import Pages
+from kvstore.redis.tree.collection import StoredCollection
+from kvstore.redis.tree.layout import RootLocation
+from kvstore.redis.tree.pages import PageBuffer
 
-PLACE = Place(b"redis/0/", b"key")
+PLACE = RootLocation(b"redis/0/", b"key")
 
 
 class Memory:
@@ -41,13 +41,15 @@ class Memory:
     def pages(self) -> dict[bytes, bytes]:
         return self.under(layout.PAGES)
 
-    def open(self) -> Collection:
-        return Collection(Pages(self, self.cache, 1 << 20), PLACE, self.root, self.separators)
+    def open(self) -> StoredCollection:
+        return StoredCollection(
+            PageBuffer(self, self.cache, 1 << 20), PLACE, self.root, self.separators
+        )
 
     @asynccontextmanager
-    async def changing(self) -> AsyncIterator[Collection]:
-        pages = Pages(self, self.cache, 1 << 20)
-        collection = Collection(pages, PLACE, self.root, self.separators)
+    async def changing(self) -> AsyncIterator[StoredCollection]:
+        pages = PageBuffer(self, self.cache, 1 << 20)
+        collection = StoredCollection(pages, PLACE, self.root, self.separators)
         yield collection
         self.root = collection.save()
         assert await pages.flush(self) == []

@@ -9,9 +9,9 @@ import pytest
 
 from kvstore.codec.tags import routing_key
 from kvstore.redis.tree import budget, layout, node, pages, tree
-from kvstore.redis.tree.errors import StalePage, TooMuchWork, UnreadableCollection
-from kvstore.redis.tree.layout import Place
-from kvstore.redis.tree.node import Node, decode_node
+from kvstore.redis.tree.errors import BudgetExceeded, StalePage, UnreadableCollection
+from kvstore.redis.tree.layout import RootLocation
+from kvstore.redis.tree.node import TreeNode, decode_node
 from kvstore.redis.tree.root import decode_root
 from tests.redis.tree.memory import PLACE, Memory
 
@@ -33,7 +33,7 @@ def stored_entries(memory: Memory) -> list[bytes]:
     root = decode_root(memory.root)
     unvisited = memory.pages
 
-    def walk(branch: Node) -> list[bytes]:
+    def walk(branch: TreeNode) -> list[bytes]:
         if not branch.height:
             return branch.entries
         entries = []
@@ -48,7 +48,7 @@ def stored_entries(memory: Memory) -> list[bytes]:
 
     entries = walk(root.nodes[0])
     assert not unvisited
-    assert list(memory.under(layout.OWNERS).values()) == ([PLACE.key] if root.id else [])
+    assert list(memory.under(layout.REGISTRY).values()) == ([PLACE.key] if root.id else [])
     return entries
 
 
@@ -75,7 +75,7 @@ async def test_splices_by_position_match_a_list(seed: int) -> None:
                 start, stop = sorted(random.randint(0, len(model) + 1) for _ in range(2))
                 assert await subject.slice(start, stop) == model[start:stop]
                 positions = random.choices(range(len(model)), k=5) if model else []
-                assert await subject.pick(positions) == [model[at] for at in positions]
+                assert await subject.entries_at(positions) == [model[at] for at in positions]
         assert stored_entries(memory) == model
 
 
@@ -154,7 +154,7 @@ async def test_pages_of_an_aborted_transaction_in_the_cache_are_ignored() -> Non
 async def test_a_transaction_reads_a_bounded_amount(monkeypatch: pytest.MonkeyPatch) -> None:
     memory = await filled(50_000)
     monkeypatch.setattr(budget, "PAGE_BYTES_MAX", 100_000)
-    with pytest.raises(TooMuchWork):
+    with pytest.raises(BudgetExceeded):
         await memory.open().trees[0].all()
 
 
@@ -164,7 +164,7 @@ async def test_the_format_of_a_root_is_stable() -> None:
         collection.metadata = b"M"
         await collection.trees[0].splice(0, 0, [b"a", b"bc"])
     assert memory.root == bytes.fromhex("01 00 01 01 4d 00 00000002 00000001 00000002") + b"abc"
-    branch = Node(1, [b"s"], [2], [3], [4])
+    branch = TreeNode(1, [b"s"], [2], [3], [4])
     assert branch.encode() == bytes.fromhex(f"01 00000001 00000001 {2:016} {3:016} {4:016} 73")
 
 
@@ -180,12 +180,12 @@ async def test_a_truncated_or_newer_root_is_refused() -> None:
 @pytest.mark.parametrize("database", [b"redis/0/", b"{app}/0/"])
 @pytest.mark.parametrize("key", [b"plain", b"{user:7}/cart", b"open{", b"a{b{c}"])
 def test_pages_are_in_the_partition_of_their_root(database: bytes, key: bytes) -> None:
-    page = layout.page_key(database, layout.new_id(Place(database, key)), 1)
+    page = layout.page_key(database, layout.new_collection_id(RootLocation(database, key)), 1)
     assert routing_key(page) == routing_key(database + key)
 
 
 @pytest.mark.parametrize("key", [b"closed}", b"{}empty", b"long" * 1000])
 def test_pages_share_a_partition_if_no_tag_leads_to_the_root(key: bytes) -> None:
-    collection_id = layout.new_id(Place(b"redis/0/", key))
+    collection_id = layout.new_collection_id(RootLocation(b"redis/0/", key))
     assert len(collection_id) < 256
     assert len({routing_key(layout.page_key(b"redis/0/", collection_id, n)) for n in (1, 2)}) == 1

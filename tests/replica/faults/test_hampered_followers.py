@@ -20,7 +20,7 @@ class Load:
     """So many writes and reads in every tick, at whoever leads, while `world` runs."""
 
     def __init__(self, world: World, writes: int, reads: int) -> None:
-        self._world = world
+        self._environment = world
         self._writes = writes
         self._reads = reads
         self.reads: list[Answers] = []
@@ -29,7 +29,7 @@ class Load:
         """In which a node did not know who leads one of its groups."""
 
     def run(self, ticks: int) -> None:
-        world = self._world
+        world = self._environment
         for _ in range(ticks):
             for key in KEYS[: self._writes]:
                 self.writes.append(world.put(key, b"value"))
@@ -52,13 +52,16 @@ def settled(partitions: int) -> World:
 def reigns(world: World) -> dict[GroupId, tuple[ReplicaId | None, Term]]:
     """Who leads each group, and since which term."""
     return {
-        group: (world.leader_of(group), max(m.host.replicas[group].core.term for m in world.nodes))
+        group: (
+            world.connect_to_leader(group),
+            max(m.host.replicas[group].core.term for m in world.nodes),
+        )
         for group in world.nodes[0].host.replicas
     }
 
 
 def followers_of(world: World, key: bytes) -> list[ReplicaId]:
-    leader = world.leader_of(group_of(world.partition_of(key)))
+    leader = world.connect_to_leader(group_of(world.partition_of(key)))
     return [me for me in world.members if me != leader]
 
 

@@ -173,7 +173,7 @@ def test_acknowledged_writes_stay_and_reads_are_linearizable(seed: int) -> None:
     world.until(lambda: all_are_level(world), ticks=2000)
     world.tick(30)
     assert world.problems() == []
-    assert reigns.needless == []
+    assert reigns.needless_elections == []
     for checker in checkers:
         checker.at_end(world)
 
@@ -198,12 +198,14 @@ def test_no_leader_falls_while_a_majority_is_connected_and_its_disks_answer(seed
                 member.worker.is_holding = False
                 member.worker.release()
         for key in KEYS:
-            if random.random() < share and world.leader_of(group_of(world.partition_of(key))):
+            if random.random() < share and world.connect_to_leader(
+                group_of(world.partition_of(key))
+            ):
                 world.put(key, b"value")
                 world.run()
         world.tick()
         reigns.see(world)
-    assert reigns.needless == []
+    assert reigns.needless_elections == []
 
 
 def read_back(world: World, register: Register) -> None:
@@ -216,7 +218,7 @@ def read_back(world: World, register: Register) -> None:
 
 def try_to_read(world: World, register: Register) -> bool:
     group = group_of(world.partition_of(register.key))
-    world.until(lambda: world.leader_of(group) is not None)
+    world.until(lambda: world.connect_to_leader(group) is not None)
     read = world.get(register.key)
     world.until(lambda: read.answer is not None)
     register.reads.append((register.acknowledged, read))
@@ -233,7 +235,7 @@ def abandon_lost(world: World, registers: list[Register]) -> None:
 
 def all_have_leaders(world: World) -> bool:
     return world.serves() and all(
-        world.leader_of(GroupId(group)) is not None for group in range(world.partitions + 1)
+        world.connect_to_leader(GroupId(group)) is not None for group in range(world.partitions + 1)
     )
 
 

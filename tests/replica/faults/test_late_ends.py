@@ -7,7 +7,13 @@ from dataclasses import replace
 import pytest
 
 from kvstore.cluster.ids import PartitionId, ReplicaId, group_of
-from kvstore.codec.change import Action, Mutation, decode_answer, encode_change, increment_operand
+from kvstore.codec.change import (
+    Action,
+    Mutation,
+    decode_change_result,
+    encode_change,
+    increment_operand,
+)
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.results import Results, decode_results
 from kvstore.codec.scan import Page, Scan, ViewAction, decode_page
@@ -18,7 +24,7 @@ from kvstore.codec.transaction import (
     Relation,
     Subject,
     Transaction,
-    decode_transaction_answer,
+    decode_branch_result,
     encode_transaction,
     number_operand,
 )
@@ -43,7 +49,7 @@ ALL = Scan(b"", None, 0, 1 << 30)
 @pytest.fixture
 def world(monkeypatch: pytest.MonkeyPatch) -> World:
     """More keys have ended than are removed within some ticks."""
-    monkeypatch.setattr(expirer, "ENDED_PER_TICK_MAX", PER_TICK)
+    monkeypatch.setattr(expirer, "EXPIRED_PER_TICK_MAX", PER_TICK)
     world = World(partitions=1)
     world.until(world.serves)
     world.tick(RAFT.election_ticks_max)
@@ -58,7 +64,7 @@ def world(monkeypatch: pytest.MonkeyPatch) -> World:
 
 
 def leader(world: World) -> ReplicaId:
-    found = world.leader_of(GROUP)
+    found = world.connect_to_leader(GROUP)
     assert found is not None
     return found
 
@@ -142,7 +148,7 @@ def test_a_lock_whose_time_is_over_is_free(world: World) -> None:
 def test_a_counter_whose_time_is_over_begins_anew(world: World) -> None:
     add = encode_change(Mutation(Action.INCREMENT, increment_operand(1, 0)))
     (answer,) = write(world, OperationKind.CHANGE, [LATE], add).extras or ()
-    assert decode_answer(answer or b"").number == 1
+    assert decode_change_result(answer or b"").number == 1
     world.tick(2 * KEYS // PER_TICK)
     assert get(world) == b"1", "nor has it the old lifetime"
 
@@ -156,7 +162,7 @@ def test_a_transaction_finds_no_key_whose_time_is_over(world: World) -> None:
     then = Operations(bytes([OperationKind.PUT]), [b"other"], [b"done"])
     argument = encode_transaction(Transaction([absent], then, Operations()))
     (answer,) = write(world, OperationKind.TRANSACTION, [b"other"], argument).extras or ()
-    assert decode_transaction_answer(answer or b"").branch is Branch.THEN
+    assert decode_branch_result(answer or b"").branch is Branch.THEN
 
 
 @pytest.mark.parametrize("reverse", [False, True])
@@ -179,8 +185,8 @@ def test_scans_and_counts_pass_over_what_is_over(
 def test_a_scan_of_many_ended_keys_takes_turns_and_shows_one_moment(
     world: World, monkeypatch: pytest.MonkeyPatch, scan: Scan, found: list[bytes]
 ) -> None:
-    monkeypatch.setattr(partition_view, "READ_AT_ONCE", 100)
-    monkeypatch.setattr(read_server, "PASSED_MAX", 200)
+    monkeypatch.setattr(partition_view, "KEYS_PER_READ", 100)
+    monkeypatch.setattr(read_server, "EXPIRED_SKIPPED_MAX", 200)
     asked = Answers()
     request = ReadRequest(asked, 0, replace(scan, limit=3))
     world.members[leader(world)].host.read(GROUP, request, LONG_TICKS)
@@ -212,7 +218,7 @@ def test_what_is_gone_stays_gone_under_a_leader_whose_clock_is_behind(world: Wor
     world.crash(old)
     for at in world.members:
         world.ahead_s[at] -= 1000 * TICK_S
-    world.until(lambda: world.leader_of(GROUP) is not None)
+    world.until(lambda: world.connect_to_leader(GROUP) is not None)
     assert get(world) is None
     assert scanned(world, ALL).keys == [b"for ever"]
 

@@ -44,7 +44,7 @@ def test_whoever_waited_is_answered_once_the_engine_takes_writes_again(
     world = World(size=size, partitions=1)
     world.until(world.serves)
     world.tick(60)
-    leader = world.leader_of(GROUP)
+    leader = world.connect_to_leader(GROUP)
     assert leader is not None
 
     def refuse(_batch: object) -> None:

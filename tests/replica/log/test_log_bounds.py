@@ -88,7 +88,7 @@ class Twins:
 
     def persist(self) -> None:
         run = self.waiting.pop(0)
-        self.log.persisted(run, self.disk.write(run))
+        self.log.on_persisted(run, self.disk.write(run))
 
     def persist_all(self) -> None:
         while self.waiting:
@@ -174,9 +174,9 @@ def test_nothing_is_appended_below_the_bounds() -> None:
 
 def test_the_last_entry_of_old_segments_is_known_by_where_runs_stand() -> None:
     twins = written(*((index, [1]) for index in range(1, 8)))  # three a segment
-    assert [twins.log.last_before(segment) for segment in range(4)] == [0, 3, 6, 7]
+    assert [twins.log.last_index_before(segment) for segment in range(4)] == [0, 3, 6, 7]
     twins.compact(4)
-    assert [twins.log.last_before(segment) for segment in range(4)] == [4, 4, 6, 7]
+    assert [twins.log.last_index_before(segment) for segment in range(4)] == [4, 4, 6, 7]
     assert twins.log.first_segment == 1
 
 

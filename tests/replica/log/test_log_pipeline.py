@@ -13,11 +13,11 @@ from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.log.log_pipeline import (
     MESSAGES_MAX,
-    RECORD_BYTES_AIM,
+    RECORD_BYTES_TARGET,
     RETRY_TICKS,
-    WRITE_BYTES_AIM,
+    WRITE_BYTES_TARGET,
     LogPipeline,
-    Pending,
+    PendingReady,
 )
 from kvstore.replica.log.log_records import Bounds, RecordKind, decode_entries, decode_hard_state
 
@@ -67,7 +67,7 @@ class Bench:
     def __init__(self) -> None:
         self.log = Log()
         self.worker = Later()
-        self.persisted: list[Pending] = []
+        self.persisted: list[PendingReady] = []
         self.problems: list[BaseException] = []
         self.pipeline = LogPipeline(
             self.log, self.worker, self.persisted.extend, self.problems.append
@@ -161,7 +161,7 @@ def test_a_vote_given_in_a_known_term_is_written() -> None:
 
 def test_many_entries_become_records_of_bounded_size_and_none_is_lost() -> None:
     bench = Bench()
-    sizes = [RECORD_BYTES_AIM // 2, RECORD_BYTES_AIM // 2, 1, 3 * RECORD_BYTES_AIM, 1, 1]
+    sizes = [RECORD_BYTES_TARGET // 2, RECORD_BYTES_TARGET // 2, 1, 3 * RECORD_BYTES_TARGET, 1, 1]
     bundle = ready(1, sizes=sizes)
     bench.pipeline.add(ONE, bundle)
     bench.pipeline.flush()
@@ -182,7 +182,7 @@ def test_many_entries_become_records_of_bounded_size_and_none_is_lost() -> None:
 def test_a_write_is_bounded_and_bundles_are_not_torn_apart() -> None:
     bench = Bench()
     for number in range(1, 6):
-        half = WRITE_BYTES_AIM // 2
+        half = WRITE_BYTES_TARGET // 2
         bench.pipeline.add(ONE, ready(number, first=number, sizes=[half]))
     bench.pipeline.flush()
     while bench.worker.jobs:

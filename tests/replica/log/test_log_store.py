@@ -75,7 +75,7 @@ def test_entries_out_of_memory_are_read_from_disk() -> None:
     for first in (1, 3, 5):
         written = entries(first, [1, 1])
         log.append(written)
-        log.persisted(written, disk.write(written))
+        log.on_persisted(written, disk.write(written))
     log.trim(Index(6))
     assert contents(log) == list(entries(1, [1] * 6))
 
@@ -103,10 +103,10 @@ def test_a_record_persisted_after_its_entries_were_replaced_is_passed_over() -> 
     for written in (first, second, third):
         log.append(written)
     for written in (first, second, third):
-        log.persisted(written, disk.write(written))
+        log.on_persisted(written, disk.write(written))
     more = entries(2, [3])
     log.append(more)
-    log.persisted(more, disk.write(more))
+    log.on_persisted(more, disk.write(more))
     log.trim(Index(2))
     assert contents(log) == [*third, *more]
     assert contents(recovered(disk)) == [*third, *more]
@@ -158,7 +158,7 @@ def test_it_reads_like_the_log_in_memory_and_recovers_to_the_same(data: st.DataO
             waiting.append(written)
         elif action == "persist" and waiting:
             written = waiting.pop(0)
-            log.persisted(written, disk.write(written))
+            log.on_persisted(written, disk.write(written))
         elif action == "trim":
             log.trim(model.last_index())
         assert log.last_index() == model.last_index()
@@ -176,7 +176,7 @@ def test_it_reads_like_the_log_in_memory_and_recovers_to_the_same(data: st.DataO
                 model.term(Index(i)) for i in range(model.last_index() + 1)
             ]
     for written in waiting:
-        log.persisted(written, disk.write(written))
+        log.on_persisted(written, disk.write(written))
     again = recovered(disk)
     assert contents(again) == contents(log)
     everything = Index(1), Index(log.last_index() + 1)

@@ -14,7 +14,7 @@ def test_the_longest_lag_and_the_99th_of_a_hundred() -> None:
     lag = TickTimes(200)
     assert (lag.max_s, lag.p99_s) == (0.0, 0.0)
     for hundredth in range(200):
-        lag.note(hundredth / 100)
+        lag.record(hundredth / 100)
     assert lag.max_s == pytest.approx(1.99)
     assert lag.p99_s == pytest.approx(1.98)
 
@@ -22,9 +22,9 @@ def test_the_longest_lag_and_the_99th_of_a_hundred() -> None:
 def test_only_the_last_ticks_count_and_an_early_tick_is_not_late() -> None:
     lag = TickTimes(2)
     for lag_s in (5.0, 0.1, -0.2):
-        lag.note(lag_s)
+        lag.record(lag_s)
     assert lag.max_s == pytest.approx(0.1)
-    lag.note(-1.0)
+    lag.record(-1.0)
     assert lag.max_s == 0.0
 
 

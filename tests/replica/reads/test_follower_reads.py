@@ -36,7 +36,7 @@ def group(world: World) -> GroupId:
 
 
 def leader(world: World) -> ReplicaId:
-    found = world.leader_of(group(world))
+    found = world.connect_to_leader(group(world))
     assert found is not None
     return found
 

@@ -7,7 +7,7 @@ import pytest
 from kvstore.cluster.ids import GroupId, Index, ReplicaId, group_of
 from kvstore.codec.read_level import split_bound
 from kvstore.codec.scan import Page, Scan, decode_page
-from kvstore.replica.requests import LevelRead, SessionRead, StaleRead, Status
+from kvstore.replica.requests import FollowerRead, SessionRead, StaleRead, Status
 from tests.replica.world import LONG_TICKS, RAFT, Answers, World
 
 KEYS = [b"{t}%d" % number for number in range(5)]
@@ -37,11 +37,11 @@ def group(world: World) -> GroupId:
 
 
 def followers(world: World) -> list[ReplicaId]:
-    leader = world.leader_of(group(world))
+    leader = world.connect_to_leader(group(world))
     return [me for me in world.members_ids if me != leader]
 
 
-def ask(world: World, me: ReplicaId, read: LevelRead) -> None:
+def ask(world: World, me: ReplicaId, read: FollowerRead) -> None:
     world.members[me].host.read_anywhere(group(world), read, LONG_TICKS)
 
 

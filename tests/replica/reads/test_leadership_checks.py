@@ -7,11 +7,11 @@ import pytest
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, group_of
 from kvstore.cluster.raft.messages import HeartbeatRequest
 from kvstore.codec.peer.host_messages import (
-    ROW,
+    ROW_LENGTH,
     LeadershipRequest,
     LeadershipResponse,
 )
-from kvstore.proof.simulation.checkers.checker import rows_of
+from kvstore.proof.simulation.checkers.checker import leadership_rows
 from kvstore.replica.requests import Status
 from kvstore.system.environment import PeerMessage
 from tests.replica.world import RAFT, Answers, Wire, World
@@ -52,7 +52,7 @@ def test_reads_of_all_groups_that_came_in_together_share_a_question_to_each_peer
     assert asked == {(me, peer) for me in leaders for peer in world.members_ids if peer != me}
     assert len(wire.heard_of(LeadershipRequest)) == len(asked)
     for question in wire.heard_of(LeadershipRequest):
-        groups = [group for group, _term, _sender in rows_of(question)]
+        groups = [group for group, _term, _sender in leadership_rows(question)]
         assert sorted(groups) == led_by(world, question.sender)
 
 
@@ -77,7 +77,9 @@ def test_what_was_lost_a_heartbeat_asks_again(
 
 def test_one_peer_of_two_is_enough(world: World, wire: Wire) -> None:
     silent = world.members_ids[-1]
-    keys = [key for key in KEYS if world.leader_of(group_of(world.partition_of(key))) != silent]
+    keys = [
+        key for key in KEYS if world.connect_to_leader(group_of(world.partition_of(key))) != silent
+    ]
     wire.lose = lambda message: silent in (message.sender, message.to)
     reads = [world.get(key) for key in keys]
     world.run()
@@ -104,7 +106,7 @@ def test_a_peer_confirms_only_what_is_so(world: World, wire: Wire) -> None:
     (answer,) = wire.heard_of(LeadershipResponse)
     assert (answer.sender, answer.to) == (follower, leader)
     assert answer.numbers == [right, term_of[right], 7, 0]
-    assert len(answer.numbers) == ROW
+    assert len(answer.numbers) == ROW_LENGTH
 
 
 def test_where_nothing_is_so_nothing_is_said(world: World, wire: Wire) -> None:

@@ -8,7 +8,7 @@ from kvstore.cluster.ids import MemberId, ReplicaId
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.codec.peer.host_messages import LeadershipRequest, LeadershipResponse
-from kvstore.replica.reads.prompt_peers import PromptPeers
+from kvstore.replica.reads.prompt_peers import FastestPeers
 from kvstore.replica.requests import Status
 from tests.replica.world import Wire, World
 
@@ -29,20 +29,20 @@ class Asking:
         ]
         self.contacts = PeerContacts(ME, map(ReplicaId, self.peers), suspect_after_ticks=3)
         for peer in self.peers:
-            self.contacts.heard(ReplicaId(peer))
+            self.contacts.record_contact(ReplicaId(peer))
         self.now_s = 0.0
-        self.prompt = PromptPeers(ME, self.contacts, lambda: self.now_s)
+        self.prompt = FastestPeers(ME, self.contacts, lambda: self.now_s)
 
     def ask(self, **takes_s: float) -> list[int]:
         """Asks once; the peers that were asked answer after so long (n1=0.01), else in 1 ms."""
-        asked = list(self.prompt.of(self.configuration, self.peers))
-        self.prompt.on_asked([ReplicaId(each) for each in asked])
+        asked = list(self.prompt.choose(self.configuration, self.peers))
+        self.prompt.on_requests_sent([ReplicaId(each) for each in asked])
         began_s = self.now_s
         for each in asked:
             took_s = takes_s.get(f"n{each}", 0.001)
             if took_s < 1.0:
                 self.now_s = began_s + took_s
-                self.prompt.on_answer(ReplicaId(each))
+                self.prompt.on_response(ReplicaId(each))
         self.now_s = began_s + 0.05
         return asked
 
@@ -79,7 +79,7 @@ def test_those_that_are_silent_are_not_asked_while_there_are_others() -> None:
     asking = Asking(1, 2, 3)
     asking.ask()
     for _ in range(10):
-        asking.contacts.heard(ReplicaId(1))
+        asking.contacts.record_contact(ReplicaId(1))
         asking.contacts.tick()
     assert asking.ask() == [1]
 
@@ -119,7 +119,7 @@ def test_reads_end_as_if_all_peers_were_asked(
     monkeypatch: pytest.MonkeyPatch, lose_responses: bool
 ) -> None:
     reads, requests = reads_and_requests(lose_responses)
-    monkeypatch.setattr(PromptPeers, "of", lambda _self, _configuration, peers: peers)
+    monkeypatch.setattr(FastestPeers, "choose", lambda _self, _configuration, peers: peers)
     reads_of_all, requests_to_all = reads_and_requests(lose_responses)
     assert reads == reads_of_all
     assert (reads[-1] is None) == lose_responses

@@ -23,7 +23,7 @@ class Stage:
     def __init__(self) -> None:
         self.world = World(size=3)
         self.world.until(self.world.serves)
-        leader = self.world.leader_of(GROUP)
+        leader = self.world.connect_to_leader(GROUP)
         assert leader is not None
         self.leader = leader
         numbers = (b"%05d" % number for number in range(100_000))
@@ -126,7 +126,7 @@ def test_losing_the_leadership_changes_nothing_of_a_view(stage: Stage) -> None:
     stage.fill(b"before")
     stage.page(ViewAction.OPEN)
     stage.world.isolate(stage.leader)
-    stage.world.until(lambda: stage.world.leader_of(GROUP) != stage.leader)
+    stage.world.until(lambda: stage.world.connect_to_leader(GROUP) != stage.leader)
     stage.fill(b"after")
     assert stage.rest() == dict.fromkeys(stage.keys, b"before")
 
@@ -134,7 +134,7 @@ def test_losing_the_leadership_changes_nothing_of_a_view(stage: Stage) -> None:
 def test_another_partition_or_number_has_no_view(stage: Stage) -> None:
     stage.fill(b"v")
     stage.page(ViewAction.OPEN)
-    elsewhere = stage.world.leader_of(GroupId(GROUP + 1))
+    elsewhere = stage.world.connect_to_leader(GroupId(GROUP + 1))
     assert elsewhere is not None
     for answers in (
         stage.answer(ViewAction.READ, group=GroupId(GROUP + 1), at=elsewhere),
@@ -159,8 +159,8 @@ def test_a_new_leader_has_no_view(stage: Stage) -> None:
     stage.fill(b"v")
     stage.page(ViewAction.OPEN)
     stage.world.isolate(stage.leader)
-    stage.world.until(lambda: stage.world.leader_of(GROUP) != stage.leader)
-    new = stage.world.leader_of(GROUP)
+    stage.world.until(lambda: stage.world.connect_to_leader(GROUP) != stage.leader)
+    new = stage.world.connect_to_leader(GROUP)
     assert new is not None
     assert stage.answer(ViewAction.READ, at=new).status is Status.EXPIRED
 

@@ -18,9 +18,9 @@ from kvstore.replica.requests import Status
 from kvstore.replica.scrub import scrub_rounds, scrubber
 from kvstore.replica.scrub.scrub_rounds import ScrubResult
 from kvstore.replica.scrub.scrubber import ScrubPolicy
-from kvstore.replica.space import SpaceWatch
+from kvstore.replica.space import SpaceMonitor
 from kvstore.storage.engine.engine import EnginePage
-from kvstore.storage.engine.keys import Keyspace, section_prefix
+from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
 from kvstore.storage.state.position import encode_position
 from kvstore.system.environment import GroupMessage
 from tests.replica.snapshot.test_state_transfers import Scene
@@ -64,13 +64,13 @@ def views_of(member: Member) -> list[bytes]:
 
 
 def leader(world: World, group: GroupId = GROUP) -> Member:
-    found = world.leader_of(group)
+    found = world.connect_to_leader(group)
     assert found is not None
     return world.members[found]
 
 
 def a_follower(world: World, group: GroupId = GROUP) -> Member:
-    led_by = world.leader_of(group)
+    led_by = world.connect_to_leader(group)
     return next(member for me, member in world.members.items() if me != led_by)
 
 
@@ -84,8 +84,8 @@ def scrub(world: World, group: GroupId = GROUP) -> ScrubResult:
     """Asks for one and waits for its end."""
     asked = leader(world, group)
     rounds = asked.host.scrubber.rounds
-    rounds.ask(group)
-    world.until(lambda: not rounds.is_under_way(group))
+    rounds.request(group)
+    world.until(lambda: not rounds.is_in_progress(group))
     world.run()
     return result_at(asked, group)
 
@@ -121,7 +121,7 @@ def records(world: World, group: GroupId = GROUP) -> list[Outcome | None]:
 
 
 def open_views(world: World) -> int:
-    return sum(member.host.scrubber.readings for member in world.nodes)
+    return sum(member.host.scrubber.hashing for member in world.nodes)
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
@@ -156,7 +156,7 @@ def test_any_difference_is_found(what: str) -> None:
         state.reload()
     result = scrub(world)
     assert result.verdict.outcome is Outcome.DIVERGED
-    assert result.verdict.named == (damaged.replica_id,)
+    assert result.verdict.suspects == (damaged.replica_id,)
 
 
 def test_a_damaged_follower_is_named_and_leaves_and_the_others_serve() -> None:
@@ -164,7 +164,7 @@ def test_a_damaged_follower_is_named_and_leaves_and_the_others_serve() -> None:
     damaged = a_follower(world)
     damage(damaged)
     result = scrub(world)
-    assert result.verdict.named == (damaged.replica_id,)
+    assert result.verdict.suspects == (damaged.replica_id,)
     assert damaged.host.is_stopped
     world.tick(LONG_TICKS)
     problem = damaged.problem
@@ -191,13 +191,13 @@ def test_a_damaged_leader_names_itself_and_another_leads() -> None:
     world = a_world()
     damaged = leader(world)
     damage(damaged)
-    assert scrub(world).verdict.named == (damaged.replica_id,)
+    assert scrub(world).verdict.suspects == (damaged.replica_id,)
     assert damaged.host.is_stopped
     world.tick(LONG_TICKS)
     assert isinstance(damaged.problem, CorruptionError)
     assert [member.host.scrubber.mismatches for member in world.nodes] == [1, 1, 1]
     world.crash(damaged.replica_id)
-    world.until(lambda: world.leader_of(GROUP) is not None)
+    world.until(lambda: world.connect_to_leader(GROUP) is not None)
     world.tick(LONG_TICKS)
     got = world.get(KEYS[0])
     world.tick()
@@ -245,7 +245,7 @@ def test_where_no_state_has_a_majority_nobody_is_blamed() -> None:
     damage(a_follower(world))
     result = scrub(world)
     assert result.verdict.outcome is Outcome.UNDECIDED
-    assert result.verdict.named == (1, 2)
+    assert result.verdict.suspects == (1, 2)
     world.tick(LONG_TICKS)
     assert world.problems() == []
     assert [member.host.scrubber.mismatches for member in world.nodes] == [1, 1]
@@ -277,7 +277,7 @@ def test_a_state_that_cannot_be_read_is_damage(whose: str) -> None:
     result = scrub(world)
     assert result.hashes[damaged.replica_id] is None
     assert result.verdict.outcome is Outcome.DIVERGED
-    assert result.verdict.named == (damaged.replica_id,)
+    assert result.verdict.suspects == (damaged.replica_id,)
     assert damaged.host.is_stopped
     world.tick(LONG_TICKS)
     assert isinstance(damaged.problem, CorruptionError)
@@ -291,14 +291,14 @@ def test_all_look_at_the_state_of_the_same_index_however_their_entries_come() ->
     late = a_follower(world)
     world.isolate(late.replica_id)
     asked = leader(world)
-    asked.host.scrubber.rounds.ask(GROUP)
+    asked.host.scrubber.rounds.request(GROUP)
     world.tick()
     # Applied by the late one in one bundle: what comes before the mark, the mark, what follows.
     for key in KEYS[:5]:
         world.put(key, b"written after the mark")
         world.tick()
     world.heal()
-    world.until(lambda: not asked.host.scrubber.rounds.is_under_way(GROUP))
+    world.until(lambda: not asked.host.scrubber.rounds.is_in_progress(GROUP))
     result = result_at(asked)
     assert result.verdict.outcome is Outcome.AGREED
     assert sorted(result.hashes) == [1, 2, 3]
@@ -323,7 +323,7 @@ def test_the_configuration_record_is_left_out() -> None:
     """A replica has it from a snapshot, and has not where it never changed."""
     world = a_world()
     other = a_follower(world)
-    key = section_prefix(GROUP, 0, Keyspace.CONFIGURATION)
+    key = keyspace_prefix(GROUP, 0, Keyspace.CONFIGURATION)
     (found,) = leader(world).engine.get_many([key])
     change(other, key, None if found else b"\x01")
     assert scrub(world).verdict.outcome is Outcome.AGREED
@@ -334,9 +334,9 @@ def test_a_mark_that_a_start_comes_across_opens_nothing() -> None:
     make_it_large(world)
     follower = a_follower(world)
     me = follower.replica_id
-    leader(world).host.scrubber.rounds.ask(GROUP)
+    leader(world).host.scrubber.rounds.request(GROUP)
     world.tick(3)
-    assert follower.host.scrubber.readings == 1
+    assert follower.host.scrubber.hashing == 1
     crashed = world.crash(me)
     world.start(me, crashed.files, crashed.engine)
     again = world.members[me]
@@ -345,7 +345,7 @@ def test_a_mark_that_a_start_comes_across_opens_nothing() -> None:
     world.until(lambda: replica.core.applied == log.last_index())
     entries = log.entries(log.first_index(), Index(log.last_index() + 1), 1 << 60)
     assert any(map(is_mark, entries))
-    assert again.host.scrubber.readings == 0
+    assert again.host.scrubber.hashing == 0
 
 
 def test_a_mark_in_the_place_of_an_entry_that_was_never_committed_is_answered() -> None:
@@ -359,7 +359,7 @@ def test_a_mark_in_the_place_of_an_entry_that_was_never_committed_is_answered() 
     at_start = world.members[old].host.replicas[GROUP].core.last_index
     crashed = world.crash(old)
     world.heal()
-    world.until(lambda: world.leader_of(GROUP) is not None)
+    world.until(lambda: world.connect_to_leader(GROUP) is not None)
     world.start(old, crashed.files, crashed.engine)
     world.tick(LONG_TICKS)
     result = scrub(world)
@@ -374,11 +374,11 @@ def test_a_mark_of_a_leader_that_leads_no_more_opens_nothing() -> None:
     late = a_follower(world)
     world.cut |= {(old.replica_id, late.replica_id)}
     opened = views_of(late)
-    old.host.scrubber.rounds.ask(GROUP)
+    old.host.scrubber.rounds.request(GROUP)
     world.tick()
-    assert old.host.scrubber.readings == 1
+    assert old.host.scrubber.hashing == 1
     world.crash(old.replica_id)
-    world.until(lambda: world.leader_of(GROUP) is not None)
+    world.until(lambda: world.connect_to_leader(GROUP) is not None)
     world.tick(LONG_TICKS)
     log = late.host.replicas[GROUP].log
     assert any(map(is_mark, log.entries(log.first_index(), Index(log.last_index() + 1), 1 << 60)))
@@ -423,8 +423,8 @@ def test_a_lost_message_costs_time_and_no_verdict(kind: type[object]) -> None:
     damage(damaged)
     seen = lose(world, kind, 3)
     result = scrub(world)
-    assert result.verdict.named == (damaged.replica_id,)
-    world.tick(2 * scrubber.ASK_TICKS)
+    assert result.verdict.suspects == (damaged.replica_id,)
+    world.tick(2 * scrubber.VERDICT_POLL_TICKS)
     assert seen() > 3
     assert isinstance(damaged.problem, CorruptionError)
 
@@ -436,11 +436,11 @@ def test_in_the_background_every_partition_has_its_turn_one_at_a_time() -> None:
     most = 0
     for _ in range(2 * 300):
         world.tick()
-        most = max(most, *(len(m.host.scrubber.rounds.under_way) for m in world.nodes))
+        most = max(most, *(len(m.host.scrubber.rounds.in_progress) for m in world.nodes))
     assert most == 1
     for group in groups:
         assert records(world, group) == [Outcome.AGREED] * 3
-    ended = leader(world).host.scrubber.ended
+    ended = leader(world).host.scrubber.finished
     assert 5 <= ended <= 15
     assert open_views(world) == 0
 
@@ -465,9 +465,9 @@ def test_a_state_is_read_at_the_pace_that_was_set() -> None:
     world = a_world(policy=policy)
     make_it_large(world)
     asked = leader(world)
-    asked.host.scrubber.rounds.ask(GROUP)
+    asked.host.scrubber.rounds.request(GROUP)
     begun = asked.host.ticks
-    world.until(lambda: not asked.host.scrubber.rounds.is_under_way(GROUP))
+    world.until(lambda: not asked.host.scrubber.rounds.is_in_progress(GROUP))
     ticks = asked.host.ticks - begun
     assert LARGE_BYTES / 40_000 <= ticks <= 2 * LARGE_BYTES / 40_000
 
@@ -477,16 +477,16 @@ def test_a_background_scrub_speeds_up_and_finishes_however_long_it_takes(
     hurry_ticks: int, least: int, most: int
 ) -> None:
     policy = ScrubPolicy(
-        interval_ticks=400, bytes_per_tick=LARGE_BYTES // 300, hurry_ticks=hurry_ticks
+        interval_ticks=400, bytes_per_tick=LARGE_BYTES // 300, speedup_ticks=hurry_ticks
     )
     world = a_world(policy=policy)
     make_it_large(world)
     rounds = leader(world).host.scrubber.rounds
-    world.until(lambda: not rounds.is_under_way(GROUP), ticks=500)
-    world.until(lambda: rounds.is_under_way(GROUP), ticks=500)
+    world.until(lambda: not rounds.is_in_progress(GROUP), ticks=500)
+    world.until(lambda: rounds.is_in_progress(GROUP), ticks=500)
     world.tick(least)
-    assert rounds.is_under_way(GROUP)
-    world.until(lambda: not rounds.is_under_way(GROUP), ticks=most - least)
+    assert rounds.is_in_progress(GROUP)
+    world.until(lambda: not rounds.is_in_progress(GROUP), ticks=most - least)
     assert result_at(leader(world)).verdict.outcome is Outcome.AGREED
 
 
@@ -497,16 +497,18 @@ def test_a_long_scrub_is_given_up_only_if_disk_space_is_short(
     monkeypatch: pytest.MonkeyPatch, is_short: bool, outcome: Outcome
 ) -> None:
     monkeypatch.setattr(scrub_rounds, "GRACE_TICKS", 5)
-    world = a_world(policy=ScrubPolicy(bytes_per_tick=0, full_bytes_per_tick=10_000, hurry_ticks=2))
+    world = a_world(
+        policy=ScrubPolicy(bytes_per_tick=0, full_bytes_per_tick=10_000, speedup_ticks=2)
+    )
     make_it_large(world)
-    monkeypatch.setattr(SpaceWatch, "is_short", is_short)
+    monkeypatch.setattr(SpaceMonitor, "is_short", is_short)
     assert scrub(world).verdict.outcome is outcome
     assert open_views(world) == 0
     assert world.problems() == []
 
 
 def test_a_node_opens_no_more_views_than_it_may(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scrubber, "READINGS_MAX", 1)
+    monkeypatch.setattr(scrubber, "HASH_JOBS_MAX", 1)
     world = a_world(policy=SLOW, partitions=4)
     for number in range(80):
         world.put(b"large %d" % number, bytes(50_000))
@@ -514,17 +516,17 @@ def test_a_node_opens_no_more_views_than_it_may(monkeypatch: pytest.MonkeyPatch)
     for member in world.nodes:
         for group, replica in member.host.replicas.items():
             if replica.is_leader:
-                member.host.scrubber.rounds.ask(group)
+                member.host.scrubber.rounds.request(group)
     for _ in range(100):
         world.tick()
-        assert all(member.host.scrubber.readings <= 1 for member in world.nodes)
+        assert all(member.host.scrubber.hashing <= 1 for member in world.nodes)
 
 
 def test_a_new_mark_takes_the_place_of_the_one_before() -> None:
     policy = ScrubPolicy(interval_ticks=20, bytes_per_tick=1)
     world = a_world(policy=policy)
     rounds = leader(world).host.scrubber.rounds
-    world.until(lambda: rounds.is_under_way(GROUP), ticks=500)
+    world.until(lambda: rounds.is_in_progress(GROUP), ticks=500)
     result = scrub(world)
     assert result.verdict.outcome is Outcome.AGREED
 
@@ -547,7 +549,7 @@ def test_a_disk_that_is_full_does_not_keep_a_damaged_state_in_use(
 
 
 def test_a_damaged_replica_waits_for_a_late_verdict_while_the_leader_replies(monkeypatch) -> None:
-    monkeypatch.setattr(scrubber, "ASK_TICKS", 10)
+    monkeypatch.setattr(scrubber, "VERDICT_POLL_TICKS", 10)
     monkeypatch.setattr(scrubber, "SILENCE_TICKS_MAX", 30)
     world = a_world()
     damaged = a_follower(world)
@@ -561,9 +563,9 @@ def test_a_damaged_replica_waits_for_a_late_verdict_while_the_leader_replies(mon
         deliver(sender, to, messages)
 
     world.deliver = delay_the_other_hash
-    leader(world).host.scrubber.rounds.ask(GROUP)
+    leader(world).host.scrubber.rounds.request(GROUP)
     world.tick(2 * scrubber.SILENCE_TICKS_MAX)
     assert damaged.problem is None
     deliver(*delayed[0])
-    world.tick(2 * scrubber.ASK_TICKS)
+    world.tick(2 * scrubber.VERDICT_POLL_TICKS)
     assert isinstance(damaged.problem, CorruptionError)

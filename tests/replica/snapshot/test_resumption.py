@@ -12,14 +12,14 @@ from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.cluster.levels import ELASTIC, LEVEL
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.command import OperationKind, encode_command
-from kvstore.codec.peer.host_messages import StateChunk
+from kvstore.codec.peer.host_messages import SnapshotChunk
 from kvstore.control.compactor import CompactionPolicy
 from kvstore.errors import CorruptionError
 from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.replica.requests import Status
 from kvstore.replica.snapshot import partials, receiver, sender
-from kvstore.replica.snapshot.writer import StateWriter
-from kvstore.storage.engine.keys import Keyspace, section_prefix
+from kvstore.replica.snapshot.writer import SnapshotChunkWriter
+from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
 from kvstore.storage.state.position import load_generation
 from tests.control.test_compactor import fingerprints
 from tests.replica.snapshot.test_state_transfers import leftovers
@@ -59,7 +59,7 @@ class Transfer:
         for first in range(0, len(KEYS), 10):
             self.write(OperationKind.PUT, KEYS[first : first + 10], VALUE)
         world.tick(40)
-        self.wire = Wire(world)
+        self.wire_kind = Wire(world)
         self.start(THREE)
 
     @property
@@ -68,12 +68,12 @@ class Transfer:
 
     @property
     def leader(self) -> Member:
-        self.world.until(lambda: self.world.leader_of(GROUP) is not None)
-        return self.world.members[self.world.leader_of(GROUP) or THREE]
+        self.world.until(lambda: self.world.connect_to_leader(GROUP) is not None)
+        return self.world.members[self.world.connect_to_leader(GROUP) or THREE]
 
     @property
-    def chunks(self) -> list[StateChunk]:
-        return self.wire.heard_of(StateChunk)
+    def chunks(self) -> list[SnapshotChunk]:
+        return self.wire_kind.heard_of(SnapshotChunk)
 
     @property
     def sent(self) -> float:
@@ -102,7 +102,7 @@ class Transfer:
 
     def stall(self) -> None:
         """Loses all further chunks, and waits until the receiver has noticed."""
-        self.wire.lose = lambda message: isinstance(message, StateChunk)
+        self.wire_kind.lose = lambda message: isinstance(message, SnapshotChunk)
         self.world.tick(receiver.SILENCE_TICKS_MAX + 1)
         assert leftovers(self.follower)
 
@@ -119,7 +119,7 @@ class Transfer:
 
 
 def partial_key(key: bytes) -> bytes:
-    return section_prefix(GROUP, 1, Keyspace.DATA) + key
+    return keyspace_prefix(GROUP, 1, Keyspace.DATA) + key
 
 
 def test_a_receiver_that_is_killed_three_times_gets_little_more_than_the_state() -> None:
@@ -137,7 +137,7 @@ def test_a_receiver_that_is_killed_three_times_gets_little_more_than_the_state()
         lambda transfer: transfer.restart(transfer.leader.replica_id),
         lambda transfer: transfer.leader.host.step_down(GROUP),
         lambda transfer: transfer.kill(transfer.leader.replica_id),
-        lambda transfer: transfer.leader.host.meet(THREE),
+        lambda transfer: transfer.leader.host.on_peer_connected(THREE),
     ],
     ids=["sender restarts", "sender steps down", "sender dies", "link is reset"],
 )
@@ -187,7 +187,7 @@ def test_partial_data_that_cannot_be_read_is_sent_again(monkeypatch: pytest.Monk
     def fail(*_arguments: object) -> None:
         raise CorruptionError("block checksum mismatch")
 
-    monkeypatch.setattr(StateWriter, "_read_from", fail)
+    monkeypatch.setattr(SnapshotChunkWriter, "_read_from", fail)
     transfer.finish()
     assert transfer.sent >= 1.4
 
@@ -196,7 +196,7 @@ def test_a_receiver_that_has_caught_up_from_the_log_deletes_its_partial_data() -
     transfer = Transfer()
     transfer.finish()
     batch = transfer.follower.engine.new_batch()
-    batch.put(section_prefix(GROUP, 2, Keyspace.DATA) + b"key", b"of an interrupted snapshot")
+    batch.put(keyspace_prefix(GROUP, 2, Keyspace.DATA) + b"key", b"of an interrupted snapshot")
     transfer.follower.engine.write(batch)
     transfer.follower.engine.flush()
     transfer.restart(THREE)
@@ -221,7 +221,7 @@ def test_partial_data_is_deleted_when_disk_space_is_short(is_stalled: bool) -> N
     if is_stalled:
         transfer.stall()
     host = transfer.follower.host
-    host.space.measured(transfer.world.disk_reserve_bytes - 1, log_has_room=True)
+    host.space.record_measurement(transfer.world.disk_reserve_bytes - 1, log_has_space=True)
     host.tick()
     assert leftovers(transfer.follower) == []
 

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from kvstore.cluster.ids import GroupId
-from kvstore.codec.peer.snapshot import whole_records
+from kvstore.codec.peer.snapshot import decode_complete_records
 from kvstore.errors import InvariantViolation
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.replica.snapshot.reader import StateReader
+from kvstore.replica.snapshot.reader import SnapshotChunkReader
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.keys import replica_end, replica_prefix
 from kvstore.storage.engine.rocks_engine import RocksEngine
@@ -30,7 +30,7 @@ def engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Engine]:
     engine.close()
 
 
-def read_all(reader: StateReader) -> tuple[dict[bytes, bytes], list[int]]:
+def read_all(reader: SnapshotChunkReader) -> tuple[dict[bytes, bytes], list[int]]:
     buffer = bytearray()
     found: dict[bytes, bytes] = {}
     sizes: list[int] = []
@@ -38,7 +38,7 @@ def read_all(reader: StateReader) -> tuple[dict[bytes, bytes], list[int]]:
         data, state_hash = reader.next()
         buffer += data
         sizes.append(len(data))
-        keys, values, end = whole_records(buffer)
+        keys, values, end = decode_complete_records(buffer)
         found |= zip(keys, values, strict=True)
         del buffer[:end]
         if state_hash is not None:
@@ -52,7 +52,7 @@ def test_a_state_larger_than_a_window_is_read_whole_while_it_changes(engine: Eng
     put_all(engine, {PREFIX + key: value for key, value in values.items()})
     for group, generation in ((GROUP, 2), (GROUP, 4), (GroupId(6), 9), (GroupId(8), 0)):
         put_all(engine, {replica_prefix(group, generation) + b"k": b"of another"})
-    reader = StateReader(engine.view(PREFIX, END), PREFIX, CHUNK_BYTES)
+    reader = SnapshotChunkReader(engine.view(PREFIX, END), PREFIX, CHUNK_BYTES)
     gc.collect()
     put_all(engine, {PREFIX + key: b"changed" for key in values})
     batch = engine.new_batch()
@@ -67,12 +67,12 @@ def test_a_state_larger_than_a_window_is_read_whole_while_it_changes(engine: Eng
 
 
 def test_an_empty_state_is_one_empty_chunk(engine: Engine) -> None:
-    assert read_all(StateReader(engine.view(PREFIX, END), PREFIX, CHUNK_BYTES)) == ({}, [0])
+    assert read_all(SnapshotChunkReader(engine.view(PREFIX, END), PREFIX, CHUNK_BYTES)) == ({}, [0])
 
 
 def test_keys_of_another_replica_are_never_sent(engine: Engine) -> None:
     put_all(engine, {PREFIX + b"k": b"v", END + b"k": b"of another"})
-    reader = StateReader(engine.view(PREFIX, END + b"\xff"), PREFIX, CHUNK_BYTES)
+    reader = SnapshotChunkReader(engine.view(PREFIX, END + b"\xff"), PREFIX, CHUNK_BYTES)
     with pytest.raises(InvariantViolation, match="another's"):
         reader.next()
 
@@ -84,7 +84,7 @@ def test_a_stream_that_is_cut_into_pages_and_chunks_has_one_hash() -> None:
         items = {PREFIX + b"%d" % number: bytes(number) for number in range(2000)}
         for _ in range(cut):
             put_all(engine, items)
-        reader = StateReader(engine.view(PREFIX, END), PREFIX, CHUNK_BYTES)
+        reader = SnapshotChunkReader(engine.view(PREFIX, END), PREFIX, CHUNK_BYTES)
         while (last := reader.next()[1]) is None:
             pass
         hashes.add(last)

@@ -11,7 +11,7 @@ import pytest
 
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
 from kvstore.codec.command import OperationKind, RequestId, encode_command
-from kvstore.codec.peer.host_messages import StateAck, StateChunk
+from kvstore.codec.peer.host_messages import SnapshotAck, SnapshotChunk
 from kvstore.control.compactor import CompactionPolicy
 from kvstore.errors import ResourceExhausted
 from kvstore.proof.simulation.checkers import all_checkers
@@ -31,7 +31,7 @@ POLICY = CompactionPolicy(lagging_segments=1, retry_ticks=20)
 PACE = 50
 """Bytes per tick."""
 
-Change = Callable[[StateChunk], list[StateChunk]]
+Change = Callable[[SnapshotChunk], list[SnapshotChunk]]
 
 
 class Scene:
@@ -46,14 +46,14 @@ class Scene:
             snapshot_chunk_bytes=200,
             checkers=all_checkers(),
         )
-        self.chunks: list[StateChunk] = []
+        self.chunks: list[SnapshotChunk] = []
         self.change: Change = lambda chunk: [chunk]
         deliver = self.world.deliver
 
         def pass_on(sender: ReplicaId, to: ReplicaId, messages: tuple[GroupMessage, ...]) -> None:
             passed: list[GroupMessage] = []
             for group, message in messages:
-                if isinstance(message, StateChunk):
+                if isinstance(message, SnapshotChunk):
                     self.chunks.append(message)
                     passed += [(group, each) for each in self.change(message)]
                 else:
@@ -166,9 +166,9 @@ def test_reads_are_served_meanwhile_and_the_follower_can_lead_afterwards() -> No
 def test_chunks_may_be_lost_repeated_reordered_and_damaged(seed: int) -> None:
     scene = Scene(seed)
     random = Random(seed)
-    held: list[StateChunk] = []
+    held: list[SnapshotChunk] = []
 
-    def change(chunk: StateChunk) -> list[StateChunk]:
+    def change(chunk: SnapshotChunk) -> list[SnapshotChunk]:
         choice = random.random()
         if choice < 0.1:
             return []
@@ -197,7 +197,7 @@ def test_a_stream_whose_bytes_add_up_to_another_hash_is_not_installed() -> None:
     scene.fall_behind()
     wrong = True
 
-    def change(chunk: StateChunk) -> list[StateChunk]:
+    def change(chunk: SnapshotChunk) -> list[SnapshotChunk]:
         if wrong and chunk.state_hash is not None:
             return [replace(chunk, state_hash=chunk.state_hash ^ 1)]
         return [chunk]
@@ -219,7 +219,7 @@ def test_a_stream_that_is_cut_at_any_chunk_begins_anew(who: str, cut: int) -> No
     scene.fall_behind()
     seen = 0
 
-    def change(chunk: StateChunk) -> list[StateChunk]:
+    def change(chunk: SnapshotChunk) -> list[SnapshotChunk]:
         nonlocal seen
         seen += 1
         if seen == cut + 1:
@@ -294,7 +294,7 @@ def test_a_leader_that_is_replaced_stops_and_the_next_one_sends_its_own() -> Non
     scene.fall_behind()
     seen = 0
 
-    def change(chunk: StateChunk) -> list[StateChunk]:
+    def change(chunk: SnapshotChunk) -> list[SnapshotChunk]:
         nonlocal seen
         seen += 1
         if seen == 5:
@@ -302,7 +302,7 @@ def test_a_leader_that_is_replaced_stops_and_the_next_one_sends_its_own() -> Non
                 if other != chunk.sender:
                     for group, replica in world.members[chunk.sender].host.replicas.items():
                         if replica.is_leader:
-                            world.members[chunk.sender].host.transfer(group, other)
+                            world.members[chunk.sender].host.transfer_leadership(group, other)
         return [chunk] if seen != 6 else []
 
     scene.change = change
@@ -316,7 +316,7 @@ def test_many_partitions_are_sent_a_few_at_a_time() -> None:
     scene.fall_behind()
     most = 0
 
-    def change(chunk: StateChunk) -> list[StateChunk]:
+    def change(chunk: SnapshotChunk) -> list[SnapshotChunk]:
         nonlocal most
         receiver = world.members[THREE].host.receiver if THREE in world.members else None
         if receiver is not None:
@@ -349,10 +349,10 @@ def test_what_is_under_way_is_bounded() -> None:
         deliver(sender, to, messages)
 
     def note(message: PeerMessage) -> None:
-        if isinstance(message, StateAck):
+        if isinstance(message, SnapshotAck):
             known = acknowledged.get(message.stream, 0)
             acknowledged[message.stream] = max(known, message.expected)
-        elif isinstance(message, StateChunk):
+        elif isinstance(message, SnapshotChunk):
             ahead = message.sequence - acknowledged.get(message.stream, 0)
             assert ahead < state_window.CHUNKS_MAX
             assert len(message.data) <= 200
@@ -370,7 +370,7 @@ def test_an_engine_that_does_not_keep_up_delays_a_state_and_does_not_end_it(
     scene.fall_behind()
     member = scene.come_back()
     receiver = member.host.receiver
-    take, refusals = receiver._take, 0
+    take, refusals = receiver._write_chunk, 0
 
     def refuse(_batch: WriteBatch) -> None:
         raise ResourceExhausted("the engine does not keep up")
@@ -383,7 +383,7 @@ def test_an_engine_that_does_not_keep_up_delays_a_state_and_does_not_end_it(
                 patch.setattr(member.engine, "write", refuse)
             take(*of)
 
-    monkeypatch.setattr(receiver, "_take", take_at_the_third_time)
+    monkeypatch.setattr(receiver, "_write_chunk", take_at_the_third_time)
     scene.check_end()
     assert refusals == 2
     assert len({chunk.stream for chunk in scene.chunks}) == sum(generations(member)) > 0
@@ -393,7 +393,7 @@ def test_a_write_that_is_sent_again_after_a_transfer_is_known_to_the_new_replica
     scene = Scene(partitions=1)
     world, group = scene.world, GroupId(1)
     request_id = RequestId(b"a client of 16 b", 1, 1, 0)
-    leader = world.leader_of(group)
+    leader = world.connect_to_leader(group)
     assert leader is not None
     world.write(
         group, encode_command(bytes([OperationKind.PUT]), [b"k"], [b"v"], request_id), leader
@@ -405,7 +405,7 @@ def test_a_write_that_is_sent_again_after_a_transfer_is_known_to_the_new_replica
     assert scene.chunks
     state = host.replicas[group].state
     assert state is not None
-    assert state.sessions.answer(request_id, state.applied_index) is not None
+    assert state.sessions.lookup(request_id, state.applied_index) is not None
 
 
 def test_all_states_together_are_sent_at_the_pace_that_was_set() -> None:

@@ -15,8 +15,8 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.codec.peer.snapshot import decode_inventory, encode_inventory, encode_range_end
 from kvstore.errors import CorruptionError
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.replica.snapshot.reader import StateReader
-from kvstore.replica.snapshot.writer import StateWriter
+from kvstore.replica.snapshot.reader import SnapshotChunkReader
+from kvstore.replica.snapshot.writer import SnapshotChunkWriter
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.keys import replica_end, replica_prefix
 from kvstore.storage.engine.rocks_engine import RocksEngine
@@ -41,14 +41,16 @@ def transfer(
     sent. Inventories pass through `in_transit`."""
     put_all(engine, {SENT + key: value for key, value in state.items()})
     put_all(engine, {RECEIVED + key: value for key, value in present.items()})
-    writer = StateWriter(engine, GROUP, 1, STREAM, chunk_bytes)
-    with closing(StateReader(engine.view(SENT, RECEIVED), SENT, chunk_bytes, STREAM)) as reader:
+    writer = SnapshotChunkWriter(engine, GROUP, 1, STREAM, chunk_bytes)
+    with closing(
+        SnapshotChunkReader(engine.view(SENT, RECEIVED), SENT, chunk_bytes, STREAM)
+    ) as reader:
         assert reader.next() == (b"", None)
-        writer.list_first_range()
+        writer.build_first_inventory()
         sent, state_hash = 0, None
         while state_hash is None:
-            if reader.is_waiting:
-                reader.take_inventory(in_transit(writer.inventory))
+            if reader.needs_inventory:
+                reader.load_inventory(in_transit(writer.inventory))
             data, state_hash = reader.next()
             writer.write(data)
             sent += len(data)
@@ -95,4 +97,4 @@ def test_a_malformed_inventory_is_refused(inventory: bytes) -> None:
 
 def test_the_end_of_a_range_that_was_not_listed_is_refused() -> None:
     with pytest.raises(CodecError, match="not listed"):
-        StateWriter(MemoryEngine(), GROUP, 1, STREAM, 100).write(encode_range_end([]))
+        SnapshotChunkWriter(MemoryEngine(), GROUP, 1, STREAM, 100).write(encode_range_end([]))

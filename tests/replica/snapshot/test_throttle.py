@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from kvstore.replica.snapshot.throttle import CHUNKS_MAX, PROMPT_S, TIMEOUT_TICKS, Window
+from kvstore.replica.snapshot.throttle import CHUNKS_MAX, GROWTH_TICKS, PROMPT_S, SendWindow
 
 QUICK_S = 0.001
 LATE_S = QUICK_S + 2 * PROMPT_S
 
 
-def window_after(*acks_s: float) -> Window:
-    window = Window()
+def window_after(*acks_s: float) -> SendWindow:
+    window = SendWindow()
     for took_s in acks_s:
         window.on_ack(took_s)
     return window
 
 
 def test_a_stream_begins_with_one_chunk_and_has_two_under_way_on_an_idle_machine() -> None:
-    assert Window().chunks == 1
+    assert SendWindow().chunks == 1
     assert window_after(QUICK_S).chunks == CHUNKS_MAX == 2
     assert window_after(*[QUICK_S] * 100).chunks == CHUNKS_MAX
 
@@ -40,7 +40,7 @@ def test_a_stream_never_stops_however_busy_the_nodes_are() -> None:
 
 def test_a_large_state_is_sent_faster_with_each_minute() -> None:
     window = window_after(QUICK_S)
-    for _ in range(3 * TIMEOUT_TICKS):
+    for _ in range(3 * GROWTH_TICKS):
         window.tick()
     window.on_ack(LATE_S)
     window.tick()
@@ -53,6 +53,6 @@ def test_a_distant_node_is_not_a_busy_one() -> None:
 
 def test_a_hurried_stream_does_not_rest() -> None:
     window = window_after(QUICK_S)
-    window.hurry()
+    window.expedite()
     window.on_ack(LATE_S)
     assert window.chunks == CHUNKS_MAX

@@ -6,16 +6,16 @@ import pytest
 
 from kvstore.codec.command import encode_command
 from kvstore.codec.watch.events import decode_events
-from kvstore.codec.watch.history import HistoryOrder
+from kvstore.codec.watch.history import RetentionCommand
 from kvstore.control.compactor import CompactionPolicy
 from kvstore.replica.requests import SectionResult, WriteRequest
 from kvstore.replica.watch.events_call import EventsCall, EventsStatus
-from kvstore.replica.watch.key_ranges import KeyRanges
+from kvstore.replica.watch.key_ranges import WatchedRanges
 from kvstore.storage.state.history import History, HistoryPage
 from tests.replica.watched import KEY, PUT, Ranges, Watched
 from tests.replica.world import LONG_TICKS, RAFT
 
-ALL = KeyRanges(())
+ALL = WatchedRanges(())
 
 
 @pytest.fixture
@@ -54,7 +54,7 @@ def test_a_writer_is_answered_before_those_who_watch(world: Watched) -> None:
 
     host = world.members[world.leader].host
     position = {world.group: world.revision()}
-    host.feeds.ask(EventsCall(position, ALL, lambda: order.append("watcher")), LONG_TICKS)
+    host.feeds.poll(EventsCall(position, ALL, lambda: order.append("watcher")), LONG_TICKS)
     command = encode_command(bytes((PUT,)), [KEY], [b""])
     host.write(world.group, WriteRequest(Writer(), 0, command), LONG_TICKS)
     world.until(lambda: len(order) == 2)
@@ -64,7 +64,7 @@ def test_a_writer_is_answered_before_those_who_watch(world: Watched) -> None:
 def test_many_who_wait_for_one_key_do_not_hold_up_the_node(
     world: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvstore.replica.watch.feeds.ANSWERS_AT_ONCE", 2)
+    monkeypatch.setattr("kvstore.replica.watch.feeds.RESPONSES_PER_TURN", 2)
     calls = [world.ask() for _ in range(9)]
     here = world.revision()
     for value in (b"one", b"two"):
@@ -165,7 +165,7 @@ def test_a_caller_that_knows_more_than_a_replica_hears_nothing_twice(
 
 
 def test_a_long_history_comes_in_parts(world: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvstore.replica.watch.feeds.SIFTED_BYTES", 200)
+    monkeypatch.setattr("kvstore.replica.watch.feeds.FILTERED_READ_BYTES", 200)
     position = world.revision()
     keys = [b"key %d" % number for number in range(20)]
     for key in keys:
@@ -185,7 +185,7 @@ def test_a_long_history_comes_in_parts(world: Watched, monkeypatch: pytest.Monke
 def test_what_does_not_fit_in_an_answer_is_left_for_the_next(
     world: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvstore.replica.watch.events_call.ANSWER_BYTES_MAX", 200)
+    monkeypatch.setattr("kvstore.replica.watch.events_call.RESPONSE_BYTES_MAX", 200)
     call = world.ask()
     keys = [b"key %d" % number for number in range(10)]
     command = [encode_command(bytes((PUT,)), [key], [b""]) for key in keys]
@@ -203,7 +203,7 @@ def test_what_does_not_fit_in_an_answer_is_left_for_the_next(
 def test_a_call_is_answered_when_the_leader_changes(world: Watched) -> None:
     calls = [world.ask(at=me) for me in world.members]
     after = world.follower
-    world.members[world.leader].host.transfer(world.group, after)
+    world.members[world.leader].host.transfer_leadership(world.group, after)
     world.until(lambda: world.leader == after)
     world.run()
     for call in calls:
@@ -246,8 +246,8 @@ def test_a_call_is_answered_when_the_node_stops(world: Watched) -> None:
 def test_what_was_trimmed_is_gone(world: Watched) -> None:
     here = world.revision()
     world.put(b"a")
-    world.order(HistoryOrder(keeps=True))
-    world.order(HistoryOrder(keeps=True, trim_through=world.revision()))
+    world.order(RetentionCommand(is_enabled=True))
+    world.order(RetentionCommand(is_enabled=True, trim_through=world.revision()))
     call = world.ask(here)
     assert call.found.status is EventsStatus.GONE
     assert call.found.since == world.revision() > here

@@ -9,10 +9,10 @@ import pytest
 from kvstore.cluster import levels
 from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.cluster.partition.meta import RaiseLevel
-from kvstore.codec.watch.history import HistoryHead, HistoryOrder, HistoryPoint
+from kvstore.codec.watch.history import HistoryHead, HistoryPoint, RetentionCommand
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.replica.watch.events_call import EventsStatus
-from kvstore.replica.watch.history import SHARES, HistoryLimits, next_order
+from kvstore.replica.watch.history import TRIM_STEPS, HistoryLimits, next_retention_command
 from kvstore.storage.state.partition_state import PartitionState
 from tests.replica.watched import Watched
 from tests.replica.world import TICK_MS, Member
@@ -30,20 +30,22 @@ def order(
     *,
     is_wanted: bool = True,
     previous: bool = False,
-) -> HistoryOrder | None:
+) -> RetentionCommand | None:
     here = HistoryPoint(clock_ms, revision, size)
-    return next_order(head, here, LIMITS, is_wanted=is_wanted, previous=previous)
+    return next_retention_command(head, here, LIMITS, is_wanted=is_wanted, previous=previous)
 
 
 def test_a_history_begins_when_somebody_wants_it() -> None:
     assert order(None, is_wanted=False) is None
-    assert order(None) == HistoryOrder(keeps=True)
-    assert order(None, previous=True) == HistoryOrder(keeps=True, previous=True)
+    assert order(None) == RetentionCommand(is_enabled=True)
+    assert order(None, previous=True) == RetentionCommand(is_enabled=True, previous=True)
 
 
 def test_a_history_that_nobody_wants_ends_with_the_next_write() -> None:
     assert order(HEAD, 9999, is_wanted=False) is None
-    assert order(HEAD, 9999, revision=6, size=1, is_wanted=False) == HistoryOrder(keeps=False)
+    assert order(HEAD, 9999, revision=6, size=1, is_wanted=False) == RetentionCommand(
+        is_enabled=False
+    )
 
 
 @pytest.mark.parametrize(
@@ -53,7 +55,7 @@ def test_an_order_comes_after_a_sixteenth_of_age_or_bytes(
     clock_ms: int, size: int, *, is_due: bool
 ) -> None:
     found = order(HEAD, clock_ms, revision=6, size=size)
-    assert found == (HistoryOrder(keeps=True, trim_through=5) if is_due else None)
+    assert found == (RetentionCommand(is_enabled=True, trim_through=5) if is_due else None)
 
 
 def test_a_partition_without_writes_is_left_alone() -> None:
@@ -62,9 +64,9 @@ def test_a_partition_without_writes_is_left_alone() -> None:
 
 def test_replaced_records_are_ordered_at_once_and_dropped_with_the_next_write() -> None:
     with_previous = replace(HEAD, previous=True)
-    assert order(HEAD, previous=True) == HistoryOrder(True, 5, previous=True)
+    assert order(HEAD, previous=True) == RetentionCommand(True, 5, previous=True)
     assert order(with_previous, previous=False) is None
-    assert order(with_previous, revision=6, size=1) == HistoryOrder(True, 5, previous=False)
+    assert order(with_previous, revision=6, size=1) == RetentionCommand(True, 5, previous=False)
 
 
 @pytest.mark.parametrize(
@@ -83,11 +85,11 @@ def test_events_go_when_they_are_too_old_or_too_many(
 ) -> None:
     points = (START, *(HistoryPoint(100 * n, 5 + n, 30 * n) for n in (1, 2, 3)))
     found = order(HistoryHead(points), clock_ms, revision=20, size=size)
-    assert found == HistoryOrder(keeps=True, trim_through=begins_at)
+    assert found == RetentionCommand(is_enabled=True, trim_through=begins_at)
 
 
 def test_partitions_share_the_bytes() -> None:
-    assert LIMITS.of_one(partitions=16) == replace(LIMITS, bytes_max=10)
+    assert LIMITS.per_partition(partitions=16) == replace(LIMITS, bytes_max=10)
 
 
 AGE_TICKS = 160
@@ -101,11 +103,11 @@ class Unordered(Watched):
         self.level = level
         super().__init__(history=history)
 
-    def order(self, order: HistoryOrder) -> None:
+    def order(self, order: RetentionCommand) -> None:
         """Only lets them, from their level on."""
         if not self.level:
             return
-        leader = self.leader_of(META_GROUP)
+        leader = self.connect_to_leader(META_GROUP)
         assert leader is not None
         self.members[leader].host.propose_meta(RaiseLevel(self.level))
         self.until(lambda: all(map(self._may_keep, self.members.values())))
@@ -187,7 +189,7 @@ def test_a_new_leader_keeps_what_readers_of_the_last_one_may_ask_for() -> None:
         if number > 3:
             before, to = world.leader, world.follower
             world.ahead_s[to] = world.ahead_s[before] + 1000  # clocks of nodes differ
-            world.members[before].host.transfer(world.group, to)
+            world.members[before].host.transfer_leadership(world.group, to)
             world.until(lambda to=to: world.leader == to)  # type: ignore[misc]
     world.tick(AGE_TICKS // 8)
     assert len(world.ask(left_at).keys) == 6
@@ -201,11 +203,11 @@ def test_a_leader_judges_by_the_state_of_its_own_leadership() -> None:
     world.tick(10)
     assert world.since is None
     first, second = world.leader, world.follower
-    world.members[first].host.transfer(world.group, second)
+    world.members[first].host.transfer_leadership(world.group, second)
     world.until(lambda: world.leader == second)
     left_at = world.ask().call.after[world.group]
     world.run()
-    world.members[second].host.transfer(world.group, first)
+    world.members[second].host.transfer_leadership(world.group, first)
     world.until(lambda: world.leader == first)
     for _ in range(10):
         world.put(b"a")
@@ -234,7 +236,7 @@ def test_orders_are_rare_and_cease_where_nothing_is_written() -> None:
         world.ask(wait_ticks=1)
         world.tick()
         world.put(b"a")
-    assert world.state().applied_index - before <= AGE_TICKS + 2 * SHARES
+    assert world.state().applied_index - before <= AGE_TICKS + 2 * TRIM_STEPS
     world.tick(AGE_TICKS // 8)
     before = world.state().applied_index
     for _ in range(20):

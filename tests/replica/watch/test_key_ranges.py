@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.codec.key_ranges import KeyRange
-from kvstore.replica.watch.key_ranges import KeyRanges, PrefixIndex, shared
+from kvstore.replica.watch.key_ranges import PrefixIndex, WatchedRanges, range_prefix
 
 keys = st.text("ab\x7f\xff", max_size=4).map(lambda text: text.encode("latin-1"))
 
@@ -24,25 +24,25 @@ def test_a_key_is_in_the_ranges_that_begin_before_it_and_end_after_it(
     pairs: list[KeyRange], key: bytes
 ) -> None:
     among = any(start <= key and (end is None or key < end) for start, end in pairs)
-    assert KeyRanges(pairs).has(key) is (among or not pairs)
+    assert WatchedRanges(pairs).has(key) is (among or not pairs)
 
 
-@given(st.lists(ranges().map(KeyRanges), max_size=6), keys)
-def test_a_key_finds_all_who_want_it(callers: list[KeyRanges], key: bytes) -> None:
+@given(st.lists(ranges().map(WatchedRanges), max_size=6), keys)
+def test_a_key_finds_all_who_want_it(callers: list[WatchedRanges], key: bytes) -> None:
     index: PrefixIndex[int] = PrefixIndex()
     for subscriber, wanted in enumerate(callers):
         index.add(subscriber, wanted.prefixes)
-    found = set(index.of(key))
+    found = set(index.candidates(key))
     assert found >= {subscriber for subscriber, wanted in enumerate(callers) if wanted.has(key)}
     for subscriber, wanted in enumerate(callers):
         index.remove(subscriber, wanted.prefixes)
-    assert index.of(key) == []
+    assert index.candidates(key) == []
 
 
 def test_a_prefix_and_a_key_are_found_by_all_their_bytes() -> None:
-    assert shared(b"user/12/", b"user/120") == b"user/12/"
-    assert shared(b"user/12", b"user/12\0") == b"user/12"
-    assert shared(b"a\xff", b"b") == b"a"
-    assert shared(b"abc", b"abx") == b"ab"
-    assert shared(b"", None) == shared(b"a", b"c") == b""
-    assert shared(b"k" * 100, b"k" * 100 + b"\0") == b"k" * 64
+    assert range_prefix(b"user/12/", b"user/120") == b"user/12/"
+    assert range_prefix(b"user/12", b"user/12\0") == b"user/12"
+    assert range_prefix(b"a\xff", b"b") == b"a"
+    assert range_prefix(b"abc", b"abx") == b"ab"
+    assert range_prefix(b"", None) == range_prefix(b"a", b"c") == b""
+    assert range_prefix(b"k" * 100, b"k" * 100 + b"\0") == b"k" * 64

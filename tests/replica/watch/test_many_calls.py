@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
-from kvstore.codec.scan import after_prefix
-from kvstore.codec.watch.history import HistoryOrder
+from kvstore.codec.scan import prefix_end
+from kvstore.codec.watch.history import RetentionCommand
 from kvstore.replica.watch import feeds, recent_changes
 from kvstore.replica.watch.events_call import EventsStatus
-from kvstore.replica.watch.feeds import ANSWERS_AT_ONCE, REDIRECTS_PER_TICK, PartitionFeeds
+from kvstore.replica.watch.feeds import REDIRECTS_PER_TICK, RESPONSES_PER_TURN, PartitionFeeds
 from kvstore.replica.watch.history import PREVIOUS_MS, HistoryLimits
-from kvstore.system.machine import COMPILED, installed_form
+from kvstore.system.machine import COMPILED, installed_build
 from tests.replica.watched import Call, Watched
 
 LONG_WAIT_TICKS = 100_000
@@ -35,7 +35,7 @@ def watch(
     world: Watched, number: int, after: int | None = None, ticks: int = LONG_WAIT_TICKS
 ) -> Call:
     """Calls the leader for the keys with the prefix of `number`."""
-    return world.ask(after, (prefix(number), after_prefix(prefix(number))), wait_ticks=ticks)
+    return world.ask(after, (prefix(number), prefix_end(prefix(number))), wait_ticks=ticks)
 
 
 def feeds_of_leader(world: Watched) -> PartitionFeeds:
@@ -48,7 +48,7 @@ def answered(calls: list[Call]) -> int:
 
 def lines_run(action: Callable[[], object]) -> int:
     """Returns how many lines of the code for watches `action` runs."""
-    if installed_form() == COMPILED:
+    if installed_build() == COMPILED:
         pytest.skip("compiled code cannot be traced")
     lines = 0
 
@@ -84,8 +84,8 @@ def put_one(world: Watched) -> None:
 
 def trim(world: Watched) -> None:
     world.put(b"unwanted")
-    world.order(HistoryOrder(keeps=True))
-    world.order(HistoryOrder(keeps=True, trim_through=world.revision()))
+    world.order(RetentionCommand(is_enabled=True))
+    world.order(RetentionCommand(is_enabled=True, trim_through=world.revision()))
 
 
 @pytest.mark.parametrize(
@@ -113,9 +113,9 @@ def test_callers_that_return_together_do_not_each_read_what_they_missed() -> Non
 
 
 def test_calls_whose_wait_ends_together_are_answered_over_several_turns(world: Watched) -> None:
-    calls = [watch(world, number, ticks=1) for number in range(3 * ANSWERS_AT_ONCE)]
+    calls = [watch(world, number, ticks=1) for number in range(3 * RESPONSES_PER_TURN)]
     feeds_of_leader(world).tick()
-    assert answered(calls) == ANSWERS_AT_ONCE
+    assert answered(calls) == RESPONSES_PER_TURN
     world.run()
     assert answered(calls) == len(calls)
 
@@ -125,8 +125,8 @@ def test_calls_learn_of_a_new_leader_a_few_per_tick_and_get_events_meanwhile(
 ) -> None:
     calls = [watch(world, number) for number in range(20 * REDIRECTS_PER_TICK)]
     after = world.follower
-    world.members[world.leader].host.transfer(world.group, after)
-    world.until(lambda: world.leader_of(world.group) == after)
+    world.members[world.leader].host.transfer_leadership(world.group, after)
+    world.until(lambda: world.connect_to_leader(world.group) == after)
     world.put(prefix(len(calls) - 1) + b"key")
     world.until(lambda: calls[-1].is_answered)
     assert calls[-1].keys == [prefix(len(calls) - 1) + b"key"]
@@ -146,9 +146,9 @@ def test_no_call_joins_those_that_still_wait_at_a_replica_without_a_leader(world
 
 
 def test_calls_of_a_closed_replica_get_no_progress_from_its_successor(world: Watched) -> None:
-    calls = [watch(world, number) for number in range(2 * ANSWERS_AT_ONCE)]
+    calls = [watch(world, number) for number in range(2 * RESPONSES_PER_TURN)]
     feeds_of_leader(world).drop(world.group)
-    assert answered(calls) == ANSWERS_AT_ONCE
+    assert answered(calls) == RESPONSES_PER_TURN
     later = watch(world, 0)
     world.run()
     assert {call.found.status for call in calls} == {EventsStatus.ELSEWHERE}
@@ -183,7 +183,7 @@ def test_the_suggestion_outlasts_the_calls_for_a_while(world: Watched) -> None:
 
 @pytest.fixture
 def one_is_a_crowd(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(feeds, "CROWD_MIN", 1)
+    monkeypatch.setattr(feeds, "MANY_CALLS_MIN", 1)
     monkeypatch.setattr(feeds, "WAIT_MS_PER_CALL", 60_000)
 
 

@@ -79,7 +79,7 @@ def test_readers_miss_nothing_and_get_nothing_twice(seed: int) -> None:
     faults = Faults(world, random)
     for _ in range(STEPS):
         faults.step()
-        leader = world.leader_of(world.group)
+        leader = world.connect_to_leader(world.group)
         if leader is not None and random.random() < 0.4:
             keys = random.choices(KEYS, k=random.randint(1, 4))
             values = [b"value" * random.randrange(9) for _ in keys]
@@ -93,7 +93,9 @@ def test_readers_miss_nothing_and_get_nothing_twice(seed: int) -> None:
             reader.step(world, random)
         assert faults.problems() == []
     faults.end()
-    world.until(lambda: world.leader_of(world.group) is not None and world.serves(), ticks=2000)
+    world.until(
+        lambda: world.connect_to_leader(world.group) is not None and world.serves(), ticks=2000
+    )
     world.put(b"c", b"d")  # the last
     last = world.revision()
     for reader in readers:

@@ -13,7 +13,7 @@ import pytest
 
 from kvstore.cluster.ids import GroupId, NodeId, PartitionId, ReplicaId, group_of
 from kvstore.cluster.levels import LEVEL
-from kvstore.codec.backup import SectionTally, decode_rows
+from kvstore.codec.backup import SectionVerifier, decode_rows
 from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.record import decode_record
@@ -25,10 +25,14 @@ from kvstore.replica.requests import Status
 from kvstore.security import caller as identity
 from kvstore.security.access import NO_RIGHTS, Access
 from kvstore.service.admin import backup_service
-from kvstore.service.admin.backup_service import BACKUPS_MAX, BACKUPS_OF_ALL_MAX, BackupService
+from kvstore.service.admin.backup_service import (
+    BACKUPS_PER_NODE_MAX,
+    BACKUPS_PER_USER_MAX,
+    BackupService,
+)
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 from kvstore.service.node_view import NodeView
-from kvstore.service.rpc.handlers import with_status
+from kvstore.service.rpc.handlers import with_error_status
 from tests.replica.world import World
 
 TICK_MS = 50
@@ -43,7 +47,7 @@ class Caller:
         self.takes = asyncio.Event()
         self.takes.set()
         request = pb.BackupRequest(cluster_id=cluster_id, partition_id=partition)
-        self.call = asyncio.create_task(with_status(service.backup)(request, self))
+        self.call = asyncio.create_task(with_error_status(service.backup)(request, self))
 
     async def write(self, chunk: pb.BackupChunk) -> None:
         await self.takes.wait()
@@ -56,7 +60,7 @@ class Caller:
 
     def data(self, partition: int, partitions: int) -> State:
         """What the chunks hold, each of which must be what it says."""
-        tally = SectionTally(PartitionId(partition), partitions)
+        tally = SectionVerifier(PartitionId(partition), partitions)
         found = {}
         for number, chunk in enumerate(self.chunks):
             assert chunk.sequence == number
@@ -77,7 +81,7 @@ class Stage:
         self.world = World(size=3)
         self.world.until(self.world.serves)
         self.group = group_of(PartitionId(0))
-        leader = self.world.leader_of(self.group)
+        leader = self.world.connect_to_leader(self.group)
         assert leader is not None
         self.leader: ReplicaId = leader
         self.service = self.service_of(leader, **service)
@@ -219,7 +223,7 @@ async def test_losing_the_leadership_changes_nothing_of_a_backup_under_way(stage
     await stage.until(lambda: len(caller.chunks) == 2)
     caller.takes.clear()
     stage.world.isolate(stage.leader)
-    stage.world.until(lambda: stage.world.leader_of(stage.group) != stage.leader)
+    stage.world.until(lambda: stage.world.connect_to_leader(stage.group) != stage.leader)
     for key in stage.keys[:60]:
         stage.put(key, b"newer")
     caller.takes.set()
@@ -230,16 +234,16 @@ async def test_losing_the_leadership_changes_nothing_of_a_backup_under_way(stage
 async def test_only_so_many_are_read_at_once_and_ends_make_room(stage: Stage) -> None:
     for key in stage.keys[:60]:
         stage.put(key, b"value")
-    callers = [Caller(stage.service, 0) for _ in range(BACKUPS_MAX)]
+    callers = [Caller(stage.service, 0) for _ in range(BACKUPS_PER_USER_MAX)]
     await stage.until(lambda: all(caller.chunks for caller in callers))
     for caller in callers:
         caller.takes.clear()
-    assert stage.service.views == BACKUPS_MAX
+    assert stage.service.views == BACKUPS_PER_USER_MAX
     assert await stage.refused(Caller(stage.service, 0)) is Code.RESOURCE_EXHAUSTED
     callers[0].call.cancel()
     with pytest.raises(asyncio.CancelledError):
         await callers[0].call
-    assert stage.service.views == BACKUPS_MAX - 1
+    assert stage.service.views == BACKUPS_PER_USER_MAX - 1
     await stage.ended(Caller(stage.service, 0))
     callers[1].takes.set()
     await stage.ended(callers[1])
@@ -256,11 +260,14 @@ async def test_backups_are_limited_per_user_and_for_all_users_together(stage: St
         caller.takes.clear()
         return caller
 
-    callers = [stalled("u0") for _ in range(BACKUPS_MAX)]
+    callers = [stalled("u0") for _ in range(BACKUPS_PER_USER_MAX)]
     with pytest.raises(CallFailed, match="2 backups to user u0, which is the limit per user"):
         await stalled("u0").call
-    callers += [stalled(f"u{n // BACKUPS_MAX}") for n in range(BACKUPS_MAX, BACKUPS_OF_ALL_MAX)]
-    await stage.until(lambda: stage.service.views == BACKUPS_OF_ALL_MAX)
+    callers += [
+        stalled(f"u{n // BACKUPS_PER_USER_MAX}")
+        for n in range(BACKUPS_PER_USER_MAX, BACKUPS_PER_NODE_MAX)
+    ]
+    await stage.until(lambda: stage.service.views == BACKUPS_PER_NODE_MAX)
     with pytest.raises(CallFailed, match="8 backups to user u0, user u1, user u2, user u3,"):
         await stalled("admin").call
     with pytest.raises(CallFailed, match="8 backups to several users"):  # only admins list users
@@ -272,7 +279,7 @@ async def test_backups_are_limited_per_user_and_for_all_users_together(stage: St
 
 
 async def test_who_leaves_while_leadership_is_confirmed_leaves_nothing(stage: Stage) -> None:
-    callers = [Caller(stage.service, 0) for _ in range(BACKUPS_MAX)]
+    callers = [Caller(stage.service, 0) for _ in range(BACKUPS_PER_USER_MAX)]
     await asyncio.sleep(0)
     for caller in callers:
         caller.call.cancel()

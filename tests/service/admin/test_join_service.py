@@ -12,7 +12,7 @@ from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.cluster.partition.meta import AddNode
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
-from kvstore.net.wire.peer import Introduction
+from kvstore.net.wire.peer import PeerHandshake
 from kvstore.service.admin.joining import JoinService
 from tests.partition.maps import levelled, map_of
 from tests.service.meta_leader import MetaLeader, asked
@@ -31,7 +31,7 @@ class Leader(MetaLeader):
     def __init__(self, cluster_map: ClusterMap | None = None, **levels: int) -> None:
         super().__init__(cluster_map or levelled(map_of(3, 2)))
         announced = {ReplicaId(int(name[1:])): level for name, level in levels.items()}
-        self.met = {node.replica: Introduction("c", 1, 1, node.address) for node in self.map.nodes}
+        self.met = {node.replica: PeerHandshake("c", 1, 1, node.address) for node in self.map.nodes}
         self.service = JoinService(self.view, self.calls, lambda: announced, self.met)
 
     async def asked(self, **other: Any) -> Any:
@@ -74,7 +74,7 @@ async def test_two_nodes_that_run_do_not_share_an_address() -> None:
 @pytest.mark.parametrize("announced", ["", "elsewhere:1"])
 async def test_a_newcomer_waits_for_the_address_of_a_node_that_has_moved(announced: str) -> None:
     leader = Leader()
-    leader.met[ReplicaId(2)] = Introduction("c", 1, 1, announced)
+    leader.met[ReplicaId(2)] = PeerHandshake("c", 1, 1, announced)
     said = await leader.asked(address=leader.map.nodes[1].address)
     assert said == "UNAVAILABLE: node n2 has not reported its new address yet"
 

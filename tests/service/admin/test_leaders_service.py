@@ -19,7 +19,7 @@ from kvstore.net.wire.map import map_from_wire, map_to_wire
 from kvstore.service.admin import admin_service
 from kvstore.service.admin.admin_service import AdminService
 from kvstore.service.node_view import NodeView
-from kvstore.service.rpc.handlers import with_status
+from kvstore.service.rpc.handlers import with_error_status
 from tests.partition.maps import map_of
 
 
@@ -53,7 +53,7 @@ class Leader:
         """Whom the map then prefers, by partition, or how the call ended."""
         request = pb.PreferLeadersRequest(node_id=node_id)
         try:
-            response = await with_status(self.service.prefer_leaders)(request, object())
+            response = await with_error_status(self.service.prefer_leaders)(request, object())
         except CallFailed as end:
             return f"{end.code.name} {end.trailers['kvstore-outcome']}: {end.details}"
         partitions = map_from_wire(response.map).partitions

@@ -16,8 +16,8 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.status import CallFailed, Code
 from kvstore.service.admin import join_client as places
-from kvstore.service.admin.join_client import Place
-from kvstore.service.admin.rejoin import RejoinQuery, ask_for_place
+from kvstore.service.admin.join_client import AssignedIdentity
+from kvstore.service.admin.rejoin import RejoinQuery, request_rejoin
 
 QUESTION = RejoinQuery(NodeId("n2"), ReplicaId(2), incarnation=22, new_incarnation=44, level=LEVEL)
 PLACE = pb.RejoinResponse(
@@ -80,17 +80,19 @@ class _Way:
 
 @pytest.fixture(autouse=True)
 def no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(places, "_PAUSE_S", 0.0)
+    monkeypatch.setattr(places, "_RETRY_INTERVAL_S", 0.0)
 
 
-async def ask(nodes: Nodes, *endpoints: str) -> Place:
-    return await ask_for_place(QUESTION, endpoints, nodes.open, Random(1))
+async def ask(nodes: Nodes, *endpoints: str) -> AssignedIdentity:
+    return await request_rejoin(QUESTION, endpoints, nodes.open, Random(1))
 
 
 async def test_whoever_knows_gives_the_place_and_says_who_the_others_are() -> None:
     nodes = Nodes(a=[lambda _request: PLACE])
     place = await ask(nodes, "a", "nobody")
-    assert place == Place("the cluster", ReplicaId(4), {ReplicaId(1): "a:1", ReplicaId(4): "b:1"})
+    assert place == AssignedIdentity(
+        "the cluster", ReplicaId(4), {ReplicaId(1): "a:1", ReplicaId(4): "b:1"}
+    )
     assert nodes.asked[-1][1] == pb.RejoinRequest(
         node_id="n2", replica_id=2, life=22, new_life=44, level=LEVEL
     )

@@ -22,7 +22,7 @@ from kvstore.replica.requests import SectionResult, Status
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.admin.rejoin import REJOIN, RejoinService
 from kvstore.service.node_view import NodeView
-from kvstore.service.rpc.handlers import with_status
+from kvstore.service.rpc.handlers import with_error_status
 from tests.partition.maps import levelled, map_of
 
 INCARNATIONS = {ReplicaId(1): 11, ReplicaId(2): 22, ReplicaId(3): 33}
@@ -112,7 +112,7 @@ class Leader:
     async def asked(self, request: pb.RejoinRequest = ASKS) -> int | str:
         """The new replica id, or how the call ended."""
         try:
-            response = await with_status(self.service.rejoin)(request, object())
+            response = await with_error_status(self.service.rejoin)(request, object())
         except CallFailed as end:
             return str(end)
         return int(response.replica_id)

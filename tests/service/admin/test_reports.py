@@ -67,7 +67,7 @@ class Way:
 async def test_all_other_nodes_are_asked_once_at_a_time() -> None:
     cluster = Cluster()
     reports = cluster.reports
-    assert [reports.ask(), reports.ask()] == [True, False]
+    assert [reports.start_poll(), reports.start_poll()] == [True, False]
     assert reports.count == 0
     await reports.refresh()
     assert reports.count == 2, "what was under way began too early"
@@ -82,5 +82,5 @@ async def test_all_other_nodes_are_asked_once_at_a_time() -> None:
         GroupId(1): GroupReport(ReplicaId(1), voters, ready, 300),
         GroupId(2): GroupReport(ReplicaId(2), voters, ready, 300),
     }
-    reports.ask()
+    reports.start_poll()
     await reports.close()

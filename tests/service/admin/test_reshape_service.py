@@ -12,7 +12,7 @@ from kvstore.cluster.ids import MemberId, ReplicaId
 from kvstore.cluster.partition.meta import MetaCommand, PauseBalance, RemoveNode, SetDraining
 from kvstore.cluster.partition.planner import Plan
 from kvstore.cluster.raft.configuration import Configuration
-from kvstore.control.rebalancer import Planning
+from kvstore.control.rebalancer import Rebalancer
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.service.admin import reshaping
 from kvstore.service.admin.reports import StatusReports
@@ -31,24 +31,24 @@ class Leader(MetaLeader):
     def __init__(self, cluster: ElasticCluster) -> None:
         super().__init__(cluster.map)
         self.cluster = cluster
-        self.refreshed = 0
+        self.begin_with_fresh_map = 0
         reports = SimpleNamespace(
             refresh=self._refresh,
             nodes=cluster.node_reports,
             groups=cluster.group_reports,
             silent_s=lambda replica: cluster.silent_s[replica],
         )
-        self.planning = SimpleNamespace(settings=SETTINGS, last=Plan((), {}), is_settled=True)
+        self.planning = SimpleNamespace(settings=SETTINGS, last_plan=Plan((), {}), is_settled=True)
         self.service = ReshapeService(
             self.view,
             self.calls,
-            cast("Planning", self.planning),
+            cast("Rebalancer", self.planning),
             cast("StatusReports", reports),
             dict,
         )
 
     async def _refresh(self) -> None:
-        self.refreshed += 1
+        self.begin_with_fresh_map += 1
 
     async def asked(self, change: pb.Change, node: str = "", **more: Any) -> bool | str:
         """Whether it is done, or how the call ended."""
@@ -125,10 +125,10 @@ async def test_what_cannot_end_is_refused_by_what_is_known_now() -> None:
     leader = Leader(settled(elastic(3)))
     said = "INVALID_ARGUMENT: node n3 cannot be drained: 3 replicas of each partition need 3 nodes"
     for change in (DRAIN, UNDRAIN):
-        leader.refreshed = 0
+        leader.begin_with_fresh_map = 0
         found = await leader.asked(change, "n3")
         assert str(found).startswith(said) == (change == DRAIN)
-        assert leader.refreshed == (change == DRAIN)
+        assert leader.begin_with_fresh_map == (change == DRAIN)
     assert leader.proposed == []
 
 
@@ -136,7 +136,7 @@ async def test_a_drain_waits_for_an_election() -> None:
     leader = Leader(settled(elastic(5)))
     leader.cluster.fail(3, 4, silent_s=2)
     drained = asyncio.create_task(leader.asked(DRAIN, "n5"))
-    while leader.refreshed < 2:
+    while leader.begin_with_fresh_map < 2:
         await asyncio.sleep(0)
     assert leader.proposed == []
     leader.cluster.heal()
@@ -146,7 +146,7 @@ async def test_a_drain_waits_for_an_election() -> None:
 async def test_a_drain_does_not_wait_for_a_majority_that_is_gone(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(reshaping, "ELECTION_S", 0.0)
+    monkeypatch.setattr(reshaping, "ELECTION_WAIT_S", 0.0)
     leader = Leader(settled(elastic(5)))
     leader.cluster.fail(3, 4, silent_s=2)
     said = str(await leader.asked(DRAIN, "n5"))
@@ -203,7 +203,9 @@ async def test_before_an_upgrade_is_complete_nothing_is_changed() -> None:
 
 def test_the_shape_says_who_holds_what_and_what_waits() -> None:
     leader = Leader(settled(elastic(4)))
-    leader.planning.last = Plan((), {ReplicaId(0): "why all wait", ReplicaId(2): "why n2 waits"})
+    leader.planning.last_plan = Plan(
+        (), {ReplicaId(0): "why all wait", ReplicaId(2): "why n2 waits"}
+    )
     leader.cluster.fail(2, silent_s=31)
     shape = leader.service.shape()
     assert shape is not None

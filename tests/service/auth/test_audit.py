@@ -38,9 +38,11 @@ def test_an_admin_call_names_what_it_changes_and_no_secret() -> None:
     token = pb.UserToken(user="bob", token_id="0" * 16, token_hash=b"secret")
     role = pb.Role(name="app", read_prefixes=[b"a/\xff"], is_admin=True)
     with capture_logs() as logs:
-        audit.admin_call(ADA, "ChangeAccess", pb.ChangeAccessRequest(add_token=token))
-        audit.admin_call(ADA, "ChangeAccess", pb.ChangeAccessRequest(set_role=role))
-        audit.admin_call(ADA, "Reshape", pb.ReshapeRequest(change=pb.CHANGE_DRAIN, node_id="n2"))
+        audit.log_admin_call(ADA, "ChangeAccess", pb.ChangeAccessRequest(add_token=token))
+        audit.log_admin_call(ADA, "ChangeAccess", pb.ChangeAccessRequest(set_role=role))
+        audit.log_admin_call(
+            ADA, "Reshape", pb.ReshapeRequest(change=pb.CHANGE_DRAIN, node_id="n2")
+        )
     assert {(each["logger"], each["user"]) for each in logs} == {("kvstore.audit", "ada")}
     assert logs[0]["add_token.user"] == "bob"
     assert "secret" not in str(logs)
@@ -54,14 +56,14 @@ def test_every_refusal_is_counted_in_one_line_a_minute(clock: SimpleNamespace) -
             clock.now_s = second
             audit.flush_refusals()
             if second < 70 or second == 299:
-                audit.refused(ADA, "Get", "may not read")
+                audit.log_refusal(ADA, "Get", "may not read")
     assert [each.get("times", 1) for each in logs] == [1, 59, 10, 1]
 
 
 def test_strangers_of_one_host_do_not_hide_those_of_another() -> None:
     with capture_logs() as logs:
         for peer in ("a:1", "a:2", "b:1"):
-            audit.refused(
+            audit.log_refusal(
                 CallerContext(Caller(peer), Access(), None, None), "Get", "present a token"
             )
     assert [each["peer"] for each in logs] == ["a:1", "b:1"]
@@ -73,7 +75,7 @@ def test_a_line_of_the_log_has_no_control_character_and_no_token(
 ) -> None:
     configure_logging("info", as_json=as_json)
     token = new_token()
-    audit.refused(ADA, "Get", f"a\u2028b\u202ec\rd\x1b[2Je\x85f\ng {token}")
+    audit.log_refusal(ADA, "Get", f"a\u2028b\u202ec\rd\x1b[2Je\x85f\ng {token}")
     line = capsys.readouterr().err.removesuffix("\n")
     assert line.isprintable()
     assert "a\\u2028b\\u202ec" in line

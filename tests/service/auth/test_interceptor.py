@@ -12,14 +12,18 @@ from google.protobuf.empty_pb2 import Empty
 from kvstore.errors import InvariantViolation, PermissionDenied
 from kvstore.net.http2.handler import Handler
 from kvstore.net.status import CallFailed, Code
-from kvstore.security.access import Access, Role, TokenHash, User, hash_of
+from kvstore.security.access import Access, Role, TokenHash, User, hash_token
 from kvstore.security.caller import Caller
-from kvstore.security.login import Headers, new_token, passed_on_for, with_token
+from kvstore.security.login import Headers, forwarding_login, new_token, with_token
 from kvstore.service.auth import interceptor as auth_interceptor
-from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext, require_ranges
+from kvstore.service.auth.caller_context import (
+    CALLER_CONTEXT,
+    CallerContext,
+    require_readable_ranges,
+)
 from kvstore.service.auth.interceptor import AuthInterceptor
 from kvstore.service.rpc.handlers import Context, as_status
-from kvstore.storage.apply.meta_machine import MetaMachine
+from kvstore.storage.apply.meta_machine import MetaStateMachine
 from tests.partition.maps import map_of
 
 TOKEN = new_token()
@@ -38,7 +42,7 @@ class Call:
     def __init__(self, caller: Caller, headers: Headers = ()) -> None:
         self.caller = caller
         self.headers: Mapping[str, str] = dict(headers)
-        self.callers: dict[Any, Any] = {}
+        self.caller_cache: dict[Any, Any] = {}
         self.ending: CallFailed | None = None
 
     def time_remaining(self) -> float | None:
@@ -58,7 +62,7 @@ class Meta:
 
     def give(self, user: str, *roles: str) -> None:
         """The only user has these roles from now on."""
-        tokens = (cast("TokenHash", hash_of(TOKEN)),)
+        tokens = (cast("TokenHash", hash_token(TOKEN)),)
         self.access = Access(self.access.epoch + 1, ROLES, [User(user, roles, tokens)])
 
 
@@ -71,7 +75,7 @@ class Door:
         self.news_s = news_s
         """All changes of users up to then are known here."""
         self.keeper = AuthInterceptor(
-            cast("MetaMachine", self.meta),
+            cast("MetaStateMachine", self.meta),
             lambda: self.now_s,
             lambda since_s: self.news_s >= since_s,
             is_on=is_on,
@@ -85,14 +89,14 @@ class Door:
         return cast("CallerContext | None", await self.run(path, call, answer))
 
     async def run(self, path: str, call: Call, answer: Any) -> object:
-        handler = Handler(answer, bytes, bytes, writes_many=path == BACKUP)
-        guarded = self.keeper.guarded({path: handler})[path]
-        return await guarded.answer(Empty(), cast("Context", call))
+        handler = Handler(answer, bytes, bytes, is_server_streaming=path == BACKUP)
+        guarded = self.keeper.wrap_methods({path: handler})[path]
+        return await guarded.serve(Empty(), cast("Context", call))
 
     def begin(self, path: str, call: Call) -> CallerContext | None:
         """Returns the caller as `Handler.begin` sees it, or None if that did not run."""
         handler = Handler(None, bytes, bytes, begin=lambda _request, _call: CALLER_CONTEXT.get())
-        begin = self.keeper.guarded({path: handler})[path].begin
+        begin = self.keeper.wrap_methods({path: handler})[path].begin
         return None if begin is None else begin(Empty(), call)
 
     async def refused(self, path: str, call: Call) -> Code:
@@ -121,12 +125,12 @@ async def test_whom_a_token_names_is_known_by_its_rights(door: Door) -> None:
     caller_context = await door(GET, with_her_token())
     assert caller_context is not None
     assert caller_context.caller.user == "alice"
-    assert caller_context.limits is not None
-    assert caller_context.limits.reads.has(b"app/1")
+    assert caller_context.restricted_rights is not None
+    assert caller_context.restricted_rights.reads.has(b"app/1")
     door.meta.give("alice", "all")
     caller_context = await door(GET, with_her_token())
     assert caller_context is not None
-    assert caller_context.limits is None  # no key has to be looked at
+    assert caller_context.restricted_rights is None  # no key has to be looked at
 
 
 def test_a_call_without_a_task_runs_as_its_caller_and_leaves_no_identity_behind(door: Door) -> None:
@@ -182,10 +186,10 @@ async def test_calls_that_manage_the_cluster_are_for_admins_and_nodes(door: Door
 
 async def test_a_node_that_passes_a_call_on_may_only_do_what_the_user_may(door: Door) -> None:
     node = Caller("a", node="n1")
-    caller_context = await door(GET, Call(node, passed_on_for("alice").headers))
+    caller_context = await door(GET, Call(node, forwarding_login("alice").headers))
     assert caller_context is not None
     assert caller_context.caller == Caller("a", user="alice")
-    call = Call(node, passed_on_for("alice").headers)
+    call = Call(node, forwarding_login("alice").headers)
     assert await door.refused(RESHAPE, call) is Code.PERMISSION_DENIED
     assert await door.refused(JOIN, call) is Code.PERMISSION_DENIED
     for caller, user in (
@@ -195,7 +199,7 @@ async def test_a_node_that_passes_a_call_on_may_only_do_what_the_user_may(door: 
         (Caller("a", user="alice"), "alice"),
         (Caller("a", node="n9"), "alice"),  # has left, or never was there
     ):
-        call = Call(caller, passed_on_for(user).headers)
+        call = Call(caller, forwarding_login(user).headers)
         assert await door.refused(GET, call) is Code.UNAUTHENTICATED
 
 
@@ -210,21 +214,21 @@ async def test_nodes_may_end_the_transactions_of_others_and_read_nothing(door: D
     call = Call(Caller("a", node="n3"))
     caller_context = await door(GET, call)
     assert caller_context is not None
-    assert caller_context.limits is not None
-    assert caller_context.limits.may_end
-    assert not caller_context.limits.reads.has(b"app/1")
+    assert caller_context.restricted_rights is not None
+    assert caller_context.restricted_rights.may_resolve_transactions
+    assert not caller_context.restricted_rights.reads.has(b"app/1")
     door.meta.map = map_of(2)
     caller_context = await door(GET, call)
     assert caller_context is not None
-    assert caller_context.limits is not None
-    assert not caller_context.limits.may_end
+    assert caller_context.restricted_rights is not None
+    assert not caller_context.restricted_rights.may_resolve_transactions
 
 
 async def test_a_long_call_ends_when_its_keys_may_not_be_read_any_more(door: Door) -> None:
     under_way = asyncio.Event()
 
     async def wait(_request: object, _context: object) -> None:
-        require_ranges([(b"app/", b"app0")])
+        require_readable_ranges([(b"app/", b"app0")])
         under_way.set()
         await asyncio.Event().wait()
 
@@ -265,7 +269,7 @@ async def test_where_permissions_are_off_everybody_may_do_everything() -> None:
     for call in (Call(Caller("a")), with_her_token()):
         caller_context = await door(GET, call)
         assert caller_context is not None
-        assert caller_context.limits is None
+        assert caller_context.restricted_rights is None
         assert caller_context.caller.user == ("alice" if call.headers else None)
         assert await door(RESHAPE, call)
 

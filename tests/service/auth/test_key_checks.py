@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.codec.byteslist import decode_places
+from kvstore.codec.byteslist import decode_positions
 from kvstore.codec.change import Action, Fence, Mutation, encode_change, increment_operand
 from kvstore.codec.command import (
     OPERATIONS,
@@ -27,7 +27,11 @@ from kvstore.codec.transaction import (
 )
 from kvstore.security.access import Rights
 from kvstore.service.auth import key_checks
-from kvstore.service.auth.key_checks import Denied, require_reads, require_writes
+from kvstore.service.auth.key_checks import (
+    OperationsDenied,
+    require_read_permission,
+    require_write_permission,
+)
 
 BOTH, READ, WRITE, NONE = b"both/", b"read/", b"write/", b"none/"
 RIGHTS = Rights(
@@ -39,9 +43,9 @@ PUT, DELETE, CHANGE = OperationKind.PUT, OperationKind.DELETE, OperationKind.CHA
 def denied_places(*operations: tuple[int, bytes, bytes]) -> tuple[int, ...]:
     kinds, keys, arguments = zip(*operations, strict=True)
     try:
-        require_writes(Command(bytes(kinds), list(keys), list(arguments)), RIGHTS)
-    except Denied as denial:
-        return decode_places(denial.encoded_places)
+        require_write_permission(Command(bytes(kinds), list(keys), list(arguments)), RIGHTS)
+    except OperationsDenied as denial:
+        return decode_positions(denial.encoded_positions)
     return ()
 
 
@@ -126,10 +130,10 @@ def test_all_of_a_transaction_has_to_be_allowed(
         assert allows(OperationKind.TRANSACTION, BOTH, argument) is is_allowed
 
 
-def denial_of(*operations: tuple[int, bytes, bytes]) -> Denied:
+def denial_of(*operations: tuple[int, bytes, bytes]) -> OperationsDenied:
     kinds, keys, arguments = zip(*operations, strict=True)
-    with pytest.raises(Denied) as caught:
-        require_writes(Command(bytes(kinds), list(keys), list(arguments)), RIGHTS)
+    with pytest.raises(OperationsDenied) as caught:
+        require_write_permission(Command(bytes(kinds), list(keys), list(arguments)), RIGHTS)
     return caught.value
 
 
@@ -155,7 +159,7 @@ def test_a_denial_names_the_forbidden_key_or_lock_of_each_operation() -> None:
 
 def test_a_denial_stays_short() -> None:
     denial = denial_of(*[transaction_that_puts(b"\xff" * 4000)] * 50)
-    assert len(decode_places(denial.encoded_places)) == 50
+    assert len(decode_positions(denial.encoded_positions)) == 50
     assert len(str(denial)) < 1000
     assert str(denial).endswith("of the operation on this key")
 
@@ -165,20 +169,20 @@ def test_a_denial_stays_short() -> None:
 )
 def test_the_operations_of_leaders_are_denied_to_users(kind: int) -> None:
     command = Command(bytes([kind]), [BOTH], [b""])
-    assert list(key_checks.denied_places(command, RIGHTS)) == [0]
+    assert list(key_checks.denied_operations(command, RIGHTS)) == [0]
 
 
 def test_reads_are_of_keys_that_may_be_read() -> None:
-    require_reads([BOTH, READ], RIGHTS)
-    with pytest.raises(Denied) as caught:
-        require_reads([BOTH, WRITE, READ, NONE], RIGHTS)
-    assert decode_places(caught.value.encoded_places) == (1, 3)
+    require_read_permission([BOTH, READ], RIGHTS)
+    with pytest.raises(OperationsDenied) as caught:
+        require_read_permission([BOTH, WRITE, READ, NONE], RIGHTS)
+    assert decode_positions(caught.value.encoded_positions) == (1, 3)
 
 
 def test_scans_are_of_ranges_that_may_be_read_as_a_whole() -> None:
-    require_reads(Scan(b"read/", b"read0", 0, 1), RIGHTS)
+    require_read_permission(Scan(b"read/", b"read0", 0, 1), RIGHTS)
     for start, end in ((b"read/", b"read1"), (b"", None), (b"write/", b"write0")):
-        with pytest.raises(Denied, match="may not read all keys from"):
-            require_reads(Scan(start, end, 0, 1), RIGHTS)
+        with pytest.raises(OperationsDenied, match="may not read all keys from"):
+            require_read_permission(Scan(start, end, 0, 1), RIGHTS)
         # This one reads nothing, and names no range of its own.
-        require_reads(Scan(start, end, 0, 1, view_action=ViewAction.CLOSE), RIGHTS)
+        require_read_permission(Scan(start, end, 0, 1, view_action=ViewAction.CLOSE), RIGHTS)

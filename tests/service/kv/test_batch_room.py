@@ -18,8 +18,8 @@ from kvstore.codec.record import Record, decode_record
 from kvstore.codec.results import Results, decode_results
 from kvstore.codec.scan import Scan, decode_page, encode_scan
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.replica.reads.read_server import ANSWER_BYTES_MAX, KEYS_AT_ONCE
-from kvstore.service.kv.batch import BatchReply, enter, response_of
+from kvstore.replica.reads.read_server import KEYS_PER_READ, RESPONSE_BYTES_MAX
+from kvstore.service.kv.batch import BatchReply, response_of, submit_sections
 from kvstore.service.kv.kv_service import KVService
 from tests.replica.world import LONG_TICKS, TICK_MS, World
 from tests.service.kv.test_batches import view_of
@@ -57,7 +57,7 @@ async def ask(world: World, *sections: SectionOf) -> pb.BatchResponse:
         request.kinds.append(kind)  # type: ignore[arg-type]  # its number
         request.bodies.append(body)
     reply = BatchReply(asyncio.get_running_loop().create_future(), len(sections))
-    enter(view_of(world), request, reply, LONG_TICKS)
+    submit_sections(view_of(world), request, reply, LONG_TICKS)
     world.run()
     response = response_of(reply)
     assert len(response.SerializeToString()) < MESSAGE_BYTES_MAX
@@ -72,7 +72,7 @@ def records_in(result: bytes) -> list[bytes | None]:
 async def test_a_read_is_answered_as_far_as_there_is_room(world: World, kind: int) -> None:
     keys = keys_of(world, 0, 6)
     for key in keys:
-        put(world, key, bytes(ANSWER_BYTES_MAX // 4))
+        put(world, key, bytes(RESPONSE_BYTES_MAX // 4))
     body = encode_list(keys) if kind == pb.SECTION_KIND_READ else encode_level_read(0, keys)
     response = await ask(world, (0, kind, body))
     assert list(response.statuses) == [OK]
@@ -88,9 +88,9 @@ async def test_a_read_is_answered_with_one_record_at_least(world: World) -> None
     assert len(record) > len(LARGE)
 
 
-@pytest.mark.parametrize("size", [10, ANSWER_BYTES_MAX // 80])
+@pytest.mark.parametrize("size", [10, RESPONSE_BYTES_MAX // 80])
 async def test_many_keys_are_read_part_by_part(world: World, size: int) -> None:
-    keys = keys_of(world, 0, 3 * KEYS_AT_ONCE + 1)
+    keys = keys_of(world, 0, 3 * KEYS_PER_READ + 1)
     put(world, keys[0], bytes(size))
     put(world, keys[-1], b"last")
     for key in keys[1:-1]:
@@ -182,7 +182,7 @@ async def test_unread_gateway_responses_do_not_block_the_batches_that_forward_ge
 
     client = SimpleNamespace(get_many_records=get_many_records)
     service = KVService(view_of(world), lambda: client, TICK_MS, responses_bytes=len(LARGE))
-    get_many = service.handler()["/kvstore.v1.KV/GetMany"].answer
+    get_many = service.handler()["/kvstore.v1.KV/GetMany"].serve
     await get_many(pb.GetManyRequest(keys=[b"large"]), Call("stalled"))  # the call never ends
     (key,) = keys_of(world, 0, 1)
     put(world, key, bytes(1 << 20))

@@ -11,19 +11,19 @@ import pytest
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.levels import ELASTIC, VERSIONED_RULES
 from kvstore.cluster.partition.meta import RaiseLevel
-from kvstore.codec.byteslist import decode_places, encode_list
+from kvstore.codec.byteslist import decode_positions, encode_list
 from kvstore.codec.change import Action, ChangeStatus, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.results import decode_results
 from kvstore.codec.scan import Scan, encode_scan
-from kvstore.codec.transaction import Operations, Transaction, encode_transaction, why_repeat
+from kvstore.codec.transaction import Operations, Transaction, encode_transaction, retry_reason
 from kvstore.codec.weight import COMPLEX_WEIGHT_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica import rounds
 from kvstore.replica.requests import Request, SectionResult, Status
 from kvstore.security.access import Access, Rights, Role, User
-from kvstore.service.kv.batch import BatchReply, enter
-from kvstore.service.kv.batch_waves import Waves
+from kvstore.service.kv.batch import BatchReply, submit_sections
+from kvstore.service.kv.batch_waves import WaveSubmitter
 from tests.replica.world import LONG_TICKS, World
 from tests.service.kv.test_batch_room import keys_of
 from tests.service.kv.test_batches import ME, view_of
@@ -55,15 +55,15 @@ async def answered(
     """Returns the answers to sections for partition 0, and how many were entered in each turn."""
     call, reply = call_of(kind, bodies)
     entered: list[Request] = []
-    waves = Waves(view_of(world), reply, ticks_left, rights)
-    entering = asyncio.create_task(waves.enter(call, entered.extend))
+    waves = WaveSubmitter(view_of(world), reply, ticks_left, rights)
+    entering = asyncio.create_task(waves.submit(call, entered.extend))
     turns = []
     while not (entering.done() and (entering.exception() or reply.done.done())):
         await asyncio.sleep(0)
         turns.append(len(entered) - sum(turns))
         world.run()
     await entering
-    return cast("list[SectionResult]", reply.answers), turns
+    return cast("list[SectionResult]", reply.results), turns
 
 
 def command(kind: int, keys: list[bytes], argument: bytes) -> bytes:
@@ -94,10 +94,10 @@ async def test_a_denial_names_its_places_in_the_whole_command(world: World) -> N
     access = Access(1, [Role("one", write=(allowed,))], [User("ada", ("one",))])
     keys = [other if place in (3, 2900) else allowed for place in range(3000)]
     body = command(OperationKind.CHANGE, keys, encode_change(Mutation(Action.PUT, b"v")))
-    world.members[ME].host.follower_reads.has_map_of(world.now_s())
+    world.members[ME].host.follower_reads.has_map_as_of(world.now_s())
     world.tick(2)
     (answer,), turns = await answered(world, WRITE, [body], access.rights_of("ada"))
-    assert (answer.status, decode_places(answer.result)) == (Status.DENIED, (3, 2900))
+    assert (answer.status, decode_positions(answer.result)) == (Status.DENIED, (3, 2900))
     assert len(turns) > 5, "other tasks ran between the slices"
 
 
@@ -117,7 +117,7 @@ async def test_transactions_beyond_the_weight_of_a_command_are_to_be_sent_again(
     body = encode_command(kinds, keys * 21, [argument] * 20 + [b"v"])
     (answer,), _turns = await answered(world, WRITE, [body])
     results = decode_results(answer.result)
-    reasons = [why_repeat(OperationKind.TRANSACTION, each) for each in results.extras[:20]]
+    reasons = [retry_reason(OperationKind.TRANSACTION, each) for each in results.extras[:20]]
     assert reasons == [None] * done + [ChangeStatus.BUSY] * (20 - done)
     assert results.revisions[20] == 1
 
@@ -131,7 +131,7 @@ async def test_changes_beyond_the_weight_of_a_command_are_to_be_sent_again(world
     body = command(OperationKind.CHANGE, keys, encode_change(Mutation(Action.PUT, b"v")))
     (answer,), _turns = await answered(world, WRITE, [body])
     results = decode_results(answer.result)
-    reasons = [why_repeat(OperationKind.CHANGE, each) for each in results.extras]
+    reasons = [retry_reason(OperationKind.CHANGE, each) for each in results.extras]
     assert reasons == [None] * COMPLEX_WEIGHT_MAX + [ChangeStatus.BUSY] * 2
     assert max(results.revisions) == COMPLEX_WEIGHT_MAX
 
@@ -143,9 +143,9 @@ async def test_large_reads_of_one_partition_take_several_rounds(world: World) ->
     call, reply = call_of(READ, [encode_list([key] * 40)] * 6)
     host = world.members[ME].host
     before = host.rounds
-    enter(view_of(world), call, reply, LONG_TICKS)
+    submit_sections(view_of(world), call, reply, LONG_TICKS)
     world.run()
-    assert [answer and answer.status for answer in reply.answers] == [Status.OK] * 6
+    assert [answer and answer.status for answer in reply.results] == [Status.OK] * 6
     assert host.rounds - before >= 3
 
 

@@ -19,10 +19,10 @@ from kvstore.net.status import CallFailed, Code
 from kvstore.replica.admission import AdmissionLimits
 from kvstore.replica.log.times import TickTimes
 from kvstore.replica.requests import Status
-from kvstore.service.kv.batch import BatchReply, enter, response_of
+from kvstore.service.kv.batch import BatchReply, response_of, submit_sections
 from kvstore.service.kv.kv_service import KVService
 from kvstore.service.node_view import NodeView
-from kvstore.service.rpc.handlers import Context, with_status
+from kvstore.service.rpc.handlers import Context, with_error_status
 from tests.replica.world import LONG_TICKS, World
 
 ME = ReplicaId(1)
@@ -79,9 +79,9 @@ async def test_a_key_is_taken_only_by_its_own_partition(world: World) -> None:
     view = view_of(world)
     for partition in map(PartitionId, range(world.partitions)):
         reply = BatchReply(asyncio.get_running_loop().create_future(), 1)
-        enter(view, write_to(partition), reply, LONG_TICKS)
+        submit_sections(view, write_to(partition), reply, LONG_TICKS)
         world.run()
-        (answer,) = reply.answers
+        (answer,) = reply.results
         assert answer is not None
         own = partition == world.partition_of(KEY)
         assert answer.status is (Status.OK if own else Status.INVALID)
@@ -92,7 +92,7 @@ async def answer_of(world: World, partition: int, kind: int, body: bytes) -> pb.
     request = pb.BatchRequest(partition_ids=[partition], bodies=[body])
     request.kinds.append(kind)  # type: ignore[arg-type]  # its number
     reply = BatchReply(asyncio.get_running_loop().create_future(), 1)
-    enter(view_of(world), request, reply, LONG_TICKS)
+    submit_sections(view_of(world), request, reply, LONG_TICKS)
     world.run()
     return response_of(reply)
 
@@ -163,11 +163,11 @@ async def test_a_call_whose_caller_is_gone_does_not_stay_counted(world: World) -
     await asyncio.sleep(0)
     admission = world.members[ME].host.admission
     everything = AdmissionLimits().requests_max
-    assert admission.enter("other", everything, 0) is not None, "the call is under way"
+    assert admission.admit("other", everything, 0) is not None, "the call is under way"
     call.cancel()
     with pytest.raises(asyncio.CancelledError):
         await call
-    assert admission.enter("other", everything, 0) is None
+    assert admission.admit("other", everything, 0) is None
 
 
 async def test_a_small_call_is_served_without_a_task(world: World) -> None:
@@ -179,7 +179,7 @@ async def test_a_small_call_is_served_without_a_task(world: World) -> None:
     assert call.future.done()
     assert list(call.response().statuses) == [pb.SECTION_STATUS_OK]
     everything = AdmissionLimits().requests_max
-    assert world.members[ME].host.admission.enter("other", everything, 0) is None
+    assert world.members[ME].host.admission.admit("other", everything, 0) is None
     with pytest.raises(CallFailed) as caught:
         service.begin_batch(write_to(world.partition_of(KEY)), Call())
     assert caught.value.code is Code.RESOURCE_EXHAUSTED
@@ -190,7 +190,8 @@ async def test_a_connection_that_floods_a_node_takes_no_room_from_another(world:
     world.members[ME].host.admission.limits = AdmissionLimits(requests_max=10)  # type: ignore[misc]
     request = write_to(world.partition_of(KEY))
     flood = [
-        asyncio.create_task(with_status(service.batch)(request, Call("greedy"))) for _ in range(100)
+        asyncio.create_task(with_error_status(service.batch)(request, Call("greedy")))
+        for _ in range(100)
     ]
     await asyncio.sleep(0)
     modest = asyncio.create_task(service.batch(request, cast("Context", Call("modest"))))
@@ -204,9 +205,9 @@ async def test_a_connection_that_floods_a_node_takes_no_room_from_another(world:
 async def test_a_call_for_which_there_is_no_room_is_told_when_to_come_back(world: World) -> None:
     service = KVService(view_of(world), AsyncClient, tick_ms=50)
     everything = AdmissionLimits().requests_max
-    assert world.members[ME].host.admission.enter("other", everything, 0) is None
+    assert world.members[ME].host.admission.admit("other", everything, 0) is None
     with pytest.raises(CallFailed) as caught:
-        await with_status(service.batch)(write_to(world.partition_of(KEY)), Call())
+        await with_error_status(service.batch)(write_to(world.partition_of(KEY)), Call())
     assert caught.value.code is Code.RESOURCE_EXHAUSTED
     assert caught.value.trailers["kvstore-outcome"] == "definite"
     assert caught.value.trailers["grpc-retry-pushback-ms"] == "1000", "nothing has left so far"

@@ -13,7 +13,7 @@ from kvstore.cluster.ids import group_of
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.key_ranges import KeyRangeSet
 from kvstore.codec.watch.events import decode_events
-from kvstore.codec.watch.history import HistoryOrder, encode_order
+from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.replica.watch import feeds
@@ -36,11 +36,11 @@ class Node:
     def __init__(self, level: int = 1, **settings: Any) -> None:
         self.world = World(size=1, partitions=1, member_epochs={ME: 1} if level else {}, **settings)
         self.world.until(self.world.serves)
-        self.write(OperationKind.HISTORY, b"", encode_order(HistoryOrder(keeps=True)))
+        self.write(OperationKind.HISTORY, b"", encode_retention(RetentionCommand(is_enabled=True)))
         view = view_of(self.world)
         self.view = view
         self.service = KVService(view, AsyncClient, view.tick_ms)
-        self.answer = self.service.handler()["/kvstore.v1.KV/Events"].answer
+        self.answer = self.service.handler()["/kvstore.v1.KV/Events"].serve
 
     def write(self, kind: OperationKind, key: bytes, argument: bytes) -> None:
         group = group_of(self.world.partition_of(KEY))
@@ -221,7 +221,7 @@ async def test_nodes_that_keep_no_changes_name_the_setting() -> None:
 async def test_a_crowded_node_suggests_a_longer_wait(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(feeds, "CROWD_MIN", 2)
+    monkeypatch.setattr(feeds, "MANY_CALLS_MIN", 2)
     monkeypatch.setattr(feeds, "WAIT_MS_PER_CALL", 5000)
     assert (await node.ask()).suggested_wait_ms == 0
     calls = [asyncio.create_task(node.ask(wait_ms=20_000)) for _ in range(2)]

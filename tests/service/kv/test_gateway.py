@@ -14,8 +14,8 @@ from kvstore.client import AsyncClient
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.kv import gateway as plain_calls
 from kvstore.service.kv.gateway import GatewayCalls
-from kvstore.service.kv.quotas import AnswerRoom
-from kvstore.service.rpc.handlers import KV, service
+from kvstore.service.kv.quotas import ResponseQuota
+from kvstore.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import FakeCluster, running
 from tests.http2.support import generic
 
@@ -65,7 +65,7 @@ async def plain() -> AsyncIterator[Plain]:
     async with running() as cluster, AsyncClient(cluster.endpoints, random=Random(1)) as router:
         server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
         server.add_generic_rpc_handlers(
-            (generic(service(KV, GatewayCalls(lambda: router, AnswerRoom()))),)
+            (generic(service_methods(KV, GatewayCalls(lambda: router, ResponseQuota()))),)
         )
         port = server.add_insecure_port("127.0.0.1:0")
         await server.start()
@@ -294,7 +294,7 @@ async def test_every_answer_has_a_receipt(plain: Plain) -> None:
         number = plain.cluster.partition_of(b"k")
         partition = plain.cluster.partitions[number]
         assert answer.receipt == pb.Receipt(
-            node_id=plain.cluster.leader_of(b"k").name,
+            node_id=plain.cluster.connect_to_leader(b"k").name,
             partition_id=number,
             term=7,
             revision=partition.revision,

@@ -18,8 +18,8 @@ from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 from kvstore.service.auth.user_clients import UserClients
 from kvstore.service.kv.gateway import GatewayCalls
 from kvstore.service.kv.gateway_get_put import GetPutCalls
-from kvstore.service.kv.quotas import SMALL_BYTES, AnswerRoom
-from kvstore.service.rpc.handlers import KV, service, with_begins
+from kvstore.service.kv.quotas import SMALL_BYTES, ResponseQuota
+from kvstore.service.rpc.handlers import KV, service_methods, with_begin_hooks
 from tests.client.fake_cluster import dispatcher_of, every_section, hang, running
 from tests.http2.support import until
 from tests.service.door import Door, link_of
@@ -48,15 +48,15 @@ class Gateway:
         self.client = AsyncClient(self.cluster.endpoints, random=Random(1))
         await stack.enter_async_context(self.client)
         await self.client.cluster_map()
-        room = AnswerRoom()
+        room = ResponseQuota()
         while not room.expects_small:
-            room.note_response(0)
+            room.record_response(0)
         self.main = CountedCalls(lambda: self.client, room)
         self.main.count = 0
-        methods = service(KV, self.main)
+        methods = service_methods(KV, self.main)
         if is_fast:
             fast = GetPutCalls(lambda: self.client, room)
-            methods = with_begins(methods, Get=fast.begin_get, Put=fast.begin_put)
+            methods = with_begin_hooks(methods, Get=fast.begin_get, Put=fast.begin_put)
         self.door = await stack.enter_async_context(Door(more=[methods]))
         dialer = self.door.dialer()
         stack.push_async_callback(dialer.close)

@@ -17,7 +17,7 @@ from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.kv import gateway_watch as plain_watch
 from kvstore.service.kv.gateway_watch import WatchCalls
 from kvstore.service.kv.watch_messages import UnreadMessages
-from kvstore.service.rpc.handlers import KV, service
+from kvstore.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import CLUSTER_ID, running
 from tests.http2.support import OPTIONS, until
 from tests.service.door import Door
@@ -77,7 +77,7 @@ async def node() -> AsyncIterator[Node]:
         # With a fixed window, gRPC buffers only a few MiB of a stream that is not being read.
         options = [*OPTIONS, ("grpc.http2.bdp_probe", 0)]
         async with (
-            Door(more=[service(KV, calls)]) as door,
+            Door(more=[service_methods(KV, calls)]) as door,
             grpc.aio.insecure_channel(door.address, options=options) as channel,
         ):
             yield Node(kv, calls, channel)
@@ -148,7 +148,7 @@ async def test_a_cursor_that_is_ahead_of_the_cluster_is_out_of_range(node: Node)
 async def test_one_that_does_not_read_holds_nothing_and_misses_nothing(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(plain_watch, "TIMEOUT_S", 0.01)
+    monkeypatch.setattr(plain_watch, "SEND_TIMEOUT_S", 0.01)
     stream = await node.watch()
     keys = [b"%03d" % number for number in range(100)]
     for key in keys:
@@ -161,14 +161,14 @@ async def test_one_that_does_not_read_holds_nothing_and_misses_nothing(
 async def test_unread_streams_are_ended_beyond_a_limit_and_resume_without_a_gap(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(plain_watch, "TIMEOUT_S", 0.05)
+    monkeypatch.setattr(plain_watch, "SEND_TIMEOUT_S", 0.05)
     node.calls._unread = UnreadMessages(2 << 20)
     streams = [await node.watch() for _ in range(3)]
     keys = [b"%02d" % number for number in range(20)]
     for key in keys:
         await node.kv.put(key, bytes(1 << 20))
     await until(lambda: not node.calls._open)
-    monkeypatch.setattr(plain_watch, "TIMEOUT_S", 60)
+    monkeypatch.setattr(plain_watch, "SEND_TIMEOUT_S", 60)
     ended = 0
     for stream in streams:
         found = []

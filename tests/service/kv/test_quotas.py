@@ -18,8 +18,8 @@ from kvstore.security.access import Access, Rights
 from kvstore.security.caller import Caller
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 from kvstore.service.kv.batch import BatchReply
-from kvstore.service.kv.quotas import AnswerRoom
-from kvstore.service.rpc.handlers import Context, with_status
+from kvstore.service.kv.quotas import ResponseQuota
+from kvstore.service.rpc.handlers import Context, with_error_status
 from tests.http2.support import Service, call_frames, frames_of, served, until
 from tests.service.door import Door, link_of
 
@@ -55,7 +55,7 @@ class Call:
 class Reads:
     """A method that answers with values, and counts how often it is asked."""
 
-    def __init__(self, room: AnswerRoom) -> None:
+    def __init__(self, room: ResponseQuota) -> None:
         self.room = room
         self.count = 0
         self.most = 0
@@ -67,20 +67,20 @@ class Reads:
 
     def handler(self) -> dict[str, Handler]:
         encode = pb.GetResponse.SerializeToString
-        return {"/test.Reads/Get": Handler(with_status(self.get), int, encode)}
+        return {"/test.Reads/Get": Handler(with_error_status(self.get), int, encode)}
 
     async def get(self, size: int, context: Context) -> pb.GetResponse:
-        found = await self.room.repeatable(self.answer, size, context)
+        found = await self.room.run_repeatable(self.answer, size, context)
         self.most = max(self.most, self.room.bytes)
         return found
 
 
 async def test_a_read_waits_while_its_caller_has_left_enough_unread() -> None:
-    reads = Reads(AnswerRoom(10 * MIB))
+    reads = Reads(ResponseQuota(10 * MIB))
     first, second, other = Call(), Call(), Call("other")
-    await reads.room.repeatable(reads.answer, 6 * MIB, first.context)
-    waiting = asyncio.create_task(reads.room.repeatable(reads.answer, 6 * MIB, second.context))
-    await reads.room.repeatable(reads.answer, 2 * MIB, other.context)
+    await reads.room.run_repeatable(reads.answer, 6 * MIB, first.context)
+    waiting = asyncio.create_task(reads.room.run_repeatable(reads.answer, 6 * MIB, second.context))
+    await reads.room.run_repeatable(reads.answer, 2 * MIB, other.context)
     assert not waiting.done()
     assert reads.count == 2
     first.leave()
@@ -91,10 +91,10 @@ async def test_a_read_waits_while_its_caller_has_left_enough_unread() -> None:
 
 
 async def test_an_answer_larger_than_expected_is_let_go_of_until_there_is_room() -> None:
-    reads = Reads(AnswerRoom(10 * MIB))
+    reads = Reads(ResponseQuota(10 * MIB))
     calls = [Call() for _ in range(3)]
     reading = [
-        asyncio.create_task(reads.room.repeatable(reads.answer, 4 * MIB, call.context))
+        asyncio.create_task(reads.room.run_repeatable(reads.answer, 4 * MIB, call.context))
         for call in calls
     ]
     _done, waiting = await asyncio.wait(reading, return_when=asyncio.FIRST_COMPLETED)
@@ -111,48 +111,48 @@ async def test_an_answer_larger_than_expected_is_let_go_of_until_there_is_room()
 
 
 async def test_small_responses_need_no_quota_but_a_large_one_among_them_does() -> None:
-    reads = Reads(AnswerRoom(10 * MIB))
+    reads = Reads(ResponseQuota(10 * MIB))
     call = Call().context
     for _ in range(100):
-        await reads.room.repeatable(reads.answer, 100, call)
+        await reads.room.run_repeatable(reads.answer, 100, call)
     held = reads.room.bytes
-    await reads.room.repeatable(reads.answer, 100, call)
+    await reads.room.run_repeatable(reads.answer, 100, call)
     assert reads.room.bytes == held
-    await reads.room.repeatable(reads.answer, MIB, call)
+    await reads.room.run_repeatable(reads.answer, MIB, call)
     assert reads.room.bytes > held + MIB
 
 
 async def test_small_reads_pass_while_others_have_left_the_whole_quota_unread() -> None:
-    reads = Reads(AnswerRoom(10 * MIB))
-    await reads.room.repeatable(reads.answer, 10 * MIB, Call("stalled").context)
+    reads = Reads(ResponseQuota(10 * MIB))
+    await reads.room.run_repeatable(reads.answer, 10 * MIB, Call("stalled").context)
     held = reads.room.bytes
-    small = [reads.room.repeatable(reads.answer, 1, Call().context) for _ in range(8)]
+    small = [reads.room.run_repeatable(reads.answer, 1, Call().context) for _ in range(8)]
     assert len(await asyncio.gather(*small)) == 8
     with pytest.raises(ResourceExhausted):
-        await reads.room.repeatable(reads.answer, MIB, Call(timeout_s=0.1).context)
+        await reads.room.run_repeatable(reads.answer, MIB, Call(timeout_s=0.1).context)
     assert reads.room.bytes == held
 
 
 async def test_a_read_of_many_keys_does_not_wait_until_nobody_else_reads() -> None:
-    reads = Reads(AnswerRoom(10 * MIB))
-    await reads.room.repeatable(reads.answer, MIB, Call().context)
-    asked = reads.room.repeatable(reads.answer, 2 * MIB, Call().context, keys=10_000)
+    reads = Reads(ResponseQuota(10 * MIB))
+    await reads.room.run_repeatable(reads.answer, MIB, Call().context)
+    asked = reads.room.run_repeatable(reads.answer, 2 * MIB, Call().context, keys=10_000)
     assert len((await asked).record.value) == 2 * MIB
 
 
 async def test_who_waits_for_too_long_is_told_why() -> None:
-    reads = Reads(AnswerRoom(10 * MIB))
-    await reads.room.repeatable(reads.answer, 9 * MIB, Call().context)
+    reads = Reads(ResponseQuota(10 * MIB))
+    await reads.room.run_repeatable(reads.answer, 9 * MIB, Call().context)
     with pytest.raises(ResourceExhausted, match="wait for their callers to read them"):
-        await reads.room.repeatable(reads.answer, 9 * MIB, Call(timeout_s=0.1).context)
+        await reads.room.run_repeatable(reads.answer, 9 * MIB, Call(timeout_s=0.1).context)
 
 
 async def test_a_caller_that_gives_up_takes_no_room_with_it() -> None:
-    reads = Reads(AnswerRoom(10 * MIB))
+    reads = Reads(ResponseQuota(10 * MIB))
     first, last = Call(), Call()
-    await reads.room.repeatable(reads.answer, 9 * MIB, first.context)
+    await reads.room.run_repeatable(reads.answer, 9 * MIB, first.context)
     waiting = [
-        asyncio.create_task(reads.room.repeatable(reads.answer, 9 * MIB, each.context))
+        asyncio.create_task(reads.room.run_repeatable(reads.answer, 9 * MIB, each.context))
         for each in (Call(), last)
     ]
     await asyncio.sleep(0)
@@ -165,7 +165,7 @@ async def test_a_caller_that_gives_up_takes_no_room_with_it() -> None:
 
 @pytest.fixture
 async def door() -> AsyncIterator[tuple[Door, Reads]]:
-    reads = Reads(AnswerRoom(10 * MIB))
+    reads = Reads(ResponseQuota(10 * MIB))
     async with Door(more=[reads.handler()]) as opened:
         yield opened, reads
 
@@ -215,25 +215,25 @@ async def test_an_answer_counts_until_the_caller_has_read_it() -> None:
     link.pause_writing()
     link.data_received(call_frames(5, "Size", b"11"))
     await until(lambda: not link.streams)
-    link.lose("tested")  # nobody will read it
+    link.disconnect("tested")  # nobody will read it
     await until(lambda: ended == ["70000", "10", "11"])
 
 
 async def test_sections_without_room_are_to_be_asked_for_again() -> None:
-    room = AnswerRoom(10 * MIB)
+    room = ResponseQuota(10 * MIB)
     other, call = Call("other"), Call()
-    assert room.take(other.context, 6 * MIB)
+    assert room.try_reserve(other.context, 6 * MIB)
     done = asyncio.get_running_loop().create_future()
-    reply = BatchReply(done, 3, lambda size: room.take(call.context, size))
+    reply = BatchReply(done, 3, lambda size: room.try_reserve(call.context, size))
     for slot, size in enumerate((3 * MIB, 3 * MIB, 100)):
         reply.settle(slot, SectionResult(Status.OK, bytes(size)))
     await done
-    statuses = [each.status for each in reply.answers if each]
+    statuses = [each.status for each in reply.results if each]
     assert statuses == [Status.OK, Status.NO_ROOM, Status.OK]
 
 
 async def test_all_connections_of_a_user_have_one_share() -> None:
-    room = AnswerRoom(10 * MIB)
+    room = ResponseQuota(10 * MIB)
 
     def take(user: str, peer: str) -> bool:
         CALLER_CONTEXT.set(
@@ -244,9 +244,9 @@ async def test_all_connections_of_a_user_have_one_share() -> None:
                 Rights(KeyRangeSet.of_prefixes([b""]), KeyRangeSet([])),
             )
         )
-        return room.take(Call(peer).context, MIB)
+        return room.try_reserve(Call(peer).context, MIB)
 
     assert sum(take("ada", f"host:{port}") for port in range(10)) == 5
-    later = room.taker(Call("host:10").context)
+    later = room.reserver_for(Call("host:10").context)
     assert take("bob", "host:11")
     assert not later(MIB), "a callback counts for the user of its call"

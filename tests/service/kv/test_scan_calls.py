@@ -217,7 +217,7 @@ TOO_FEW = Cursor(CLUSTER_ID, b"", None, False, b"k", 5, {0: 1})
         ({"cursor": encode_cursor(ELSEWHERE), "prefix": b"k"}, "give it alone"),
         ({"cursor": encode_cursor(ELSEWHERE), "reverse": True}, "give it alone"),
         ({"cursor": encode_cursor(ELSEWHERE), "consistency": 2}, "consistent is given together"),
-        ({"cursor": encode_cursor(ELSEWHERE), "close": True}, "of cluster elsewhere"),
+        ({"cursor": encode_cursor(ELSEWHERE), "close": True}, "for cluster elsewhere"),
         (
             {"cursor": encode_cursor(Cursor(CLUSTER_ID, b"", None, False, b"k")), "close": True},
             "does not belong to a pinned consistent scan",

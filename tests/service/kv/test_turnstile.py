@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
-from kvstore.service.kv.turnstile import Turnstile
+from kvstore.service.kv.turnstile import PerTurnLimiter
 
 
 async def test_calls_pass_in_order_and_a_cancelled_one_takes_no_place() -> None:
-    turnstile = Turnstile(per_turn=2)
+    turnstile = PerTurnLimiter(per_turn=2)
     passed: list[int] = []
 
     async def call(number: int) -> None:

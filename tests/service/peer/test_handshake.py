@@ -11,8 +11,8 @@ from kvstore.cluster.ids import NodeId, PartitionId, ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.partition.map import ClusterMap, ClusterSettings, NodeInfo, PartitionInfo
 from kvstore.cluster.partition.meta import ReplaceReplica, apply
-from kvstore.net.wire.peer import Introduction
-from kvstore.service.peer.handshake import Introductions
+from kvstore.net.wire.peer import PeerHandshake
+from kvstore.service.peer.handshake import PeerHandshakes
 
 NODES = {"n1": "a:1", "n2": "b:1", "n3": "c:1"}
 ONE, TWO, THREE, FOUR, FIVE = map(ReplicaId, (1, 2, 3, 4, 5))
@@ -55,7 +55,7 @@ class Door:
         self.unknown: list[str] = []
         self.heard: set[ReplicaId] = set()
         self.book = AddressBook(ONE, ADDRESSES, nodes)
-        self.introductions = Introductions(
+        self.introductions = PeerHandshakes(
             me=ONE,
             incarnation=INCARNATIONS[ONE],
             level=LEVEL,
@@ -63,31 +63,33 @@ class Door:
             addresses=self.book,
             initial_nodes=nodes,
             cluster_id=lambda: cluster_id if cluster_map is None else cluster_map.cluster_id,
-            is_heard=lambda peer: peer in self.heard,
-            on_unknown=self.unknown.append,
+            has_recent_contact=lambda peer: peer in self.heard,
+            on_incarnation_mismatch=self.unknown.append,
         )
         if cluster_map is not None:
             self.follow(cluster_map)
 
     def follow(self, cluster_map: ClusterMap) -> None:
-        self.book.follow(cluster_map)
-        self.introductions.follow(cluster_map)
+        self.book.update_map(cluster_map)
+        self.introductions.update_map(cluster_map)
 
-    def says(self, to: ReplicaId = TWO) -> Introduction:
-        return self.introductions.own(to)
+    def says(self, to: ReplicaId = TWO) -> PeerHandshake:
+        return self.introductions.handshake_for(to)
 
-    def takes(self, sender: ReplicaId, said: Introduction, to: ReplicaId = ONE) -> str | None:
+    def takes(self, sender: ReplicaId, said: PeerHandshake, to: ReplicaId = ONE) -> str | None:
         """Why not, and in capitals where it is for good; None: it does."""
-        objection = self.introductions.objection(sender, to, said)
+        objection = self.introductions.check_peer(sender, to, said)
         if objection is None:
-            self.introductions.meet(sender, said)
+            self.introductions.record_accepted(sender, said)
             return None
-        return objection.sentence.upper() if objection.is_final else objection.sentence
+        return objection.message.upper() if objection.is_permanent else objection.message
 
 
-def of(replica: ReplicaId, incarnation: int, cluster: str = "the cluster") -> Introduction:
+def of(replica: ReplicaId, incarnation: int, cluster: str = "the cluster") -> PeerHandshake:
     """What a replica says of itself."""
-    return Introduction(cluster, incarnation, INCARNATIONS[ONE], f"{'abcbc'[replica - 1]}:1", LEVEL)
+    return PeerHandshake(
+        cluster, incarnation, INCARNATIONS[ONE], f"{'abcbc'[replica - 1]}:1", LEVEL
+    )
 
 
 FIRST_START = Door().says().cluster
@@ -135,10 +137,10 @@ def test_the_order_in_which_nodes_are_named_makes_no_difference() -> None:
 def test_a_node_says_its_incarnation_its_address_and_by_which_incarnation_it_knows_the_other() -> (
     None
 ):
-    assert Door(cluster_map=FIRST_MAP).says(TWO) == Introduction(
+    assert Door(cluster_map=FIRST_MAP).says(TWO) == PeerHandshake(
         "the cluster", 11, 22, "a:1", LEVEL, process=1
     )
-    assert Door("the cluster").says(TWO) == Introduction("the cluster", 11, 0, "a:1", LEVEL, 1)
+    assert Door("the cluster").says(TWO) == PeerHandshake("the cluster", 11, 0, "a:1", LEVEL, 1)
     assert Door(cluster_map=SECOND_MAP).says(FOUR).receiver_incarnation == 44
 
 
@@ -176,7 +178,7 @@ def test_an_incarnation_that_is_not_recorded_yet_is_taken_and_remembered() -> No
     )
     door = Door(cluster_map=unrecorded)
     assert door.takes(TWO, of(TWO, 99)) is None
-    assert {who: said.incarnation for who, said in door.introductions.met.items()} == {
+    assert {who: said.incarnation for who, said in door.introductions.by_replica.items()} == {
         ONE: 11,
         TWO: 99,
     }
@@ -211,7 +213,7 @@ def test_a_node_that_others_know_by_other_data_takes_nothing_and_says_so() -> No
 def test_the_map_says_whether_this_node_is_still_who_it_was(
     cluster_map: ClusterMap, wrong: str | None
 ) -> None:
-    said = Door(cluster_map=cluster_map).introductions.objection_to_this_node()
+    said = Door(cluster_map=cluster_map).introductions.check_own_incarnation()
     assert said is None if wrong is None else wrong in str(said)
 
 

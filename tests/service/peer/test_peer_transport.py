@@ -14,20 +14,20 @@ from kvstore.cluster.ids import GroupId, Index, ReplicaId, Term
 from kvstore.cluster.raft.messages import AppendRequest, Entry, EntryKind, TimeoutNow
 from kvstore.generated.cluster.v1 import peer_pb2
 from kvstore.local.plan import free_ports
-from kvstore.net.http2.outflow import Outflow
+from kvstore.net.http2.outflow import FlowControlledWriter
 from kvstore.net.status import CallFailed, Code
-from kvstore.net.wire.peer import Introduction
+from kvstore.net.wire.peer import PeerHandshake
 from kvstore.service.peer import peer_transport
-from kvstore.service.peer.handshake import Objection
+from kvstore.service.peer.handshake import HandshakeRejection
 from kvstore.service.peer.peer_service import PeerService
 from kvstore.service.peer.peer_transport import PeerTransport
 from kvstore.service.rpc.handlers import PEER as PEER_SERVICE
-from kvstore.service.rpc.handlers import service
+from kvstore.service.rpc.handlers import service_methods
 from kvstore.service.server import NodeServer
 from kvstore.system.environment import GroupMessage
 
 ME, PEER = ReplicaId(1), ReplicaId(2)
-SAID = Introduction("cluster", 17, 0, "127.0.0.1:1")
+SAID = PeerHandshake("cluster", 17, 0, "127.0.0.1:1")
 
 
 class Receiver:
@@ -39,7 +39,7 @@ class Receiver:
         self.rounds = 0
         self.refusals = 0
         self.met: list[ReplicaId] = []
-        self.wrong: Objection | None = None
+        self.wrong: HandshakeRejection | None = None
         self.version = 0
         self._server: NodeServer | None = None
 
@@ -54,7 +54,9 @@ class Receiver:
             await self._server.stop(None)
             self._server = None
 
-    def objection(self, sender: ReplicaId, to: ReplicaId, said: Introduction) -> Objection | None:
+    def check_peer(
+        self, sender: ReplicaId, to: ReplicaId, said: PeerHandshake
+    ) -> HandshakeRejection | None:
         assert (sender, to, said) == (ME, PEER, SAID)
         self.refusals += self.wrong is not None
         return self.wrong
@@ -83,7 +85,7 @@ async def transport(receiver: Receiver) -> AsyncIterator[PeerTransport]:
 def transport_to(address: str, told: list[str] | None = None) -> PeerTransport:
     on_refused = (lambda _reason: None) if told is None else told.append
     transport = PeerTransport(ME, lambda _to: SAID, on_refused, Random(1))
-    transport.follow({PEER: [address]})
+    transport.set_peers({PEER: [address]})
     return transport
 
 
@@ -122,7 +124,7 @@ async def test_a_peer_is_reached_by_the_route_that_is_given_for_its_address(
         Random(1),
         peer_routes={elsewhere: receiver.address},
     )
-    transport.follow({PEER: [elsewhere]})
+    transport.set_peers({PEER: [elsewhere]})
     await until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
     await transport.close()
 
@@ -134,7 +136,7 @@ async def test_what_gathers_while_there_is_no_room_travels_as_one(
     await until(lambda: receiver.rounds > 0)
     before = receiver.rounds
     with monkeypatch.context() as context:
-        context.setattr(Outflow, "is_full", True)
+        context.setattr(FlowControlledWriter, "is_full", True)
         for number in range(1, 1001):
             transport.send(PEER, [numbered(number)])
     transport.send(PEER, [numbered(1001)])
@@ -156,7 +158,7 @@ async def test_a_peer_that_comes_back_is_reached_again(
 async def test_a_peer_that_refuses_is_asked_again(
     receiver: Receiver, transport: PeerTransport
 ) -> None:
-    receiver.wrong = Objection("another cluster")
+    receiver.wrong = HandshakeRejection("another cluster")
     transport.send(PEER, [numbered(1)])
     await until(lambda: receiver.refusals > 1, lambda: transport.send(PEER, [numbered(1)]))
     assert receiver.messages == []
@@ -165,7 +167,9 @@ async def test_a_peer_that_refuses_is_asked_again(
 
 
 async def test_a_peer_that_refuses_for_good_says_so(receiver: Receiver) -> None:
-    receiver.wrong = Objection("replica 1 is registered with another incarnation", is_final=True)
+    receiver.wrong = HandshakeRejection(
+        "replica 1 is registered with another incarnation", is_permanent=True
+    )
     told: list[str] = []
     transport = transport_to(receiver.address, told)
     await until(lambda: bool(told), lambda: transport.send(PEER, [numbered(1)]))
@@ -178,7 +182,7 @@ async def test_a_stream_is_refused_in_its_middle_when_others_are_taken_from_then
     receiver: Receiver, transport: PeerTransport
 ) -> None:
     await until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
-    receiver.wrong = Objection("replaced", is_final=True)
+    receiver.wrong = HandshakeRejection("replaced", is_permanent=True)
     receiver.version += 1
     await until(lambda: receiver.refusals > 0, lambda: transport.send(PEER, [numbered(1)]))
     assert receiver.messages == []
@@ -188,13 +192,13 @@ async def test_links_follow_the_peers_that_there_are(
     receiver: Receiver, transport: PeerTransport
 ) -> None:
     await until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
-    transport.follow({PEER: [receiver.address]})
+    transport.set_peers({PEER: [receiver.address]})
     transport.send(PEER, [numbered(1)])
     await until(lambda: receiver.messages == [numbered(1)])
     assert receiver.met == [ME], "a link that stays is not disturbed"
-    transport.follow({})
+    transport.set_peers({})
     transport.send(PEER, [numbered(2)])  # for nobody
-    transport.follow({PEER: [receiver.address]})
+    transport.set_peers({PEER: [receiver.address]})
     await until(lambda: len(receiver.met) == 2, lambda: transport.send(PEER, ()))
     assert receiver.messages == [numbered(1)]
 
@@ -210,7 +214,7 @@ async def test_a_stream_that_the_peer_cancels_is_made_anew() -> None:
 
     address = f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}"
     server = NodeServer(address)
-    await server.start([service(PEER_SERVICE, SimpleNamespace(rounds=rounds))])
+    await server.start([service_methods(PEER_SERVICE, SimpleNamespace(rounds=rounds))])
     transport = transport_to(address)
     await until(lambda: streams > 2, lambda: transport.send(PEER, [numbered(1)]))
     await transport.close()

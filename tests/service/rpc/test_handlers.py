@@ -20,7 +20,7 @@ from kvstore.service.admin.access_service import AccessService
 from kvstore.service.admin.admin_service import AdminService
 from kvstore.service.admin.backup_service import BackupService
 from kvstore.service.admin.joining import JoinService
-from kvstore.service.admin.move_ends import MoveEnds
+from kvstore.service.admin.move_ends import MoveEndReporter
 from kvstore.service.admin.rejoin import RejoinService
 from kvstore.service.admin.reshaping import ReshapeService
 from kvstore.service.admin.revision_service import RevisionService
@@ -30,7 +30,7 @@ from kvstore.service.kv.gateway_watch import WatchCalls
 from kvstore.service.kv.kv_service import KVService
 from kvstore.service.kv.snapshots import SnapshotCalls
 from kvstore.service.peer.peer_service import PeerService
-from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, time_left_s, with_status
+from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, time_left_s, with_error_status
 from tests.http2.support import until
 from tests.service.door import Door, link_of
 
@@ -46,7 +46,7 @@ from tests.service.door import Door, link_of
                 RejoinService,
                 JoinService,
                 ReshapeService,
-                MoveEnds,
+                MoveEndReporter,
                 BackupService,
                 RevisionService,
                 AccessService,
@@ -108,7 +108,9 @@ class Refusing:
         self.calls = 0
 
     def handler(self) -> dict[str, Handler]:
-        return {"/test.Refusing/Refuse": Handler(with_status(self.refuse), self.decode, bytes)}
+        return {
+            "/test.Refusing/Refuse": Handler(with_error_status(self.refuse), self.decode, bytes)
+        }
 
     def decode(self, _data: bytes) -> Request:
         request = Request()
@@ -117,9 +119,9 @@ class Refusing:
         return request
 
     async def refuse(self, request: Request, _context: Any) -> None:
-        await self.look_at(request)
+        await self.check_map_level(request)
 
-    async def look_at(self, request: Request) -> None:
+    async def check_map_level(self, request: Request) -> None:
         raise InvalidArgument(f"no {type(request)} is taken")
 
 

@@ -5,23 +5,23 @@ from __future__ import annotations
 import asyncio
 
 from kvstore.service.rpc import handshakes
-from kvstore.service.rpc.handshakes import HandshakeQueue
+from kvstore.service.rpc.handshakes import TlsHandshakeQueue
 
 
 async def storm(names, before_leaving=lambda _tasks: None):
     """Returns the order in which connections are served, after all arrived at a busy node."""
-    queue, served = HandshakeQueue(), []
+    queue, served = TlsHandshakeQueue(), []
 
     async def arrive(name):
-        if await queue.enter(is_peer=name == "peer"):
+        if await queue.acquire(is_peer=name == "peer"):
             served.append(name)
-            queue.leave()
+            queue.release()
 
-    assert await queue.enter(is_peer=False)
+    assert await queue.acquire(is_peer=False)
     tasks = [asyncio.create_task(arrive(name)) for name in names]
     await asyncio.sleep(0)
     before_leaving(tasks)
-    queue.leave()
+    queue.release()
     await asyncio.wait(tasks)
     await arrive("later")
     return served

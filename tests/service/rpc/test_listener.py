@@ -15,7 +15,7 @@ import pytest
 import uvloop
 from structlog.testing import capture_logs
 
-from kvstore.client.transport.retry import Verdict, judge
+from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.status import CallFailed
 from kvstore.service.rpc import listener
@@ -37,7 +37,7 @@ def lowest_free() -> int:
 
 def take_no_more_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     """Other nodes still find room."""
-    monkeypatch.setattr("kvstore.service.server.has_room_for_client", lambda _descriptor: False)
+    monkeypatch.setattr("kvstore.service.server.can_accept_client", lambda _descriptor: False)
 
 
 async def refusal_of(dialer: Dialer) -> CallFailed:
@@ -57,7 +57,7 @@ async def test_clients_beyond_the_bound_are_refused_and_the_others_served(
         for dialer in late:
             problem = await refusal_of(dialer)
             assert "as many connections as it can take" in problem.details
-            assert judge(problem, "n1").verdict is Verdict.AGAIN
+            assert classify_error(problem, "n1").verdict is RetryVerdict.AGAIN
     assert [each["log_level"] for each in logs] == ["warning"], "each connection is logged"
     assert await link.unary(path("Echo"), b"early", 60, bytes) == b"early"
     monkeypatch.undo()
@@ -129,7 +129,7 @@ def test_a_node_may_open_as_many_files_as_the_system_allows() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(soft, 1000), hard))
     try:
-        listener.raise_limit()
+        listener.raise_open_files_limit()
         raised, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         assert raised == min(hard, 65_536) or hard == resource.RLIM_INFINITY
     finally:
@@ -141,6 +141,6 @@ def test_the_last_descriptors_are_for_other_nodes_and_then_for_files(
     monkeypatch: pytest.MonkeyPatch, files: int
 ) -> None:
     monkeypatch.setattr(listener, "files_max", lambda: files)
-    last_client = max(n for n in range(files) if listener.has_room_for_client(n))
-    last_peer = max(n for n in range(files) if listener.has_room_for_peer(n))
+    last_client = max(n for n in range(files) if listener.can_accept_client(n))
+    last_peer = max(n for n in range(files) if listener.can_accept_peer(n))
     assert files // 2 < last_client < last_peer < files - 30

@@ -15,7 +15,7 @@ from kvstore.cluster.raft.progress import ProgressState
 from kvstore.cluster.raft.ready import HardState, Role
 from kvstore.cluster.raft.status import PeerStatus, Status
 from kvstore.commitlog.commit_log import LogPosition, LogRecord
-from kvstore.proof.simulation.checkers.checker import Change, View
+from kvstore.proof.simulation.checkers.checker import RaftState, ReplicaChange
 from kvstore.replica.admission import Admission, AdmissionLimits
 from kvstore.replica.log.log_pipeline import LogPipeline
 from kvstore.replica.log.log_records import RecordKind, encode_hard_state
@@ -72,7 +72,7 @@ class FakeLog:
     def last_index(self) -> Index:
         return Index(len(self.held))
 
-    def glance(self) -> tuple[Index, Term]:
+    def last_index_and_term(self) -> tuple[Index, Term]:
         return self.last_index(), self.term(self.last_index())
 
     def term(self, index: Index) -> Term:
@@ -94,7 +94,7 @@ class FakeCore:
     configuration: Configuration = EVERYBODY
     told: Status = field(default_factory=status)
 
-    def glance(self) -> tuple[Role, Term, ReplicaId | None, Index, Index]:
+    def basic_status(self) -> tuple[Role, Term, ReplicaId | None, Index, Index]:
         return self.role, self.term, self.vote, self.commit, self.applied
 
     def status(self) -> Status:
@@ -107,7 +107,7 @@ class FakeState:
     hash: int = 0
     reads: int = 0
     sessions_max: int = 2048
-    sessions_read: SessionTable | None = None
+    loaded_sessions: SessionTable | None = None
 
     def fingerprint(self) -> int:
         self.reads += 1
@@ -152,7 +152,7 @@ class NoWorker:
 
 class FakeScrubber:
     def __init__(self) -> None:
-        self.readings = 0
+        self.hashing = 0
 
 
 class FakeHost:
@@ -202,8 +202,8 @@ def view(
     applied: int = 0,
     last_index: int = 0,
     last_term: int = 0,
-) -> View:
-    return View(
+) -> RaftState:
+    return RaftState(
         role, Term(term), vote, Index(commit), Index(applied), Index(last_index), Term(last_term)
     )
 
@@ -214,7 +214,7 @@ class Observed:
     def __init__(self, me: ReplicaId = ONE) -> None:
         self.me = me
         self.replica = FakeReplica(me)
-        self.before: View | None = None
+        self.before: RaftState | None = None
 
     def change(
         self,
@@ -225,7 +225,7 @@ class Observed:
         commit: int = 0,
         applied: int = 0,
         log: Sequence[Entry] = (),
-    ) -> Change:
+    ) -> ReplicaChange:
         """It is now so; `log` is the whole of its log."""
         old = self.replica.log.held
         kept = 0
@@ -233,11 +233,11 @@ class Observed:
             kept += 1
         self.replica.log.held = list(log)
         last_term = log[-1].term if log else Term(0)
-        now = View(
+        now = RaftState(
             role, Term(term), vote, Index(commit), Index(applied), Index(len(log)), last_term
         )
         before, self.before = self.before, now
-        return Change(self.me, GROUP, self.replica, before, now, Index(kept), log[kept:])
+        return ReplicaChange(self.me, GROUP, self.replica, before, now, Index(kept), log[kept:])
 
     def restart(self) -> None:
         """A new life begins."""

@@ -12,7 +12,7 @@ from kvstore.codec.command import CLIENT_ID_BYTES, RequestId
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.bounds import BoundedHosts, BoundedReplicas, BoundedSessions
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.replica.scrub.scrubber import READINGS_MAX
+from kvstore.replica.scrub.scrubber import HASH_JOBS_MAX
 from kvstore.storage.state.sessions import WINDOW, SessionTable
 from tests.simulation.checkers.observations import (
     GROUP,
@@ -80,7 +80,7 @@ def test_a_host_at_rest_has_nothing_under_way() -> None:
 
 
 def admitted(node: FakeNode) -> None:
-    assert node.host.admission.enter("one", 3, 100) is None
+    assert node.host.admission.admit("one", 3, 100) is None
 
 
 def bundle_on_its_way(node: FakeNode) -> None:
@@ -109,15 +109,15 @@ def test_what_is_left_at_rest_is_found(leave: Any, sentence: str) -> None:
 
 def test_more_that_leave_than_entered_are_found() -> None:
     node = FakeNode()
-    assert node.host.admission.enter("one", 1, 0) is None
-    node.host.admission.leave("one", 2, 0)
+    assert node.host.admission.admit("one", 1, 0) is None
+    node.host.admission.release("one", 2, 0)
     with pytest.raises(Violation, match="more requests have left"):
         BoundedHosts().on_round(node)
 
 
 def test_more_bytes_than_are_admitted_are_found() -> None:
     node = FakeNode()
-    node.host.admission.enter("one", 1, 1 << 30)
+    node.host.admission.admit("one", 1, 1 << 30)
     with pytest.raises(Violation, match="bytes of requests are under way"):
         BoundedHosts().on_round(node)
 
@@ -139,9 +139,9 @@ def test_a_log_that_stays_in_memory_is_found() -> None:
 
 def test_views_that_are_opened_without_end_are_found() -> None:
     node = FakeNode()
-    node.host.scrubber.readings = READINGS_MAX
+    node.host.scrubber.hashing = HASH_JOBS_MAX
     BoundedHosts().on_round(node)
-    node.host.scrubber.readings += 1
+    node.host.scrubber.hashing += 1
     with pytest.raises(Violation, match="17 views of scrubs are open"):
         BoundedHosts().on_round(node)
 
@@ -153,8 +153,8 @@ def serve(sessions: int, sequences: int, sessions_max: int) -> None:
     for client in range(sessions):
         for sequence in range(1, sequences + 1):
             request_id = RequestId(client.to_bytes(CLIENT_ID_BYTES, "big"), sequence, 1, 0)
-            table.keep(request_id, Index(sequence), b"")
-    seen.replica.state = FakeState(sessions_max=sessions_max, sessions_read=table)
+            table.store(request_id, Index(sequence), b"")
+    seen.replica.state = FakeState(sessions_max=sessions_max, loaded_sessions=table)
     BoundedSessions().on_change(seen.change(applied=1, commit=1, log=LOG))
 
 

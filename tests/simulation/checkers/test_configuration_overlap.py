@@ -10,7 +10,7 @@ from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.ready import Role
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.checkers.elections import ConfigurationOverlap, do_overlap
+from kvstore.proof.simulation.checkers.elections import ConfigurationOverlap, quorums_intersect
 from tests.simulation.checkers.observations import Observed
 
 
@@ -60,4 +60,4 @@ def test_overlap_is_that_of_trying_all_majorities() -> None:
                 for a in combinations(sorted(one), len(one) // 2 + 1)
                 for b in combinations(sorted(other), len(other) // 2 + 1)
             )
-            assert do_overlap((one,), (other,)) == meet
+            assert quorums_intersect((one,), (other,)) == meet

@@ -9,7 +9,7 @@ import pytest
 from kvstore.cluster.ids import Index
 from kvstore.cluster.raft.ready import Role
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.checkers.no_way_back import NoWayBack
+from kvstore.proof.simulation.checkers.no_way_back import Monotonicity
 from tests.simulation.checkers.observations import (
     ONE,
     THREE,
@@ -34,7 +34,7 @@ AT_FIRST: dict[str, Any] = {"term": 2, "vote": TWO, "commit": 2, "applied": 1, "
     ],
 )
 def test_what_goes_on_is_right(later: dict[str, Any]) -> None:
-    checker, seen = NoWayBack(), Observed()
+    checker, seen = Monotonicity(), Observed()
     checker.on_change(seen.change(**AT_FIRST))
     checker.on_change(seen.change(**later))
 
@@ -52,13 +52,13 @@ def test_what_goes_on_is_right(later: dict[str, Any]) -> None:
 def test_what_goes_back_within_an_incarnation_is_found(
     later: dict[str, Any], sentence: str
 ) -> None:
-    checker, seen = NoWayBack(), Observed()
+    checker, seen = Monotonicity(), Observed()
     checker.on_change(seen.change(**AT_FIRST))
     with pytest.raises(Violation, match=sentence):
         checker.on_change(seen.change(**(AT_FIRST | later)))
 
 
-def crash_with(checker: NoWayBack, seen: Observed) -> None:
+def crash_with(checker: Monotonicity, seen: Observed) -> None:
     node = FakeNode(seen.me)
     node.commit_log.hold(2, TWO)
     checker.on_crash(node)
@@ -74,7 +74,7 @@ def crash_with(checker: NoWayBack, seen: Observed) -> None:
     ],
 )
 def test_a_new_incarnation_may_have_forgotten_what_was_not_on_disk(later: dict[str, Any]) -> None:
-    checker, seen = NoWayBack(), Observed()
+    checker, seen = Monotonicity(), Observed()
     checker.on_change(seen.change(**(AT_FIRST | {"term": 2})))
     crash_with(checker, seen)
     checker.on_change(seen.change(**later))
@@ -91,25 +91,25 @@ def test_a_new_incarnation_may_have_forgotten_what_was_not_on_disk(later: dict[s
 def test_a_new_incarnation_that_has_forgotten_what_was_on_disk_is_found(
     later: dict[str, Any], sentence: str
 ) -> None:
-    checker, seen = NoWayBack(), Observed()
+    checker, seen = Monotonicity(), Observed()
     crash_with(checker, seen)
     with pytest.raises(Violation, match=sentence):
         checker.on_change(seen.change(**later))
 
 
-def lead(checker: NoWayBack, seen: Observed, term: int, match: int) -> None:
+def lead(checker: Monotonicity, seen: Observed, term: int, match: int) -> None:
     seen.replica.core.told = status(peers=(peer(match),), last_index=Index(2))
     checker.on_change(seen.change(Role.LEADER, term=term, log=LOG))
 
 
 def test_a_match_index_begins_anew_with_a_term() -> None:
-    checker, seen = NoWayBack(), Observed()
+    checker, seen = Monotonicity(), Observed()
     lead(checker, seen, 1, 2)
     lead(checker, seen, 2, 0)
 
 
 def test_a_match_index_that_goes_back_is_found() -> None:
-    checker, seen = NoWayBack(), Observed()
+    checker, seen = Monotonicity(), Observed()
     lead(checker, seen, 1, 2)
     with pytest.raises(Violation, match="the match index of 2 went from 2 to 1"):
         lead(checker, seen, 1, 1)

@@ -7,10 +7,10 @@ import pytest
 from kvstore.cluster.ids import Index, ReplicaId
 from kvstore.commitlog.commit_log import LogRecord
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.checkers.checker import ReplicaWatch
+from kvstore.proof.simulation.checkers.checker import ReplicaChangeDetector
 from kvstore.proof.simulation.checkers.disks import (
     CommittedOnDisks,
-    DiskRecord,
+    DiskLogTracker,
     PersistedBeforeApplied,
 )
 from kvstore.replica.log.log_records import RecordKind, encode_entries
@@ -24,8 +24,8 @@ class Group:
 
     def __init__(self, kind: type[PersistedBeforeApplied] | type[CommittedOnDisks]) -> None:
         self.nodes = {me: FakeNode(me) for me in (ONE, TWO, THREE)}
-        self.disk = DiskRecord()
-        self.watch = ReplicaWatch([kind(self.disk)])
+        self.disk = DiskLogTracker()
+        self.watch = ReplicaChangeDetector([kind(self.disk)])
         for node in self.nodes.values():
             self.disk.on_start(node)
             self.watch.on_start(node)

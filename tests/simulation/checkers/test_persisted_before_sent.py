@@ -15,7 +15,7 @@ from kvstore.cluster.raft.messages import (
 )
 from kvstore.commitlog.commit_log import LogRecord
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.checkers.disks import DiskRecord, PersistedBeforeSent
+from kvstore.proof.simulation.checkers.disks import DiskLogTracker, PersistedBeforeSent
 from kvstore.replica.log.log_records import RecordKind, encode_entries
 from tests.simulation.checkers.observations import GROUP, ONE, THREE, TWO, FakeNode, entry
 
@@ -27,7 +27,7 @@ class Setup:
         self.node = FakeNode(ONE)
         self.node.log.held = [entry(1, 1)]
         self.node.core.term = Term(4)
-        self.disk = DiskRecord()
+        self.disk = DiskLogTracker()
         self.checker = PersistedBeforeSent(self.disk)
         self.disk.on_start(self.node)
         self.node.log.held.append(entry(2, 4))

@@ -6,15 +6,15 @@ import pytest
 
 from kvstore.cluster.levels import ELASTIC
 from kvstore.proof.simulation.faults import profile_named
-from kvstore.proof.simulation.run import Run
+from kvstore.proof.simulation.run import SimulationRun
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S
-from kvstore.proof.simulation.runtime.machine import State
-from kvstore.proof.simulation.runtime.trace import Trace
+from kvstore.proof.simulation.runtime.machine import MachineState
+from kvstore.proof.simulation.runtime.trace import RunTrace
 
 
 @pytest.mark.parametrize("is_clone", [False, True], ids=["another address", "the same settings"])
 def test_a_copy_ends_and_the_original_goes_on(is_clone: bool) -> None:
-    run = Run(1, profile_named("calm"), Trace(None), ())
+    run = SimulationRun(1, profile_named("calm"), RunTrace(None), ())
     kernel, (original, *others) = run.kernel, run.cluster.machines.values()
     for node in (original, *others):
         node.start()
@@ -26,6 +26,6 @@ def test_a_copy_ends_and_the_original_goes_on(is_clone: bool) -> None:
     assert kernel.run_until(10 * NS_PER_S, is_begun)
     copy = run.cluster.copy_node(original, is_clone=is_clone)
     copy.start()
-    assert kernel.run_until(20 * NS_PER_S, lambda: copy.state is State.DOWN)
-    assert original.state is State.RUNNING
-    kernel.end()
+    assert kernel.run_until(20 * NS_PER_S, lambda: copy.state is MachineState.DOWN)
+    assert original.state is MachineState.RUNNING
+    kernel.shut_down()

@@ -6,9 +6,9 @@ from kvstore.cluster.levels import LEVEL
 from kvstore.node.datadir.identity import read_identity
 from kvstore.proof.simulation.faults import profile_named
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.run import Run
+from kvstore.proof.simulation.run import SimulationRun
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S
-from kvstore.proof.simulation.runtime.trace import Trace
+from kvstore.proof.simulation.runtime.trace import RunTrace
 
 
 def written_level(node: SimulatedNode) -> int:
@@ -18,7 +18,7 @@ def written_level(node: SimulatedNode) -> int:
 
 def test_the_level_is_written_down_when_there_is_room_again() -> None:
     """Until then an older release would take the directory for one that it can read."""
-    run = Run(1, profile_named("calm"), Trace(None), ())
+    run = SimulationRun(1, profile_named("calm"), RunTrace(None), ())
     kernel, nodes = run.kernel, list(run.cluster.machines.values())
 
     def has_level(level: int) -> bool:
@@ -34,4 +34,4 @@ def test_the_level_is_written_down_when_there_is_room_again() -> None:
     assert [written_level(node) for node in nodes] == [LEVEL, LEVEL, 0]
     full.files.capacity_bytes = None
     assert kernel.run_until(30 * NS_PER_S, lambda: written_level(full) == LEVEL)
-    kernel.end()
+    kernel.shut_down()

@@ -34,9 +34,9 @@ from kvstore.codec.steps import (
     Commit,
     Prepare,
     Resolve,
-    StepAnswer,
+    StepResult,
     StepStatus,
-    decode_step_answer,
+    decode_step_result,
     encode_commit,
     encode_prepare,
     encode_resolve,
@@ -49,11 +49,11 @@ from kvstore.net.status import CallFailed
 from kvstore.net.wire.recovery import survivor_from_wire
 from kvstore.proof.simulation.campaign import Task, run_task
 from kvstore.proof.simulation.faults import PROFILES
-from kvstore.proof.simulation.recovery.run import disaster_shape, play
-from kvstore.proof.simulation.recovery.stage import Stage
-from kvstore.proof.simulation.run import collected
+from kvstore.proof.simulation.recovery.run import draw_disaster_config, run_script
+from kvstore.proof.simulation.recovery.stage import ClusterDriver
+from kvstore.proof.simulation.run import deferred_gc
 from kvstore.proof.simulation.runtime.kernel import Kernel
-from kvstore.proof.simulation.runtime.trace import Trace
+from kvstore.proof.simulation.runtime.trace import RunTrace
 
 LOST = ("n2", "n3")
 TXN = bytes(range(16))
@@ -70,31 +70,31 @@ PRIMARY, OTHER = (
 )
 
 
-def staged(script: Callable[[Stage], None]) -> Callable[[], None]:
+def staged(script: Callable[[ClusterDriver], None]) -> Callable[[], None]:
     """Turns `script` into a test that gets three nodes, not yet started, with two partitions."""
 
     def test() -> None:
         profile = replace(PROFILES["recovery"], noisy_network=False)
-        kernel = Kernel(0, Trace(None))
-        shape = disaster_shape(Random(0), profile, 3, partitions=2, replicas=3)
-        with collected():
-            problem = play(kernel, lambda: script(Stage(kernel, shape)))
+        kernel = Kernel(0, RunTrace(None))
+        shape = draw_disaster_config(Random(0), profile, 3, partitions=2, replicas=3)
+        with deferred_gc():
+            problem = run_script(kernel, lambda: script(ClusterDriver(kernel, shape)))
         if problem is not None:
             raise problem
 
     return test
 
 
-def started(stage: Stage, **settings: int) -> AsyncClient[bytes]:
+def started(stage: ClusterDriver, **settings: int) -> AsyncClient[bytes]:
     """Starts the nodes, and returns a client that has written both keys."""
     stage.start()
-    kv = stage.client(**settings)
-    stage.do(lambda: kv.put_many({PRIMARY: b"old", OTHER: b"old"}, timeout_s=LONG_S))
+    kv = stage.open_client(**settings)
+    stage.run_in_app(lambda: kv.put_many({PRIMARY: b"old", OTHER: b"old"}, timeout_s=LONG_S))
     stage.pass_time(1.0)
     return kv
 
 
-def leave_n1_behind(stage: Stage) -> Callable[[], None]:
+def leave_n1_behind(stage: ClusterDriver) -> Callable[[], None]:
     """Cuts n1 off until the others lead. Returns a function that loses them, and recovers n1."""
     heal = stage.split(["n1"], LOST)
     stage.pass_time(8.0)
@@ -107,19 +107,19 @@ def leave_n1_behind(stage: Stage) -> Callable[[], None]:
     return lose_and_recover
 
 
-def values(stage: Stage, kv: AsyncClient[bytes]) -> list[bytes | None]:
-    found = stage.do(lambda: kv.get_many([PRIMARY, OTHER], timeout_s=LONG_S))
+def values(stage: ClusterDriver, kv: AsyncClient[bytes]) -> list[bytes | None]:
+    found = stage.run_in_app(lambda: kv.get_many([PRIMARY, OTHER], timeout_s=LONG_S))
     return [found.get(PRIMARY), found.get(OTHER)]
 
 
-def call(stage: Stage, node: str, method: Method[Any, Any], request: Any) -> Any:
+def call(stage: ClusterDriver, node: str, method: Method[Any, Any], request: Any) -> Any:
     """Calls one node directly."""
     address = stage.cluster.machines[node].settings.advertised_address
     channel = stage.app.open_channel(stage.cluster, address)
-    return stage.do(lambda: call_once(channel, method, request, 3.0))
+    return stage.run_in_app(lambda: call_once(channel, method, request, 3.0))
 
 
-def freeze(stage: Stage, node: str, attempt: int) -> pb.SurveyResponse:
+def freeze(stage: ClusterDriver, node: str, attempt: int) -> pb.SurveyResponse:
     own = call(stage, node, SURVEY, pb.SurveyRequest())
     request = pb.FreezeRequest(
         cluster_id=own.cluster_id, replica_id=own.replica_id, attempt=attempt
@@ -131,15 +131,17 @@ def freeze(stage: Stage, node: str, attempt: int) -> pb.SurveyResponse:
     return report
 
 
-def step(stage: Stage, kv: AsyncClient[bytes], kind: int, key: bytes, data: bytes) -> StepAnswer:
+def step(
+    stage: ClusterDriver, kv: AsyncClient[bytes], kind: int, key: bytes, data: bytes
+) -> StepResult:
     """Sends one step of a transaction, as a client that stalls between its steps would."""
 
-    async def send() -> StepAnswer:
+    async def send() -> StepResult:
         dispatcher, deadline_s = await kv._core.begin(LONG_S)
         _revision, answer = await dispatcher.write(OperationKind(kind), key, data, deadline_s, None)
-        return decode_step_answer(answer)
+        return decode_step_result(answer)
 
-    return stage.do(send)
+    return stage.run_in_app(send)
 
 
 def writing(key: bytes) -> Transaction:
@@ -147,12 +149,12 @@ def writing(key: bytes) -> Transaction:
     return Transaction([], put, Operations(b"", [], []))
 
 
-def prepare(stage: Stage, kv: AsyncClient[bytes]) -> int:
+def prepare(stage: ClusterDriver, kv: AsyncClient[bytes]) -> int:
     data = encode_prepare(Prepare(TXN, 10_000, PRIMARY, writing(OTHER)))
     return step(stage, kv, OperationKind.PREPARE, OTHER, data).number
 
 
-def commit(stage: Stage, kv: AsyncClient[bytes], ticket: int, intent: int) -> StepStatus:
+def commit(stage: ClusterDriver, kv: AsyncClient[bytes], ticket: int, intent: int) -> StepStatus:
     data = encode_commit(Commit(TXN, ticket, 1, [intent], [OTHER], writing(PRIMARY)))
     return step(stage, kv, OperationKind.COMMIT, PRIMARY, data).status
 
@@ -169,86 +171,93 @@ def test_a_seed_with_interruptions_keeps_all_promises(seed: int) -> None:
 
 
 @staged
-def test_a_cursor_a_token_and_a_cache_do_not_hide_lost_writes(stage: Stage) -> None:
+def test_a_cursor_a_token_and_a_cache_do_not_hide_lost_writes(stage: ClusterDriver) -> None:
     kv = started(stage, near_cache_bytes=1 << 16)
-    watch = stage.do(lambda: kv.watch(PRIMARY, timeout_s=LONG_S).__aenter__())
+    watch = stage.run_in_app(lambda: kv.watch(PRIMARY, timeout_s=LONG_S).__aenter__())
     stage.pass_time(1.0)  # n1 keeps a history, too
     lose_and_recover = leave_n1_behind(stage)
-    stage.do(lambda: kv.put(PRIMARY, b"lost", timeout_s=LONG_S))
-    assert stage.do(watch.__anext__).value == b"lost"
-    assert stage.do(lambda: kv.get(PRIMARY, consistency=Stale(2.0), timeout_s=LONG_S)) == b"lost"
+    stage.run_in_app(lambda: kv.put(PRIMARY, b"lost", timeout_s=LONG_S))
+    assert stage.run_in_app(watch.__anext__).value == b"lost"
+    assert (
+        stage.run_in_app(lambda: kv.get(PRIMARY, consistency=Stale(2.0), timeout_s=LONG_S))
+        == b"lost"
+    )
     cursor, token = watch.cursor, kv.token()
 
     lose_and_recover()
-    fresh = stage.client()
-    stage.do(lambda: fresh.put_many({b"%d" % number: b"" for number in range(50)}))
+    fresh = stage.open_client()
+    stage.run_in_app(lambda: fresh.put_many({b"%d" % number: b"" for number in range(50)}))
     stage.pass_time(2.0)
 
-    assert stage.do(lambda: kv.get(PRIMARY, consistency=Stale(2.0), timeout_s=LONG_S)) == b"old"
+    assert (
+        stage.run_in_app(lambda: kv.get(PRIMARY, consistency=Stale(2.0), timeout_s=LONG_S))
+        == b"old"
+    )
     with pytest.raises(HistoryGone):
-        stage.do(watch.__anext__)
+        stage.run_in_app(watch.__anext__)
     with pytest.raises(HistoryGone):
-        stage.do(lambda: anext(fresh.watch(cursor=cursor)))
+        stage.run_in_app(lambda: anext(fresh.watch(cursor=cursor)))
     with pytest.raises(InvalidArgument, match="from before the cluster was recovered"):
-        stage.do(lambda: fresh.merge_token(token))
-    stage.do(lambda: fresh.merge_token(kv.token()))  # a client of before makes valid tokens again
+        stage.run_in_app(lambda: fresh.merge_token(token))
+    # A client of before makes valid tokens again.
+    stage.run_in_app(lambda: fresh.merge_token(kv.token()))
 
 
 @staged
-def test_the_holder_of_a_lost_lock_is_fenced(stage: Stage) -> None:
+def test_the_holder_of_a_lost_lock_is_fenced(stage: ClusterDriver) -> None:
     kv = started(stage)
     lose_and_recover = leave_n1_behind(stage)
-    old, new = kv.lock("job", ttl=600), stage.client().lock("job", ttl=600)
-    stage.do(old.acquire)
+    old, new = kv.lock("job", ttl=600), stage.open_client().lock("job", ttl=600)
+    stage.run_in_app(old.acquire)
     fence = old.fence
 
     lose_and_recover()
-    stage.do(new.acquire)
-    stage.do(lambda: kv.put(OTHER, b"new", fence=new.fence, timeout_s=LONG_S))
+    stage.run_in_app(new.acquire)
+    stage.run_in_app(lambda: kv.put(OTHER, b"new", fence=new.fence, timeout_s=LONG_S))
 
     with pytest.raises(Fenced):
-        stage.do(lambda: kv.put(OTHER, b"late", fence=fence))
+        stage.run_in_app(lambda: kv.put(OTHER, b"late", fence=fence))
 
 
 @staged
-def test_revisions_grow_over_a_rollback_that_undoes_a_recovery(stage: Stage) -> None:
+def test_revisions_grow_over_a_rollback_that_undoes_a_recovery(stage: ClusterDriver) -> None:
     kv = started(stage)
     roll_back, revisions = stage.copy_volumes(), []
     for _ in range(2):
-        revisions.append(stage.do(lambda: kv.put(PRIMARY, b"lost", timeout_s=LONG_S)))
+        revisions.append(stage.run_in_app(lambda: kv.put(PRIMARY, b"lost", timeout_s=LONG_S)))
         roll_back()
         stage.recover(())
-    revisions.append(stage.do(lambda: kv.put(OTHER, b"new", timeout_s=LONG_S)))
+    revisions.append(stage.run_in_app(lambda: kv.put(OTHER, b"new", timeout_s=LONG_S)))
 
     assert revisions == sorted(set(revisions))
     assert values(stage, kv) == [b"old", b"new"]
 
 
 @staged
-def test_a_write_that_is_retried_across_a_recovery_is_applied_once(stage: Stage) -> None:
+def test_a_write_that_is_retried_across_a_recovery_is_applied_once(stage: ClusterDriver) -> None:
     kv = started(stage)
-    stage.do(lambda: kv.increment("count"))
+    stage.run_in_app(lambda: kv.increment("count"))
     for node in stage.cluster.machines:
         stage.cluster.network.cut(node, "app")  # responses are lost
 
     async def begin() -> asyncio.Task[int]:
         return asyncio.ensure_future(kv.increment("count", timeout_s=LONG_S))
 
-    retried = stage.do(begin)
+    retried = stage.run_in_app(begin)
     stage.pass_time(1.0)
     stage.lose(LOST)
     stage.recover(LOST)
     stage.cluster.network.heal("n1", "app")
 
-    assert stage.do(lambda: retried) == 2
-    assert stage.do(lambda: kv.get("count")) == b"2"
+    assert stage.run_in_app(lambda: retried) == 2
+    assert stage.run_in_app(lambda: kv.get("count")) == b"2"
 
 
 @staged
-def test_a_ttl_goes_on_where_it_was(stage: Stage) -> None:
+def test_a_ttl_goes_on_where_it_was(stage: ClusterDriver) -> None:
     kv = started(stage)
     stage.pass_time(20.0)
-    stage.do(lambda: kv.put(PRIMARY, b"brief", ttl=10))
+    stage.run_in_app(lambda: kv.put(PRIMARY, b"brief", ttl=10))
     stage.pass_time(1.0)
     stage.lose(LOST)
     stage.recover(LOST)
@@ -262,7 +271,7 @@ def test_a_ttl_goes_on_where_it_was(stage: Stage) -> None:
 
 
 @staged
-def test_a_late_commit_is_refused_if_its_intent_may_be_lost(stage: Stage) -> None:
+def test_a_late_commit_is_refused_if_its_intent_may_be_lost(stage: ClusterDriver) -> None:
     kv = started(stage)
     lose_and_recover = leave_n1_behind(stage)
     ticket, intent = kv.index_of(PRIMARY), prepare(stage, kv)
@@ -273,7 +282,7 @@ def test_a_late_commit_is_refused_if_its_intent_may_be_lost(stage: Stage) -> Non
 
 
 @staged
-def test_a_late_resolve_applies_nothing_if_the_commit_is_lost(stage: Stage) -> None:
+def test_a_late_resolve_applies_nothing_if_the_commit_is_lost(stage: ClusterDriver) -> None:
     kv = started(stage)
     intent = prepare(stage, kv)
     stage.pass_time(0.2)
@@ -286,7 +295,7 @@ def test_a_late_resolve_applies_nothing_if_the_commit_is_lost(stage: Stage) -> N
 
 
 @staged
-def test_a_committed_transaction_is_completed(stage: Stage) -> None:
+def test_a_committed_transaction_is_completed(stage: ClusterDriver) -> None:
     kv = started(stage)
     assert commit(stage, kv, kv.index_of(PRIMARY), prepare(stage, kv)) is StepStatus.DONE
     stage.pass_time(0.2)
@@ -302,11 +311,13 @@ def test_a_committed_transaction_is_completed(stage: Stage) -> None:
 
 
 @staged
-def test_a_write_is_kept_that_the_survivor_did_not_know_to_be_committed(stage: Stage) -> None:
+def test_a_write_is_kept_that_the_survivor_did_not_know_to_be_committed(
+    stage: ClusterDriver,
+) -> None:
     kv = started(stage)
-    stage.do(lambda: kv.gather_leaders("n2", timeout_s=LONG_S))
+    stage.run_in_app(lambda: kv.gather_leaders("n2", timeout_s=LONG_S))
     stage.lose(["n3"])
-    stage.do(lambda: kv.put(PRIMARY, b"new"))
+    stage.run_in_app(lambda: kv.put(PRIMARY, b"new"))
     stage.lose(["n2"])
     stage.recover(LOST)
 
@@ -314,11 +325,11 @@ def test_a_write_is_kept_that_the_survivor_did_not_know_to_be_committed(stage: S
 
 
 @staged
-def test_clients_never_return_to_lost_nodes_that_go_on_by_themselves(stage: Stage) -> None:
+def test_clients_never_return_to_lost_nodes_that_go_on_by_themselves(stage: ClusterDriver) -> None:
     kv = started(stage)
     stage.lose(LOST)
     stage.recover(LOST)
-    recovered = stage.do(lambda: kv.cluster_map(timeout_s=LONG_S))
+    recovered = stage.run_in_app(lambda: kv.cluster_map(timeout_s=LONG_S))
     stage.split(["n1"], [*LOST, "app"])
     for node in stage.nodes(LOST):
         node.start()
@@ -326,49 +337,51 @@ def test_clients_never_return_to_lost_nodes_that_go_on_by_themselves(stage: Stag
     assert stage.cluster.leader_names()[1:], "the lost nodes lead their own cluster"
 
     with pytest.raises(Unavailable):
-        stage.do(lambda: kv.get(PRIMARY))
+        stage.run_in_app(lambda: kv.get(PRIMARY))
     with pytest.raises(CallFailed, match="from before the cluster was recovered"):
         call(stage, "n2", BATCH, kv_pb2.BatchRequest(map_epoch=recovered.epoch))
 
 
 @staged
-def test_a_recovery_completes_an_upgrade_that_lost_nodes_held_up(stage: Stage) -> None:
+def test_a_recovery_completes_an_upgrade_that_lost_nodes_held_up(stage: ClusterDriver) -> None:
     for node in stage.nodes(LOST):
         node.level = ELASTIC
     for node in stage.cluster.machines.values():
         node.start()
-    kv = stage.client()
-    stage.do(lambda: kv.put(PRIMARY, b"old", timeout_s=LONG_S))
+    kv = stage.open_client()
+    stage.run_in_app(lambda: kv.put(PRIMARY, b"old", timeout_s=LONG_S))
     stage.pass_time(3.0)
     stage.lose(LOST)
     stage.recover(LOST)
 
-    assert stage.do(lambda: kv.status(timeout_s=LONG_S)).level == VERSIONED_RULES
+    assert stage.run_in_app(lambda: kv.status(timeout_s=LONG_S)).level == VERSIONED_RULES
     assert values(stage, kv) == [b"old", None]
 
 
 @staged
-def test_errors_name_the_command_only_without_a_majority(stage: Stage) -> None:
+def test_errors_name_the_command_only_without_a_majority(stage: ClusterDriver) -> None:
     kv = started(stage)
     stage.lose(["n3"])
     stage.pass_time(5.0)
-    assert not stage.do(kv.status).lacks_majority
+    assert not stage.run_in_app(kv.status).lacks_majority
     stage.recover(["n3"])
     assert not stage.plans, "there is nothing to recover"
 
     stage.lose(["n2"])
     stage.pass_time(5.0)
-    assert stage.do(kv.status).lacks_majority
+    assert stage.run_in_app(kv.status).lacks_majority
     advice = r"`kvstore recover` \(never for nodes that are only stopped"
     for timeout_s in (6.0, 6.5, 7.0, 7.5):  # whichever node the client tried last
         with pytest.raises(Unavailable, match=advice):
-            stage.do(partial(kv.get, PRIMARY, timeout_s=timeout_s))
+            stage.run_in_app(partial(kv.get, PRIMARY, timeout_s=timeout_s))
     with pytest.raises(KVStoreError, match=advice):
-        stage.do(lambda: kv.reshape("remove-dead", "n2"))
+        stage.run_in_app(lambda: kv.reshape("remove-dead", "n2"))
 
 
 @staged
-def test_the_command_refuses_unless_exactly_the_lost_nodes_are_missing(stage: Stage) -> None:
+def test_the_command_refuses_unless_exactly_the_lost_nodes_are_missing(
+    stage: ClusterDriver,
+) -> None:
     started(stage)
     stage.lose(["n3"])
     with pytest.raises(InvalidArgument, match="node n2 is not lost"):
@@ -382,7 +395,7 @@ def test_the_command_refuses_unless_exactly_the_lost_nodes_are_missing(stage: St
 
 
 @staged
-def test_a_frozen_node_stays_frozen_and_says_what_to_do(stage: Stage) -> None:
+def test_a_frozen_node_stays_frozen_and_says_what_to_do(stage: ClusterDriver) -> None:
     kv = started(stage)
     for node in stage.cluster.machines:
         freeze(stage, node, 7)
@@ -391,15 +404,15 @@ def test_a_frozen_node_stays_frozen_and_says_what_to_do(stage: Stage) -> None:
     n1.start()
 
     with pytest.raises(Unavailable, match="if the command was interrupted, run it again"):
-        stage.do(lambda: kv.get(PRIMARY))
-    assert all("frozen" in str(each.warnings) for each in stage.do(kv.status).nodes)
+        stage.run_in_app(lambda: kv.get(PRIMARY))
+    assert all("frozen" in str(each.warnings) for each in stage.run_in_app(kv.status).nodes)
     stage.lose(["n3"])  # even if a survivor is lost now, and the rest is a majority
     stage.recover(["n3"])
     assert values(stage, kv) == [b"old", b"old"]
 
 
 @staged
-def test_late_and_malformed_calls_change_nothing(stage: Stage) -> None:
+def test_late_and_malformed_calls_change_nothing(stage: ClusterDriver) -> None:
     kv = started(stage)
     stage.lose(LOST)
     frozen = freeze(stage, "n1", 7)

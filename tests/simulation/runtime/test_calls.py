@@ -14,12 +14,16 @@ from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
 from kvstore.proof.simulation.runtime.channel import SimulatedChannel
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.runtime.network import STREAM_TIMEOUT_S, Conditions, Network
+from kvstore.proof.simulation.runtime.network import (
+    STREAM_TIMEOUT_S,
+    NetworkConditions,
+    SimulatedNetwork,
+)
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
-from kvstore.proof.simulation.runtime.rpc import Shown, SimulatedServer
-from kvstore.proof.simulation.runtime.trace import Trace
+from kvstore.proof.simulation.runtime.rpc import CallerCredentials, SimulatedServer
+from kvstore.proof.simulation.runtime.trace import RunTrace
 from kvstore.security.caller import Caller
-from kvstore.service.rpc.handlers import KV, service
+from kvstore.service.rpc.handlers import KV, service_methods
 
 Handler = Callable[[kv_pb2.GetRequest, Any], Awaitable[kv_pb2.GetResponse]]
 GET = Method(kv_pb2.GetRequest, kv_pb2.GetResponse)
@@ -29,8 +33,8 @@ class World:
     """A client process and a server process with one method."""
 
     def __init__(self, handler: Handler) -> None:
-        self.kernel = Kernel(1, Trace())
-        self.network = Network(self.kernel, Conditions())
+        self.kernel = Kernel(1, RunTrace())
+        self.network = SimulatedNetwork(self.kernel, NetworkConditions())
         self.server_is_on = True
         self.owner = "server"
         """The machine that has the server's address."""
@@ -44,7 +48,7 @@ class World:
             network=self.network,
             directory=self,
             machine="client",
-            shown=Shown(Caller("client:1")),
+            credentials=CallerCredentials(Caller("client:1")),
             random=self.kernel.random("channel"),
         )
         self.outcome: kv_pb2.GetResponse | CallFailed | None = None
@@ -57,7 +61,7 @@ class World:
     def start_server(self) -> None:
         self.server_loop = self._process("server")
         self.server = SimulatedServer(self.server_loop, "server")
-        answers = service(KV, SimpleNamespace(get=self.handler))
+        answers = service_methods(KV, SimpleNamespace(get=self.handler))
         self.server_loop.spawn(self.server.start([answers]))
         self.kernel.run_until(self.kernel.now_ns)
 
@@ -67,7 +71,7 @@ class World:
         assert address == "server:1"
         return self.owner
 
-    def is_on(self, machine: str) -> bool:
+    def has_power(self, machine: str) -> bool:
         return self.server_is_on
 
     def server_on(self, machine: str) -> SimulatedServer | None:

@@ -6,10 +6,10 @@ from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.network import (
     DELAY_S_MAX,
     STREAM_TIMEOUT_S,
-    Conditions,
-    Network,
+    NetworkConditions,
+    SimulatedNetwork,
 )
-from kvstore.proof.simulation.runtime.trace import Trace
+from kvstore.proof.simulation.runtime.trace import RunTrace
 
 A, B = "a", "b"
 MANY = 500
@@ -19,10 +19,10 @@ class World:
     """Two machines, and what has arrived at the second."""
 
     def __init__(self, **conditions: float) -> None:
-        self.kernel = Kernel(1, Trace())
-        self.network = Network(self.kernel, Conditions(**conditions))
+        self.kernel = Kernel(1, RunTrace())
+        self.network = SimulatedNetwork(self.kernel, NetworkConditions(**conditions))
         self.arrived: list[int] = []
-        self.given_up: list[int] = []
+        self.unavailable_partitions: list[int] = []
 
     def send_rounds(self, count: int = MANY) -> None:
         for number in range(count):
@@ -31,7 +31,10 @@ class World:
 
     def send_on_stream(self, number: int) -> None:
         self.network.send_on_stream(
-            A, B, lambda: self.arrived.append(number), lambda: self.given_up.append(number)
+            A,
+            B,
+            lambda: self.arrived.append(number),
+            lambda: self.unavailable_partitions.append(number),
         )
 
     def run_for(self, seconds: float) -> None:
@@ -54,7 +57,7 @@ def test_rounds_are_lost() -> None:
 
 
 def test_rounds_are_repeated() -> None:
-    world = World(repeat=0.2)
+    world = World(duplication=0.2)
     world.send_rounds()
     world.run_for(DELAY_S_MAX)
     assert MANY < len(world.arrived) < 2 * MANY
@@ -62,7 +65,7 @@ def test_rounds_are_repeated() -> None:
 
 
 def test_rounds_are_overtaken() -> None:
-    world = World(overtake=0.2)
+    world = World(reordering=0.2)
     world.send_rounds()
     world.run_for(DELAY_S_MAX)
     assert sorted(world.arrived) == list(range(MANY))
@@ -109,7 +112,7 @@ def test_a_stream_delivers_after_a_short_cut() -> None:
     assert world.arrived == []
     world.network.heal(A, B)
     world.run_for(2.0)
-    assert (world.arrived, world.given_up) == ([1], [])
+    assert (world.arrived, world.unavailable_partitions) == ([1], [])
 
 
 def test_a_stream_breaks_when_a_cut_lasts() -> None:
@@ -119,4 +122,4 @@ def test_a_stream_breaks_when_a_cut_lasts() -> None:
     world.run_for(STREAM_TIMEOUT_S + 0.1)
     world.network.heal(A, B)
     world.run_for(5.0)
-    assert (world.arrived, world.given_up) == ([], [1])
+    assert (world.arrived, world.unavailable_partitions) == ([], [1])

@@ -9,9 +9,9 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from kvstore.cluster.ids import ReplicaId
-from kvstore.net.wire.peer import Introduction
+from kvstore.net.wire.peer import PeerHandshake
 from kvstore.proof.simulation.runtime.peers import SimulatedLinks
-from kvstore.service.peer.peer_transport import ANSWER_S
+from kvstore.service.peer.peer_transport import PING_TIMEOUT_S
 
 PEER = ReplicaId(2)
 
@@ -22,7 +22,7 @@ class World:
     def __init__(self) -> None:
         self.now_s = 0.0
         self.sent_to: list[str] = []
-        kernel = SimpleNamespace(note=lambda *_fields: None)
+        kernel = SimpleNamespace(record=lambda *_fields: None)
         loop = SimpleNamespace(time=lambda: self.now_s, kernel=kernel, is_dead=False)
         self.links = SimulatedLinks(
             loop=cast("Any", loop),
@@ -32,7 +32,7 @@ class World:
             on_send=lambda _to, _messages: None,
             new_stream=count().__next__,
             me=ReplicaId(1),
-            introduce=lambda _to: Introduction("c", 1, 0, ""),
+            introduce=lambda _to: PeerHandshake("c", 1, 0, ""),
             on_refused=lambda _reason: None,
             random=Random(1),
         )
@@ -41,7 +41,7 @@ class World:
         self.sent_to.append(target)
         return "cut" if target == "cut" else ""
 
-    def greet(self, seconds: float) -> None:
+    def send_keep_alives(self, seconds: float) -> None:
         for _ in range(int(seconds * 10)):
             self.now_s += 0.1
             self.links.send(PEER, ())
@@ -49,10 +49,10 @@ class World:
 
 def test_an_address_that_nothing_gets_through_to_is_left_for_the_next_one() -> None:
     world = World()
-    world.links.follow({PEER: ("cut", "open")})
-    world.greet(ANSWER_S - 0.2)
+    world.links.set_peers({PEER: ("cut", "open")})
+    world.send_keep_alives(PING_TIMEOUT_S - 0.2)
     assert set(world.sent_to) == {"cut"}
-    world.greet(1.0)
+    world.send_keep_alives(1.0)
     world.sent_to.clear()
-    world.greet(10 * ANSWER_S)
+    world.send_keep_alives(10 * PING_TIMEOUT_S)
     assert set(world.sent_to) == {"open"}

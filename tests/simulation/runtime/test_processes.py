@@ -10,11 +10,11 @@ import pytest
 from kvstore.proof.simulation.checkers import Violation
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
-from kvstore.proof.simulation.runtime.trace import Trace
+from kvstore.proof.simulation.runtime.trace import RunTrace
 
 
 def kernel() -> Kernel:
-    return Kernel(1, Trace())
+    return Kernel(1, RunTrace())
 
 
 def process(of: Kernel, name: str = "p", rate: float = 1.0) -> ProcessLoop:
@@ -99,7 +99,7 @@ def test_a_killed_process_does_nothing_more_and_its_tasks_end_in_silence() -> No
     loop.kill()
     loop.call_soon(seen.append, "after the end")
     run_for(world, 5.0)
-    world.end()
+    world.shut_down()
     assert seen == []
 
 
@@ -111,7 +111,7 @@ def test_a_clock_runs_at_its_rate_and_jumps_ahead() -> None:
         loop.call_later(10.0, lambda loop=loop: seen.append((loop.name, world.now_ns)))  # type: ignore[misc]
     run_for(world, 1.0)
     assert (fast.time(), slow.time()) == (1.25, 0.8)
-    slow.jump(8.0)
+    slow.jump_clock(8.0)
     assert slow.time() == 8.8
     run_for(world, 20.0)
     assert seen == [("slow", 2_500_000_000), ("fast", 8_000_000_000)]
@@ -155,7 +155,7 @@ def test_a_task_that_fails_and_is_never_looked_at_ends_the_run() -> None:
 
     loop.create_task(fail())
     run_for(world, 1.0)
-    world.end()
+    world.shut_down()
     assert "every error is handled" in str(world.violation)
 
 
@@ -202,10 +202,10 @@ def test_each_purpose_has_a_source_of_randomness_of_its_own() -> None:
 
 
 def test_a_trace_tells_runs_apart_by_their_events_and_not_by_what_is_said_beside() -> None:
-    first, second, third = Trace(), Trace(), Trace()
+    first, second, third = RunTrace(), RunTrace(), RunTrace()
     for trace in (first, second, third):
-        trace.note(1, "send", ("n1", 2))
-    second.say(2, "log", "a line")
-    third.note(2, "send", ("n1", 3))
+        trace.record(1, "send", ("n1", 2))
+    second.log(2, "log", "a line")
+    third.record(2, "send", ("n1", 3))
     assert first.hash == second.hash != third.hash
     assert [event.kind for event in second.recent] == ["send", "log"]

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from kvstore import Get, Put
-from kvstore.client.snapshot.views import Views
+from kvstore.client.snapshot.views import SnapshotViews
 from kvstore.client.txn import two_phase
 from kvstore.client.txn.resolve import abort
 from kvstore.codec.command import OperationKind, decode_command
@@ -25,9 +25,9 @@ FIRST, LAST = key_in(0), key_in(3)
 @pytest.fixture
 def lasting_intents(monkeypatch: pytest.MonkeyPatch) -> None:
     """Neither clients nor nodes resolve intents of their own accord."""
-    monkeypatch.setattr(two_phase, "_MANY", 0)
-    monkeypatch.setattr(two_phase, "_PARTS_EVERY_S", 1e6)
-    monkeypatch.setattr(intent_resolver, "SOON_MS", 10**9)
+    monkeypatch.setattr(two_phase, "_BATCH_RESOLVES_ABOVE", 0)
+    monkeypatch.setattr(two_phase, "_RESOLVE_EVERY_S", 1e6)
+    monkeypatch.setattr(intent_resolver, "ABANDONED_AFTER_MS", 10**9)
 
 
 def is_commit(_node: str, request: Any) -> bool:
@@ -127,7 +127,7 @@ def test_an_aborted_reader_keeps_an_expired_key_until_the_pause_ends(
     other.run(abort(other.kv, LAST.encode(), intents(stage)[0].step.id, 1.0))
     stage.wait(0.5)
     reading = reader.start_until(everything(reader.kv), at(OPEN))
-    monkeypatch.setattr(intent_resolver, "SOON_MS", 0)
+    monkeypatch.setattr(intent_resolver, "ABANDONED_AFTER_MS", 0)
     stage.wait(0.3)
     reader.release()
     assert stage.result(reading) == {FIRST: "1"}
@@ -186,7 +186,7 @@ def test_a_delayed_copy_of_a_pause_does_not_hide_that_the_first_has_ended(stage:
 
     async def open_after_a_break() -> None:
         dispatcher, _ = await program.kv._core.begin(None)
-        views = Views(dispatcher, program.kv._core.random)
+        views = SnapshotViews(dispatcher, program.kv._core.random)
         node = next(iter(views.partitions))
         first = await views.send(node, pb.SNAPSHOT_STEP_PAUSE, 1.0)
         await views.send(node, pb.SNAPSHOT_STEP_CLOSE, 1.0)

@@ -11,10 +11,10 @@ import pytest
 
 from kvstore import Increment, ResourceExhausted, Unavailable
 from kvstore.client.dispatch.core import TIMEOUT_S_DEFAULT
-from kvstore.client.snapshot.views import Views
+from kvstore.client.snapshot.views import SnapshotViews
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed
-from kvstore.replica.reads.pause_budget import OVERHEAD_S, REST_S_MAX, PauseBudget
+from kvstore.replica.reads.pause_budget import COOLDOWN_S_MAX, OVERHEAD_S, PauseBudget
 from tests.simulation.snapshots.steps import (
     OPEN,
     PAUSE,
@@ -32,26 +32,26 @@ class Writer:
 
     def __init__(self, stage: Stage, *partitions: int, think_s: float = 0.03) -> None:
         self._think_s = think_s
-        self._stage = stage
+        self._driver = stage
         self._program = stage.program()
         self._writes = [Increment(key_in(each)) for each in partitions]
-        self.took_s: list[float] = []
+        self.duration_s: list[float] = []
         self._task = self._program.start(self._write())
-        stage.until(lambda: self.took_s)
+        stage.until(lambda: self.duration_s)
 
     async def _write(self) -> None:
         while True:
-            began_s = self._stage.cluster.now_s
+            began_s = self._driver.cluster.now_s
             await self._program.kv.transaction(then=self._writes)
-            self.took_s.append(self._stage.cluster.now_s - began_s)
+            self.duration_s.append(self._driver.cluster.now_s - began_s)
             await asyncio.sleep(self._think_s)
 
     def during(self, seconds: float) -> list[float]:
         """Returns the durations of the writes that end in the next `seconds`."""
-        self.took_s.clear()
-        self._stage.wait(seconds)
+        self.duration_s.clear()
+        self._driver.wait(seconds)
         assert not self._task.done(), self._task.exception()
-        return list(self.took_s)
+        return list(self.duration_s)
 
 
 async def without_end(program: Program, taken: list[dict[str, str]]) -> None:
@@ -63,9 +63,9 @@ async def ignoring_the_wait(program: Program, _taken: list[dict[str, str]]) -> N
     """Pauses the leader of partition 0 as often and as long as it can."""
     dispatcher, _ = await program.kv._core.begin(None)
     while True:
-        views = Views(dispatcher, program.kv._core.random)
+        views = SnapshotViews(dispatcher, program.kv._core.random)
         with contextlib.suppress(CallFailed):
-            await views.send(dispatcher.routing.target(0), pb.SNAPSHOT_STEP_PAUSE, 1.0)
+            await views.send(dispatcher.routing.presumed_leader(0), pb.SNAPSHOT_STEP_PAUSE, 1.0)
         await asyncio.sleep(0.1)
 
 
@@ -157,18 +157,18 @@ def test_concurrent_snapshots_share_one_pause(stage: Stage) -> None:
 
 
 def test_overlapping_pauses_earn_their_rest_once() -> None:
-    budget = PauseBudget(rest_factor=4)
+    budget = PauseBudget(cooldown_factor=4)
     budget.begin(10.0)
     budget.begin(10.25)
     budget.end(10.25)
     budget.end(10.5)
     earned_s = 4 * (0.5 + OVERHEAD_S)
-    rests_s = [budget.rest_s(now_s) for now_s in (10.5, 12.0, 13.0)]
+    rests_s = [budget.cooldown_s(now_s) for now_s in (10.5, 12.0, 13.0)]
     assert rests_s == pytest.approx([earned_s, earned_s - 1.5, 0.0])
 
 
 def test_a_process_that_was_suspended_in_a_pause_allows_snapshots_soon_after() -> None:
-    budget = PauseBudget(rest_factor=4)
+    budget = PauseBudget(cooldown_factor=4)
     budget.begin(10.0)
     budget.end(3600.0)
-    assert budget.is_idle(3600.0 + REST_S_MAX)
+    assert budget.is_idle(3600.0 + COOLDOWN_S_MAX)

@@ -20,16 +20,16 @@ from kvstore import (
     SnapshotExpired,
     Unavailable,
 )
-from kvstore.client.admin.access import Users
-from kvstore.client.admin.backup import StartOver, snapshot_events
-from kvstore.client.snapshot.views import Views
+from kvstore.client.admin.access import UserManager
+from kvstore.client.admin.backup import BackupRestart, snapshot_events
+from kvstore.client.snapshot.views import SnapshotViews
 from kvstore.cluster.levels import LEVEL
 from kvstore.codec.backup import SectionStart, decode_rows
 from kvstore.codec.record import record_value
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed
 from kvstore.proof.simulation.backups import simulated_backups
-from kvstore.proof.simulation.clients.keeper import Keeper
+from kvstore.proof.simulation.clients.keeper import PermissionTester
 from kvstore.replica.reads.cluster_snapshots import AGE_S_MAX, IDLE_S_MAX, SNAPSHOTS_MAX
 from kvstore.replica.space import Space
 from kvstore.security.access import Role
@@ -131,7 +131,7 @@ def test_a_wrong_step_is_refused_and_pauses_nothing(
     stage: Stage, step: Any, partitions: list[Any], words: str
 ) -> None:
     async def send(kv: AsyncClient) -> None:
-        views = Views((await kv._core.begin(None))[0], kv._core.random)
+        views = SnapshotViews((await kv._core.begin(None))[0], kv._core.random)
         node = next(iter(views.partitions))
         views.partitions[node] = partitions
         await views.send(node, step, 1.0)
@@ -255,11 +255,11 @@ def test_a_user_has_a_limited_number_of_snapshots(stage: Stage) -> None:
 
 def make_users(stage: Stage, *roles: Role) -> list[str]:
     """Creates a user for each role, and returns their tokens."""
-    keeper = Keeper(stage.cluster)
+    keeper = PermissionTester(stage.cluster)
     loop = keeper.new_process()
 
     async def make() -> list[str]:
-        users = Users(keeper.open_client(stage.cluster, Random(1), knows_all=True))
+        users = UserManager(keeper.open_client(stage.cluster, Random(1), all_endpoints=True))
         for role in roles:
             await users.set_role(role)
             await users.add(role.name)
@@ -304,7 +304,7 @@ def test_a_backup_that_loses_its_snapshot_starts_over_at_a_later_moment(stage: S
         await kv.put_many(dict.fromkeys(KEYS, "old"))
         async with aclosing(snapshot_events(kv._core)) as events:
             async for event in events:
-                if isinstance(event, StartOver):
+                if isinstance(event, BackupRestart):
                     rounds.append({})
                     partitions.clear()
                 elif isinstance(event, SectionStart):
@@ -314,8 +314,8 @@ def test_a_backup_that_loses_its_snapshot_starts_over_at_a_later_moment(stage: S
                         rounds[-1][key.decode()] = record_value(record)
                 if len(rounds) == 1 and isinstance(event, SectionStart) and not event.partition:
                     await kv.put_many(dict.fromkeys(KEYS, "new"))
-                    stage.cluster.kernel.after(0, victim.kill)
-                    stage.cluster.kernel.after(1, victim.start)
+                    stage.cluster.kernel.schedule_after(0, victim.kill)
+                    stage.cluster.kernel.schedule_after(1, victim.start)
 
     with simulated_backups(stage.cluster, [program]):
         program.run(back_up(program.kv))

@@ -22,8 +22,8 @@ from kvstore.codec.scan import Scan
 from kvstore.errors import CorruptionError, InvariantViolation, ResourceExhausted
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.apply.applier import READ_AT_ONCE, apply_round
-from kvstore.storage.apply.header_cache import HeadCache
+from kvstore.storage.apply.applier import RECORDS_PER_READ, apply_round
+from kvstore.storage.apply.header_cache import HeaderCache
 from kvstore.storage.engine.engine import Engine, WriteBatch
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.storage.state.partition_state import PartitionState
@@ -265,11 +265,15 @@ def test_many_records_are_not_read_at_once() -> None:
     state = PartitionState(engine, GROUP)
     engine.reads.clear()
     apply_commands(engine, [(state, [(1, command([delete(b"%d" % n) for n in range(600)]))])])
-    assert [len(keys) for keys in engine.reads] == [READ_AT_ONCE, READ_AT_ONCE, 600 % READ_AT_ONCE]
+    assert [len(keys) for keys in engine.reads] == [
+        RECORDS_PER_READ,
+        RECORDS_PER_READ,
+        600 % RECORDS_PER_READ,
+    ]
 
 
 def test_heads_save_the_read_of_keys_that_were_written_before() -> None:
-    engine, heads = CountingEngine(), HeadCache()
+    engine, heads = CountingEngine(), HeaderCache()
     state = PartitionState(engine, GROUP)
     engine.reads.clear()
     for index in range(1, 6):
@@ -286,7 +290,7 @@ def test_heads_save_the_read_of_keys_that_were_written_before() -> None:
 
 
 def test_a_failed_write_leaves_everything_as_it_was_and_can_be_repeated() -> None:
-    engine, heads = CountingEngine(), HeadCache()
+    engine, heads = CountingEngine(), HeaderCache()
     state = PartitionState(engine, GROUP)
     for index in (1, 2):
         apply_commands(engine, [(state, [(index, command([put(A)]))])], heads)
@@ -312,7 +316,7 @@ def as_commands(entries_of_group: list[list[Operation]]) -> list[tuple[int, byte
 
 
 def apply_log(
-    engine: Engine, log: Log, per_round: list[int], heads: HeadCache | None = None
+    engine: Engine, log: Log, per_round: list[int], heads: HeaderCache | None = None
 ) -> list[PartitionState]:
     """Applies what each group has left of `log`, in rounds of `per_round` entries a group."""
     states = [PartitionState(engine, group) for group in log]
@@ -368,10 +372,10 @@ def test_engines_heads_and_the_cut_into_rounds_make_no_difference(
 ) -> None:
     expected = summary(apply_log(MemoryEngine(), log, [1]))
     assert summary(apply_log(MemoryEngine(), log, [100])) == expected
-    assert summary(apply_log(MemoryEngine(), log, one, HeadCache())) == expected
-    assert summary(apply_log(MemoryEngine(), log, one, HeadCache(bytes_max=1000))) == expected
+    assert summary(apply_log(MemoryEngine(), log, one, HeaderCache())) == expected
+    assert summary(apply_log(MemoryEngine(), log, one, HeaderCache(bytes_max=1000))) == expected
     renamed = dict(zip(unused_groups, log.values(), strict=False))
-    assert summary(apply_log(rocks, renamed, one, HeadCache(bytes_max=1000))) == expected
+    assert summary(apply_log(rocks, renamed, one, HeaderCache(bytes_max=1000))) == expected
 
 
 @settings(max_examples=60)
@@ -386,11 +390,11 @@ def test_a_replay_from_any_flush_comes_to_the_same_state(
             group: of_group[: data.draw(st.integers(0, len(of_group)))]
             for group, of_group in log.items()
         }
-        apply_log(engine, until, rounds, HeadCache())
+        apply_log(engine, until, rounds, HeaderCache())
         engine.flush()
         apply_log(engine, log, rounds)  # lost
         engine = engine.after_crash()
-    assert summary(apply_log(engine, log, rounds, HeadCache())) == expected
+    assert summary(apply_log(engine, log, rounds, HeaderCache())) == expected
 
 
 def test_a_thousand_operations_in_one_command(engine: Engine) -> None:
@@ -436,7 +440,7 @@ def test_a_mark_changes_nothing_but_the_position() -> None:
     state = PartitionState(engine, GROUP)
     apply(state, engine, [put(b"a", b"1")])
     before, revision = records(state), state.revision
-    mark = Entry(Index(2), Term(3), EntryKind.NORMAL, encode_mark(at_full_pace=True))
+    mark = Entry(Index(2), Term(3), EntryKind.NORMAL, encode_mark(at_full_speed=True))
     assert apply_round(engine, [(state, [mark])]) == [[b""]]
     assert records(state) == before
     assert (state.applied_index, state.revision, state.term) == (2, revision, 3)

@@ -12,12 +12,12 @@ from kvstore.codec.change import (
     INTEGER_MAX,
     INTEGER_MIN,
     Action,
-    ChangeAnswer,
+    ChangeResult,
     ChangeStatus,
     Fence,
     Mutation,
     append_operand,
-    decode_answer,
+    decode_change_result,
     encode_change,
     increment_operand,
 )
@@ -26,13 +26,13 @@ from kvstore.codec.record import Record, decode_record
 from kvstore.codec.results import Results, decode_results
 from kvstore.codec.transaction import (
     Branch,
+    BranchResult,
     Comparison,
     Operations,
     Relation,
     Subject,
     Transaction,
-    TransactionAnswer,
-    decode_transaction_answer,
+    decode_branch_result,
     encode_transaction,
     number_operand,
 )
@@ -96,7 +96,7 @@ def transaction(
 class Partition:
     """One that is given a command at a time."""
 
-    marks_rules = False
+    tags_rules_version = False
 
     def __init__(self) -> None:
         self.engine = MemoryEngine()
@@ -107,25 +107,27 @@ class Partition:
         data = encode_command(parts.kinds, parts.keys, parts.arguments, timed=clock_ms is not None)
         if clock_ms is not None:
             data = with_clock(data, clock_ms)
-        work = [(self.state.applied_index + 1, with_rules(data) if self.marks_rules else data)]
+        work = [
+            (self.state.applied_index + 1, with_rules(data) if self.tags_rules_version else data)
+        ]
         [[result]] = apply_commands(self.engine, [(self.state, work)])
         results = decode_results(result)
         assert isinstance(results, Results)
         return results
 
-    def answer(self, step: Step, clock_ms: int | None = None) -> ChangeAnswer:
+    def answer(self, step: Step, clock_ms: int | None = None) -> ChangeResult:
         results = self.do(step, clock_ms=clock_ms)
         assert results.extras is not None
         assert results.extras[0] is not None
-        answer = decode_answer(results.extras[0])
+        answer = decode_change_result(results.extras[0])
         assert (results.revisions[0] > 0) == (answer.status is STATUS.DONE)
         return answer
 
-    def decide(self, step: Step) -> TransactionAnswer:
+    def decide(self, step: Step) -> BranchResult:
         results = self.do(step)
         assert results.extras is not None
         assert results.extras[0] is not None
-        return decode_transaction_answer(results.extras[0])
+        return decode_branch_result(results.extras[0])
 
     def record(self, key: bytes = K) -> Record | None:
         (stored,) = self.state.get_many([key])
@@ -173,7 +175,7 @@ def test_a_put_is_done_only_where_its_conditions_hold(
         assert (answer.status, partition.value()) == (STATUS.DONE, b"new")
     else:
         present = 0 if there is None else 2
-        assert answer == ChangeAnswer(STATUS.CONDITION_FAILED, present)
+        assert answer == ChangeResult(STATUS.CONDITION_FAILED, present)
         assert partition.value() == there
         assert partition.state.revision == (1 if there is None else 2)
 
@@ -247,24 +249,24 @@ def test_a_record_counts_its_writes_as_plain_puts_do() -> None:
 def test_a_write_with_a_token_below_one_that_was_seen_is_refused() -> None:
     partition = Partition()
 
-    def write(lock: bytes, token: int) -> ChangeAnswer:
+    def write(lock: bytes, token: int) -> ChangeResult:
         return partition.answer(change(K, Action.PUT, b"v", fence=Fence(lock, token)))
 
     assert write(b"lock", 5).status is STATUS.DONE
     assert write(b"lock", 5).status is STATUS.DONE
-    assert write(b"lock", 4) == ChangeAnswer(STATUS.FENCED, 5)
+    assert write(b"lock", 4) == ChangeResult(STATUS.FENCED, 5)
     assert write(b"other lock", 1).status is STATUS.DONE
     assert write(b"lock", 9).status is STATUS.DONE
-    assert write(b"lock", 8) == ChangeAnswer(STATUS.FENCED, 9)
+    assert write(b"lock", 8) == ChangeResult(STATUS.FENCED, 9)
     partition.state = PartitionState(partition.engine, GROUP)
-    assert write(b"lock", 8) == ChangeAnswer(STATUS.FENCED, 9)
+    assert write(b"lock", 8) == ChangeResult(STATUS.FENCED, 9)
 
 
 def test_a_token_counts_for_all_keys_of_the_partition() -> None:
     partition = Partition()
     partition.do(change(b"a", Action.PUT, b"v", fence=Fence(b"lock", 5)))
     stale = change(b"b", Action.DELETE, fence=Fence(b"lock", 4))
-    assert partition.answer(stale) == ChangeAnswer(STATUS.FENCED, 5)
+    assert partition.answer(stale) == ChangeResult(STATUS.FENCED, 5)
 
 
 # --- transactions
@@ -325,7 +327,7 @@ def test_one_branch_is_done_and_its_results_are_answered() -> None:
     assert (answer.branch, list(results.revisions)) == (Branch.THEN, [1, 0, 2, 0, 0])
     assert results.extras is not None
     assert decode_record(results.extras[1] or b"").value == b"1"
-    assert decode_answer(results.extras[2] or b"") == ChangeAnswer(STATUS.DONE, 42)
+    assert decode_change_result(results.extras[2] or b"") == ChangeResult(STATUS.DONE, 42)
     assert (results.extras[4], partition.value(), partition.value(b"else")) == (None, b"42", None)
     assert partition.decide(step).branch is Branch.ELSE
     assert partition.value(b"else") == b""
@@ -352,7 +354,7 @@ def test_a_transaction_with_a_change_that_is_refused_changes_nothing(
         fenced = put(K, b"x")
     steps = [bad, fenced, delete(b"text")] if bad_comes_first else [fenced, delete(b"f"), bad]
     answer = partition.decide(transaction([], steps))
-    assert (answer.branch, decode_answer(answer.body).status) == (Branch.FAILED, status)
+    assert (answer.branch, decode_change_result(answer.body).status) == (Branch.FAILED, status)
     assert (fingerprint(partition.state), partition.state.revision) == before
     assert partition.answer(change(K, Action.PUT, b"", fence=Fence(b"lock", 2))).status is (
         STATUS.DONE
@@ -434,7 +436,7 @@ def test_a_command_rewrites_and_gives_back_a_bounded_number_of_bytes(
     partition = with_value(b"x" * 60)
     results = partition.do(*[append(K, b"", 100)] * 4)
     assert results.extras is not None
-    statuses = [decode_answer(extra or b"").status for extra in results.extras]
+    statuses = [decode_change_result(extra or b"").status for extra in results.extras]
     assert statuses == [STATUS.DONE] * 2 + [STATUS.BUSY] * 2
     assert [revision > 0 for revision in results.revisions] == [True, True, False, False]
     assert partition.answer(append(K, b"y")).status is STATUS.DONE

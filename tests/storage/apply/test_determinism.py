@@ -26,10 +26,10 @@ from kvstore.codec.transaction import (
     Transaction,
     encode_transaction,
 )
-from kvstore.codec.watch.history import HistoryOrder, encode_order
+from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.errors import ResourceExhausted
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.apply.header_cache import HeadCache
+from kvstore.storage.apply.header_cache import HeaderCache
 from kvstore.storage.engine.engine import WriteBatch
 from kvstore.storage.engine.keys import replica_end, replica_prefix
 from kvstore.storage.state.history import HistoryPage
@@ -94,7 +94,7 @@ def transactions(draw: st.DrawFn) -> Step:
 
 
 orders = st.builds(
-    HistoryOrder,
+    RetentionCommand,
     st.sampled_from([True, True, True, False]),
     st.integers(0, 20),
     st.booleans(),
@@ -104,7 +104,7 @@ orders = st.builds(
 @st.composite
 def history_orders(draw: st.DrawFn) -> bytes:
     """A leader's order about the history."""
-    argument = encode_order(draw(orders))
+    argument = encode_retention(draw(orders))
     data = encode_command(bytes([OperationKind.HISTORY]), [b""], [argument], timed=True)
     return with_clock(data, draw(st.integers(0, 40)))
 
@@ -154,7 +154,7 @@ def one_by_one(engine: MemoryEngine, log: list[bytes]) -> list[bytes]:
 
 
 def interrupted(engine: Refusing, log: list[bytes], random: Random) -> list[bytes]:
-    state, heads = PartitionState(engine, GROUP, SESSIONS_MAX), HeadCache()
+    state, heads = PartitionState(engine, GROUP, SESSIONS_MAX), HeaderCache()
     results: list[bytes] = []
     while len(results) < len(log):
         taken = list(enumerate(log, 1))[len(results) :][: random.randint(1, 5)]
@@ -164,7 +164,7 @@ def interrupted(engine: Refusing, log: list[bytes], random: Random) -> list[byte
                 apply_commands(engine, [(state, taken)], heads)
             engine.refuses = False
         if random.random() < 0.2:
-            state, heads = PartitionState(engine, GROUP, SESSIONS_MAX), HeadCache()
+            state, heads = PartitionState(engine, GROUP, SESSIONS_MAX), HeaderCache()
         results += apply_commands(engine, [(state, taken)], heads)[0]
         assert told(state) == told(PartitionState(engine, GROUP, SESSIONS_MAX))
     return results

@@ -4,7 +4,7 @@ from kvstore.cluster.ids import GroupId
 from kvstore.codec.command import OperationKind, with_rules
 from kvstore.codec.floors import Floors, encode_floors
 from kvstore.codec.watch.events import decode_events
-from kvstore.codec.watch.history import HistoryOrder, encode_order
+from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.state.partition_state import PartitionState
 from tests.storage.commands import apply_commands, command, put
@@ -14,7 +14,9 @@ def test_a_skip_is_no_event_and_keeps_the_events_around_it() -> None:
     engine, group = MemoryEngine(), GroupId(1)
     state = PartitionState(engine, group)
     log = [
-        command([(OperationKind.HISTORY, b"", encode_order(HistoryOrder(keeps=True)))]),
+        command(
+            [(OperationKind.HISTORY, b"", encode_retention(RetentionCommand(is_enabled=True)))]
+        ),
         command([put(b"before")]),
         with_rules(command([(OperationKind.RAISE_FLOORS, b"", encode_floors(Floors(1000, 0)))])),
         command([put(b"after")]),

@@ -14,7 +14,7 @@ from kvstore.errors import InvariantViolation
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.security.access import AccessChange, User
 from kvstore.security.access_format import encode_access_change
-from kvstore.storage.apply.meta_machine import MetaMachine
+from kvstore.storage.apply.meta_machine import MetaStateMachine
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.keys import replica_end, replica_prefix
 from kvstore.storage.state.partition_state import PartitionState
@@ -32,25 +32,25 @@ def entry(index: int, data: bytes, kind: EntryKind = EntryKind.NORMAL) -> Entry:
 
 
 def test_there_is_no_map_before_the_cluster_was_begun(engine: Engine) -> None:
-    meta = MetaMachine(engine)
+    meta = MetaStateMachine(engine)
     assert (meta.applied_index, meta.map) == (0, None)
     assert not meta.apply([entry(1, b"")])
-    assert (MetaMachine(engine).applied_index, meta.map) == (1, None)
+    assert (MetaStateMachine(engine).applied_index, meta.map) == (1, None)
 
 
 def test_what_was_applied_is_there_after_a_start(engine: Engine) -> None:
-    meta = MetaMachine(engine)
+    meta = MetaStateMachine(engine)
     assert meta.apply([entry(1, b""), entry(2, BOOTSTRAP)])
-    assert meta.map == MetaMachine(engine).map == MAP
+    assert meta.map == MetaStateMachine(engine).map == MAP
     assert meta.apply([entry(3, OTHER_LEADER)])
-    again = MetaMachine(engine)
+    again = MetaStateMachine(engine)
     assert again.map == meta.map != MAP
     assert again.applied_index == 3
 
 
 @pytest.mark.parametrize("index", [0, 1, 3])
 def test_an_entry_that_is_not_the_next_one_breaks_an_invariant(engine: Engine, index: int) -> None:
-    meta = MetaMachine(engine)
+    meta = MetaStateMachine(engine)
     meta.apply([entry(1, BOOTSTRAP)])
     with pytest.raises(InvariantViolation):
         meta.apply([entry(index, OTHER_LEADER)])
@@ -59,25 +59,25 @@ def test_an_entry_that_is_not_the_next_one_breaks_an_invariant(engine: Engine, i
 
 def test_index_and_map_are_of_one_batch() -> None:
     engine = MemoryEngine()
-    meta = MetaMachine(engine)
+    meta = MetaStateMachine(engine)
     meta.apply([entry(1, BOOTSTRAP)])
     engine.flush()
     meta.apply([entry(2, OTHER_LEADER)])
-    found = MetaMachine(engine.after_crash())
+    found = MetaStateMachine(engine.after_crash())
     assert (found.applied_index, found.map) == (1, MAP)
 
 
 def test_the_meta_group_is_apart_from_the_partitions(engine: Engine) -> None:
-    MetaMachine(engine).apply([entry(1, BOOTSTRAP)])
+    MetaStateMachine(engine).apply([entry(1, BOOTSTRAP)])
     state = PartitionState(engine, GroupId(1))
     assert state.applied_index == 0
     apply_commands(engine, [(state, [(1, command([put(b"k")]))])])
-    assert MetaMachine(engine).map == MAP
+    assert MetaStateMachine(engine).map == MAP
 
 
 def test_term_and_members_are_kept_beside_the_map(engine: Engine) -> None:
     members = Configuration(frozenset({ReplicaId(1), ReplicaId(2)}))
-    meta = MetaMachine(engine)
+    meta = MetaStateMachine(engine)
     meta.apply([entry(1, encode_configuration(members), EntryKind.MEMBERSHIP)])
     meta.apply([entry(2, BOOTSTRAP)])
     position = load_position(engine, META_GROUP)
@@ -90,7 +90,7 @@ def records_of(engine: Engine) -> int:
 
 
 def test_users_and_roles_are_kept_beside_the_map_once_there_are_any(engine: Engine) -> None:
-    meta = MetaMachine(engine)
+    meta = MetaStateMachine(engine)
     assert meta.apply([entry(1, BOOTSTRAP)])
     before = records_of(engine)
     change = AccessChange(0, users={"alice": User("alice")})
@@ -98,11 +98,11 @@ def test_users_and_roles_are_kept_beside_the_map_once_there_are_any(engine: Engi
     assert list(meta.access.users) == ["alice"]
     assert meta.map == MAP
     assert records_of(engine) == before + 1
-    assert MetaMachine(engine).access == meta.access
+    assert MetaStateMachine(engine).access == meta.access
 
 
 def test_of_two_changes_of_one_epoch_the_first_counts() -> None:
-    meta = MetaMachine(MemoryEngine())
+    meta = MetaStateMachine(MemoryEngine())
     alice, bob = (AccessChange(0, users={name: User(name)}) for name in ("alice", "bob"))
     meta.apply([entry(1, encode_access_change(alice)), entry(2, encode_access_change(bob))])
     assert (meta.access.epoch, list(meta.access.users)) == (1, ["alice"])

@@ -24,8 +24,8 @@ from kvstore.codec.command import (
 )
 from kvstore.codec.record import decode_record
 from kvstore.codec.results import CommandOutcome, decode_results
-from kvstore.codec.steps import StepStatus, decode_step_answer, keys_of
-from kvstore.codec.watch.history import HistoryOrder, encode_order
+from kvstore.codec.steps import StepStatus, decode_step_result, keys_of
+from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.state.partition_state import PartitionState
 from tests.storage import model
@@ -64,7 +64,9 @@ class Twins:
         return result
 
     def order_history(self):
-        order = encode_order(HistoryOrder(keeps=True, previous=self.random.random() < 0.5))
+        order = encode_retention(
+            RetentionCommand(is_enabled=True, previous=self.random.random() < 0.5)
+        )
         self.append(encode_command(bytes([OperationKind.HISTORY]), [b""], [order]))
 
     def command(self, drawn, *, in_session=True, knows_intents=True):
@@ -90,11 +92,11 @@ class Twins:
             self.model.expire_all(keys_of(decode_command(data)))
         for place, operation in enumerate(drawn):
             extra = found.extras and found.extras[place]
-            self._compare(operation, found.revisions[place], extra)
+            self._probe_with_new_connection(operation, found.revisions[place], extra)
         if in_session:
             self.applied.append((drawn, data, result))
 
-    def _compare(self, operation, revision, extra):
+    def _probe_with_new_connection(self, operation, revision, extra):
         before = self.model.revision
         status = self.model.apply(operation)
         assert revision == (0 if self.model.revision == before else self.model.revision), operation
@@ -103,7 +105,7 @@ class Twins:
         else:
             assert extra[0] == status, operation
         if isinstance(operation, model.Prepare) and status is StepStatus.DONE:
-            intent, answer = self.model.intents[operation.name], decode_step_answer(extra)
+            intent, answer = self.model.intents[operation.name], decode_step_result(extra)
             writes = sum(key is not None for key, *_ in intent.promised)
             assert (answer.number, answer.writes) == (intent.number, writes)
 

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from kvstore.codec.change import Action, ChangeStatus, decode_answer
+from kvstore.codec.change import Action, ChangeStatus, decode_change_result
 from kvstore.codec.command import OperationKind
 from kvstore.codec.range_check import KEYS_END, RangeCheck
 from kvstore.codec.scan import Scan
-from kvstore.codec.steps import Prepare, StepAnswer, StepStatus, decode_step_answer, encode_prepare
+from kvstore.codec.steps import Prepare, StepResult, StepStatus, decode_step_result, encode_prepare
 from kvstore.codec.transaction import Operations, Transaction
 from kvstore.storage.apply import changes, range_checks, two_phase
 from kvstore.storage.state.partition_state import PartitionState
@@ -29,14 +29,14 @@ def prepare(*ranges: RangeCheck, name: bytes = T) -> Step:
 class Ranged(Participant):
     """A partition with the keys r/1 and r/3, of revisions 2 and 3."""
 
-    marks_rules = True
+    tags_rules_version = True
     read = RangeCheck(b"r/", b"r0", 2, 3)
 
     def __init__(self) -> None:
         super().__init__()
         self.do(put(b"r/1", b""), put(b"r/3", b""))
 
-    def check(self, *ranges: RangeCheck, name: bytes = T, clock_ms: int = 1000) -> StepAnswer:
+    def check(self, *ranges: RangeCheck, name: bytes = T, clock_ms: int = 1000) -> StepResult:
         kind, _key, argument = prepare(*ranges, name=name)
         return self.step(kind, argument, clock_ms)
 
@@ -69,7 +69,7 @@ def test_a_check_finds_every_change(
     if not is_same_command:
         partition.do(*writes)
     results = partition.do(*writes * is_same_command, prepare(partition.read), clock_ms=1000)
-    assert decode_step_answer(results.extras[-1]).status is status
+    assert decode_step_result(results.extras[-1]).status is status
 
 
 def test_a_held_range_survives_a_restart_and_is_free_after_the_last_resolve(
@@ -125,15 +125,15 @@ def test_checks_beyond_the_budget_of_a_command_are_to_be_sent_again(
 ) -> None:
     monkeypatch.setattr(changes, "WORK_BYTES_MAX", 2 * range_checks.RANGE_COST_BYTES)
     results = partition.do(prepare(partition.read), prepare(partition.read, name=U), clock_ms=1000)
-    first, second = map(decode_step_answer, results.extras)
+    first, second = map(decode_step_result, results.extras)
     assert (first.status, second.status) == (DONE, StepStatus.FAILED)
-    assert decode_answer(second.rest).status is ChangeStatus.BUSY
+    assert decode_change_result(second.rest).status is ChangeStatus.BUSY
 
 
 def test_a_partition_holds_a_limited_number_of_ranges(
     partition: Ranged, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(two_phase, "HELD_RANGES_MAX", 1)
+    monkeypatch.setattr(two_phase, "LOCKED_RANGES_MAX", 1)
     assert partition.check(partition.read).status is DONE
     assert partition.check(partition.read, name=U).status is StepStatus.FULL
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.codec.change import Action, ChangeStatus, Fence, decode_answer
+from kvstore.codec.change import Action, ChangeStatus, Fence, decode_change_result
 from kvstore.codec.command import OperationKind, RequestId, encode_command, with_rules
 from kvstore.codec.results import CommandOutcome, Refusal, decode_results
 from kvstore.codec.steps import (
@@ -12,7 +12,7 @@ from kvstore.codec.steps import (
     Commit,
     Resolve,
     StepStatus,
-    decode_step_answer,
+    decode_step_result,
     encode_commit,
     encode_resolve,
 )
@@ -48,7 +48,7 @@ def old() -> Participant:
 @pytest.fixture
 def new() -> Participant:
     partition = Participant()
-    partition.marks_rules = True
+    partition.tags_rules_version = True
     return partition
 
 
@@ -66,7 +66,7 @@ def test_prepares_under_two_tokens_are_both_resolved_and_the_fence_never_falls(
         T: old.prepare(fenced(b"present", 2)).number,
         U: old.prepare(fenced(b"former", 1), name=U).number,
     }
-    old.marks_rules = is_marked
+    old.tags_rules_version = is_marked
     for name in order:
         assert old.resolve(intents[name], 1, name).status is StepStatus.DONE
     assert (old.value(b"present"), old.value(b"former")) == (b"v", b"v")
@@ -99,7 +99,7 @@ def test_a_former_holder_waits_for_a_transaction_of_the_present_one(new: Partici
     intent = new.prepare(fenced(b"present", 2)).number
     assert new.status(fenced(b"former", 1)) == [ChangeStatus.HELD]
     for refused in (new.prepare(fenced(b"former", 1), name=U), new.commit(fenced(b"former", 1))):
-        assert decode_answer(refused.rest).status is ChangeStatus.HELD
+        assert decode_change_result(refused.rest).status is ChangeStatus.HELD
     assert new.status(fenced(b"same holder", 2)) == [ChangeStatus.DONE]
     new.resolve(intent, 1)
     assert new.status(fenced(b"former", 1)) == [ChangeStatus.FENCED]
@@ -119,7 +119,7 @@ def test_a_former_holder_may_write_if_that_transaction_aborts(new: Participant) 
 def test_a_fenced_write_that_finds_no_key_fences_its_partition(
     old: Participant, action: Action, is_prepared: bool, is_marked: bool, former: ChangeStatus
 ) -> None:
-    old.marks_rules = is_marked
+    old.tags_rules_version = is_marked
     write = change(b"absent", action, fence=Fence(LOCK, 2))
     if is_prepared:
         old.resolve(old.prepare(write).number, 0)
@@ -132,11 +132,11 @@ def test_a_fenced_write_that_finds_no_key_fences_its_partition(
 def test_a_write_does_not_find_a_key_that_expired_before_its_resolve(
     old: Participant, is_marked: bool, value: bytes
 ) -> None:
-    old.marks_rules = is_marked
+    old.tags_rules_version = is_marked
     number = old.prepare(change(K, Action.PUT, b"27", ttl_ms=20), clock_ms=1000).number
     old.do(put(b"other", b"v"), clock_ms=2000)
     old.resolve(number, 1)
-    assert old.state.living_many([K]) == [None]
+    assert old.state.get_unexpired([K]) == [None]
     old.do(increment(K, 1))
     assert old.value() == value
 
@@ -163,7 +163,7 @@ def test_a_repeated_prepare_keeps_its_hold_by_the_new_rules_only(
 ) -> None:
     intent = old.prepare(fenced(b"present", 2)).number
     old.prepare(fenced(b"former", 1), name=U)
-    old.marks_rules = is_marked
+    old.tags_rules_version = is_marked
     old.prepare(fenced(b"present", 2))
     old.resolve(intent, 1)
     assert old.value(b"present") == value
@@ -176,7 +176,7 @@ def test_commits_and_resolves_do_not_renew_what_a_command_may_return(
     old: Participant, is_marked: bool, second: StepStatus, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(changes, "WORK_BYTES_MAX", 1500)
-    old.marks_rules = is_marked
+    old.tags_rules_version = is_marked
     old.do(put(K, bytes(1000)))
     intent = old.prepare(get(K), put(b"prepared", b"v")).number
 
@@ -186,7 +186,7 @@ def test_commits_and_resolves_do_not_renew_what_a_command_may_return(
 
     resolve = OperationKind.RESOLVE, K, encode_resolve(Resolve(T, intent, 1))
     extras = old.do(commit(b"A" * 16), resolve, commit(b"B" * 16), clock_ms=1000).extras
-    statuses = [decode_step_answer(each).status for each in extras]
+    statuses = [decode_step_result(each).status for each in extras]
     assert statuses == [StepStatus.DONE, StepStatus.DONE, second]
     assert old.value(b"prepared") == b"v"
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.codec.change import Action, ChangeStatus, Fence, decode_answer
+from kvstore.codec.change import Action, ChangeStatus, Fence, decode_change_result
 from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.record import decode_record
 from kvstore.codec.results import CommandOutcome, Refusal, decode_results
@@ -14,18 +14,18 @@ from kvstore.codec.steps import (
     Commit,
     Prepare,
     Resolve,
-    StepAnswer,
+    StepResult,
     StepStatus,
     TxnStatus,
     TxnStatusKind,
-    decode_step_answer,
+    decode_step_result,
     decode_txn_status,
     encode_abort,
     encode_commit,
     encode_forget,
     encode_prepare,
     encode_resolve,
-    shown_name,
+    public_txn_name,
 )
 from kvstore.codec.transaction import (
     Comparison,
@@ -36,7 +36,7 @@ from kvstore.codec.transaction import (
     number_operand,
 )
 from kvstore.codec.watch.events import decode_events
-from kvstore.codec.watch.history import HistoryOrder, encode_order
+from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.storage.apply import two_phase as steps
 from kvstore.storage.state.partition_state import PartitionState
 from tests.storage.apply.test_changes import (
@@ -70,11 +70,11 @@ class Participant(Partition):
         super().__init__()
         self.do(put(K, b"old"))
 
-    def step(self, kind: OperationKind, argument: bytes, clock_ms: int | None = None) -> StepAnswer:
+    def step(self, kind: OperationKind, argument: bytes, clock_ms: int | None = None) -> StepResult:
         results = self.do((kind, K, argument), clock_ms=clock_ms)
         assert results.extras is not None
         assert results.extras[0] is not None
-        return decode_step_answer(results.extras[0])
+        return decode_step_result(results.extras[0])
 
     def prepare(
         self,
@@ -82,7 +82,7 @@ class Participant(Partition):
         name: bytes = T,
         reads: tuple[Comparison, ...] = (),
         clock_ms: int = 1000,
-    ) -> StepAnswer:
+    ) -> StepResult:
         transaction = Transaction(reads, operations(*steps), Operations())
         step = Prepare(name, 1000, HOME, transaction)
         return self.step(OperationKind.PREPARE, encode_prepare(step), clock_ms)
@@ -94,21 +94,21 @@ class Participant(Partition):
         ticket: int = 1 << 40,
         reads: tuple[Comparison, ...] = (),
         writes: int = 1,
-    ) -> StepAnswer:
+    ) -> StepResult:
         transaction = Transaction(reads, operations(*steps), Operations())
         step = Commit(name, ticket, writes, [7], [b"elsewhere"], transaction)
         return self.step(OperationKind.COMMIT, encode_commit(step), 1000)
 
-    def resolve(self, intent: int, writes: int, name: bytes = T) -> StepAnswer:
+    def resolve(self, intent: int, writes: int, name: bytes = T) -> StepResult:
         return self.step(OperationKind.RESOLVE, encode_resolve(Resolve(name, intent, writes)))
 
-    def abort(self, name: bytes = T) -> StepAnswer:
+    def abort(self, name: bytes = T) -> StepResult:
         return self.step(OperationKind.ABORT, encode_abort(name))
 
     def status(self, *steps: Step) -> list[ChangeStatus | None]:
         """How each of `steps` ended; None: a put or delete that was done."""
         extras = self.do(*steps).extras or [None] * len(steps)
-        return [None if extra is None else decode_answer(extra).status for extra in extras]
+        return [None if extra is None else decode_change_result(extra).status for extra in extras]
 
 
 @pytest.fixture
@@ -226,9 +226,9 @@ def test_a_ttl_does_not_end_while_a_transaction_holds_the_key(
     partition.do(change(K, Action.PUT, b"short", ttl_ms=500), clock_ms=1000)
     partition.prepare(reads=(read(K, 2),), clock_ms=1400)
     partition.do(expire(K, 1500), clock_ms=2000)
-    assert partition.state.living_many([K]) != [None]
+    assert partition.state.get_unexpired([K]) != [None]
     partition.resolve(0, 0)
-    assert partition.state.living_many([K]) == [None]
+    assert partition.state.get_unexpired([K]) == [None]
     partition.do(expire(K, 1500), clock_ms=2000)
     assert partition.record() is None
 
@@ -315,7 +315,7 @@ def test_holds_and_txn_statuses_survive_a_restart(partition: Participant) -> Non
 def test_those_who_watch_are_told_of_transactions_when_they_take_effect(
     partition: Participant,
 ) -> None:
-    order = encode_order(HistoryOrder(keeps=True))
+    order = encode_retention(RetentionCommand(is_enabled=True))
     partition.do((OperationKind.HISTORY, b"", order), clock_ms=1000)
     intent = partition.prepare(put(K, b"new")).number
     partition.do(put(K, b"held"), put(b"free", b"x"))
@@ -325,7 +325,7 @@ def test_those_who_watch_are_told_of_transactions_when_they_take_effect(
     assert (free.keys, list(free.revisions)) == ([b"free"], [2])
     assert (new.keys, new.arguments) == ([K], [b"new"])
     (transaction,) = new.transactions
-    assert (transaction.id, transaction.writes) == (shown_name(T), 5)
+    assert (transaction.id, transaction.writes) == (public_txn_name(T), 5)
 
 
 def test_the_oldest_aborts_make_way_where_too_much_is_remembered(

@@ -10,9 +10,9 @@ from kvstore.storage.engine.keys import (
     Keyspace,
     NodeRecord,
     generation_key,
+    keyspace_end,
+    keyspace_prefix,
     quarantine_key,
-    section_end,
-    section_prefix,
 )
 
 u32s = st.integers(0, 2**32 - 1)
@@ -22,10 +22,10 @@ places = st.tuples(st.builds(GroupId, u32s), u32s, st.sampled_from(Keyspace))
 def test_the_bytes_of_keys_are_as_documented() -> None:
     assert generation_key(GroupId(258)) == bytes.fromhex("01 01 00000102")
     assert quarantine_key(GroupId(258)) == bytes.fromhex("01 02 00000102")
-    assert section_prefix(GroupId(258), 3, Keyspace.DATA) == bytes.fromhex(
+    assert keyspace_prefix(GroupId(258), 3, Keyspace.DATA) == bytes.fromhex(
         "02 00000102 00000003 03"
     )
-    assert section_end(GroupId(258), 3, Keyspace.DATA) == bytes.fromhex("02 00000102 00000003 04")
+    assert keyspace_end(GroupId(258), 3, Keyspace.DATA) == bytes.fromhex("02 00000102 00000003 04")
 
 
 def test_the_numbers_of_records_and_sections_are_forever() -> None:
@@ -50,7 +50,7 @@ def test_the_numbers_of_records_and_sections_are_forever() -> None:
 def test_a_section_has_its_own_keys_and_no_others(
     one: tuple[GroupId, int, Keyspace], other: tuple[GroupId, int, Keyspace], key: bytes
 ) -> None:
-    inside = section_prefix(*one) <= section_prefix(*other) + key < section_end(*one)
+    inside = keyspace_prefix(*one) <= keyspace_prefix(*other) + key < keyspace_end(*one)
     assert inside == (one == other)
 
 
@@ -58,11 +58,11 @@ def test_a_section_has_its_own_keys_and_no_others(
 def test_sections_are_sorted_by_group_generation_and_number(
     one: tuple[GroupId, int, Keyspace], other: tuple[GroupId, int, Keyspace]
 ) -> None:
-    assert (section_prefix(*one) < section_prefix(*other)) == (one < other)
+    assert (keyspace_prefix(*one) < keyspace_prefix(*other)) == (one < other)
 
 
 @given(st.builds(GroupId, u32s), places)
 def test_node_records_are_apart_from_all_sections(
     group: GroupId, place: tuple[GroupId, int, Keyspace]
 ) -> None:
-    assert generation_key(group) < section_prefix(*place)
+    assert generation_key(group) < keyspace_prefix(*place)

@@ -11,8 +11,8 @@ import pytest
 
 from kvstore.cluster.ids import GroupId
 from kvstore.errors import ResourceExhausted
-from kvstore.storage.engine.garbage import TOMBSTONES_MIN, Garbage, TableFile
-from kvstore.storage.engine.keys import Keyspace, section_prefix
+from kvstore.storage.engine.garbage import TOMBSTONES_MIN, GarbageTracker, TableFile
+from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
 from kvstore.storage.engine.reclaimer import PAUSE_S_MAX, STEP_BYTES, Compactable, Reclaimer
 from kvstore.storage.engine.rocks_engine import RocksEngine
 
@@ -23,7 +23,7 @@ ENTRIES = 1000
 
 
 def key(number: int, section: Keyspace = Keyspace.DATA) -> bytes:
-    return section_prefix(GroupId(1), 0, section) + b"%08d" % number
+    return keyspace_prefix(GroupId(1), 0, section) + b"%08d" % number
 
 
 class Clockwork:
@@ -73,11 +73,11 @@ class FakeEngine:
         if self.is_full:
             raise ResourceExhausted("the disk is full")
 
-    def ask_to_reopen(self) -> None:
+    def request_reopen(self) -> None:
         self.is_asked_to_reopen = True
 
     def delete(self, numbers: range | list[int], section: Keyspace = Keyspace.DATA) -> None:
-        self.clock.reclaimer.note([key(number, section) for number in numbers], [])
+        self.clock.reclaimer.record_deletes([key(number, section) for number in numbers], [])
 
     def files_of_steps(self) -> list[list[int]]:
         return [
@@ -101,7 +101,7 @@ def test_only_files_with_many_deletes_are_compacted_at_once(fake: FakeEngine) ->
 
 
 def test_a_deleted_range_is_compacted_in_bounded_steps(fake: FakeEngine) -> None:
-    fake.clock.reclaimer.note([], [(key(0), key(100 * ENTRIES))])
+    fake.clock.reclaimer.record_deletes([], [(key(0), key(100 * ENTRIES))])
     fake.clock.run(60)
     steps = fake.files_of_steps()
     assert [file for step in steps for file in step] == list(range(100))
@@ -183,7 +183,7 @@ def fill(engine: RocksEngine, count: int) -> int:
     batch.put(key(0, Keyspace.FENCES), b"stays")
     engine.write(batch)
     engine.flush()
-    return engine.number("total-sst-files-size")
+    return engine.int_property("total-sst-files-size")
 
 
 @pytest.mark.parametrize("count", [4, 10_000])
@@ -206,7 +206,7 @@ def test_nine_tenths_are_back_a_minute_after_all_keys_were_deleted(
         engine.flush()
         clock = Clockwork(engine)
     clock.run(60)
-    assert engine.number("total-sst-files-size") < before // 10
+    assert engine.int_property("total-sst-files-size") < before // 10
     assert engine.get_many([key(0), key(0, Keyspace.FENCES)]) == [None, b"stays"]
 
 
@@ -222,7 +222,7 @@ def test_a_few_deletes_after_a_restart_do_not_rewrite_many_files(tmp_path: Path)
     with closing(RocksEngine(str(tmp_path))) as engine:
         found = engine.table_files()
     assert any(file.entries == 0 for file in found), "RocksDB has counted the entries of all files"
-    garbage = Garbage(found)
+    garbage = GarbageTracker(found)
     garbage.add_keys([key(file * keys + at) for file in range(files) for at in range(30)])
     assert garbage.take_profitable(STEP_BYTES, needs_space=False) is None
 

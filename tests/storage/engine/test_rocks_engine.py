@@ -21,7 +21,7 @@ from kvstore.codec.command import OperationKind, encode_command
 from kvstore.errors import ConfigurationError, CorruptionError, ResourceExhausted
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.apply.header_cache import HeadCache
+from kvstore.storage.apply.header_cache import HeaderCache
 from kvstore.storage.engine import rocks_engine
 from kvstore.storage.engine.engine import EngineStopped
 from kvstore.storage.engine.rocks_engine import BLOCK_CACHE_BYTES_DEFAULT, RocksEngine
@@ -256,7 +256,7 @@ def apply_until_killed(path: str) -> None:
     """Runs in a process of its own, and ends it as a kill would: no destructor, no shutdown."""
     engine = RocksEngine(path)
     states = [PartitionState(engine, group) for group in GROUPS]
-    heads = HeadCache()
+    heads = HeaderCache()
     for index in range(1, CRASH_ENTRIES + 1):
         work = [(state, [(index, crash_command(state.group, index))]) for state in states]
         apply_commands(engine, work, heads)
@@ -338,7 +338,7 @@ def test_a_write_as_large_as_a_flush_is_flushed_without_waiting_for_more(tmp_pat
     put_all(engine, {b"large": bytes(32 << 20)})
     put_all(engine, {b"small": b""})
     deadline_s = time.monotonic() + 30
-    while not engine.number("live-sst-files-size"):
+    while not engine.int_property("live-sst-files-size"):
         assert time.monotonic() < deadline_s
         time.sleep(0.01)
     engine.close()

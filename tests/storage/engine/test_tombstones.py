@@ -15,7 +15,7 @@ from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.engine import empty_ranges, rocks_engine
 from kvstore.storage.engine.empty_ranges import SPLITS_MAX, EmptyRanges
 from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import Keyspace, section_prefix
+from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.storage.engine.rocks_pages import SKIPPED_MAX
 from kvstore.storage.state.expiry import ExpiryIndex, expiry_key
@@ -100,7 +100,7 @@ def test_a_look_for_due_keys_does_not_walk_over_those_that_have_expired(counted:
         batch = engine.new_batch()
         batch.put(record, b"")
         engine.write(batch)
-        index.note(now_ms)
+        index.record(now_ms)
         assert index.due(now_ms, 10) == [(b"key", now_ms)]
         batch = engine.new_batch()
         batch.delete(record)
@@ -120,7 +120,7 @@ def test_a_count_jumps_over_every_run_of_tombstones(counted: Counted) -> None:
 
 def test_the_first_scan_after_a_large_deletion_walks_over_little_of_it(counted: Counted) -> None:
     engine, skipped = counted
-    prefix = section_prefix(GroupId(1), 0, Keyspace.DATA)
+    prefix = keyspace_prefix(GroupId(1), 0, Keyspace.DATA)
     batch = engine.new_batch()
     for number in range(10 * DELETED):
         batch.put(prefix + key(number), b"value")
@@ -172,9 +172,9 @@ def test_scans_and_views_agree_with_the_engine_in_memory(counted: Counted, seed:
 def test_a_range_that_fills_up_again_is_forgotten() -> None:
     empty = EmptyRanges()
     empty.add(b"a", b"z")
-    empty.note_puts(map(key, range(0, 1000, 2)))
+    empty.record_puts(map(key, range(0, 1000, 2)))
     assert len(empty) == SPLITS_MAX
-    assert empty.first_part(b"a", b"z") == (key(0), key(0) + b"\0")
+    assert empty.first_gap(b"a", b"z") == (key(0), key(0) + b"\0")
 
 
 def test_the_oldest_of_too_many_ranges_is_forgotten() -> None:
@@ -182,4 +182,4 @@ def test_the_oldest_of_too_many_ranges_is_forgotten() -> None:
     for number in range(0, 2 * empty_ranges.RANGES_MAX + 1, 2):
         empty.add(key(number), key(number + 1))
     assert len(empty) == empty_ranges.RANGES_MAX
-    assert empty.first_part(key(0), b"z") == (key(0), key(2))
+    assert empty.first_gap(key(0), b"z") == (key(0), key(2))

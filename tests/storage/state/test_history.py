@@ -10,7 +10,7 @@ from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.record import record_value
 from kvstore.codec.transaction import Operations, Transaction, encode_transaction
 from kvstore.codec.watch.events import Events, decode_events
-from kvstore.codec.watch.history import HistoryOrder, encode_order
+from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.errors import HistoryGone, ResourceExhausted
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.engine.engine import Engine, WriteBatch
@@ -18,7 +18,7 @@ from kvstore.storage.state.partition_state import PartitionState
 from tests.storage.commands import DELETE, PUT, Operation, apply_commands, command, delete, put
 
 GROUP = GroupId(3)
-KEEP, STOP = HistoryOrder(keeps=True), HistoryOrder(keeps=False)
+KEEP, STOP = RetentionCommand(is_enabled=True), RetentionCommand(is_enabled=False)
 ALL = 1 << 30
 
 
@@ -42,9 +42,11 @@ def partition(engine: Engine) -> Partition:
     return Partition(engine)
 
 
-def ordered(order: HistoryOrder) -> bytes:
+def ordered(order: RetentionCommand) -> bytes:
     """The command of a leader."""
-    return encode_command(bytes([OperationKind.HISTORY]), [b""], [encode_order(order)], timed=True)
+    return encode_command(
+        bytes([OperationKind.HISTORY]), [b""], [encode_retention(order)], timed=True
+    )
 
 
 def changed(key: bytes, change: Mutation) -> bytes:
@@ -149,7 +151,7 @@ def test_a_transaction_that_fails_makes_no_events(partition: Partition) -> None:
 def test_replaced_records_are_kept_while_somebody_asks(partition: Partition) -> None:
     partition.apply(
         command([put(b"a", b"old")]),
-        ordered(HistoryOrder(keeps=True, previous=True)),
+        ordered(RetentionCommand(is_enabled=True, previous=True)),
         command([put(b"a", b"new"), put(b"b")]),
     )
     partition.apply(command([delete(b"a")]), ordered(KEEP), command([delete(b"b")]))
@@ -164,7 +166,7 @@ def test_replaced_records_are_kept_while_somebody_asks(partition: Partition) -> 
 def test_history_begins_where_it_was_trimmed(partition: Partition) -> None:
     partition.apply(ordered(KEEP), command([put(b"a")]), command([put(b"b"), delete(b"a")]))
     partition.apply(ordered(KEEP), command([delete(b"b")]))
-    partition.apply(ordered(HistoryOrder(keeps=True, trim_through=3)))
+    partition.apply(ordered(RetentionCommand(is_enabled=True, trim_through=3)))
     history = partition.state.history
     assert history.since == 3
     for replica in (partition, Partition(partition.engine)):  # the second one has no cache
@@ -178,7 +180,7 @@ def test_history_begins_where_it_was_trimmed(partition: Partition) -> None:
 def test_history_is_trimmed_only_to_a_place_that_was_noted(partition: Partition) -> None:
     partition.apply(ordered(KEEP), command([put(b"a")]), command([put(b"b")]), ordered(KEEP))
     for nowhere in (0, 1, 3):
-        partition.apply(ordered(HistoryOrder(keeps=True, trim_through=nowhere)))
+        partition.apply(ordered(RetentionCommand(is_enabled=True, trim_through=nowhere)))
     assert partition.state.history.since == 0
     assert len(partition.events(after=0)) == 2
 
@@ -193,7 +195,7 @@ def test_a_history_that_stopped_begins_anew(partition: Partition) -> None:
 
 @pytest.mark.parametrize("trim_through", [0, 2])
 def test_a_replica_that_starts_anew_counts_on(partition: Partition, trim_through: int) -> None:
-    trim = ordered(HistoryOrder(keeps=True, trim_through=trim_through))
+    trim = ordered(RetentionCommand(is_enabled=True, trim_through=trim_through))
     partition.apply(ordered(KEEP), command([put(b"a"), put(b"b")]), ordered(KEEP), trim)
     before = partition.state.history
     again = PartitionState(partition.engine, GROUP).history

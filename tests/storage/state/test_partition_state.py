@@ -12,7 +12,7 @@ from kvstore.codec.scan import Page, Scan
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import Keyspace, generation_key, section_prefix
+from kvstore.storage.engine.keys import Keyspace, generation_key, keyspace_prefix
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.partition_view import PAGE_BYTES_MAX, PAGE_KEYS_MAX
 from kvstore.storage.state.position import Generation, encode_generation
@@ -55,7 +55,7 @@ def test_a_partition_sees_nothing_of_its_neighbours(engine: Engine) -> None:
         (GROUP, 0, Keyspace.CONFIGURATION),
         (GROUP, 0, Keyspace.SESSIONS),
     ]:
-        prefix = section_prefix(GroupId(group), generation, section)
+        prefix = keyspace_prefix(GroupId(group), generation, section)
         put_all(engine, {prefix: b"other", prefix + b"\0": b"other", prefix + b"\xff" * 9: b"o"})
     assert state.scan(Scan(b"", None, 0, U32_MAX)).keys == []
     assert state.scan(Scan(b"", b"\xff" * 20, 0, U32_MAX)).keys == []

@@ -10,11 +10,11 @@ from kvstore.cluster.raft.configuration_format import encode_configuration
 from kvstore.errors import CorruptionError
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import Keyspace, generation_key, section_prefix
+from kvstore.storage.engine.keys import Keyspace, generation_key, keyspace_prefix
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.position import (
+    AppliedPosition,
     Generation,
-    Position,
     check_not_quarantined,
     encode_generation,
     encode_position,
@@ -24,7 +24,7 @@ from kvstore.storage.state.position import (
 from tests.storage.engine.test_engine import put_all
 
 GROUP = GroupId(3)
-STATE = section_prefix(GROUP, 0, Keyspace.STATE)
+STATE = keyspace_prefix(GROUP, 0, Keyspace.STATE)
 
 
 def position(
@@ -35,8 +35,8 @@ def position(
     configuration: Configuration | None = None,
     clock_ms: int = 0,
     forgotten_through: int = 0,
-) -> Position:
-    return Position(
+) -> AppliedPosition:
+    return AppliedPosition(
         generation,
         Index(applied),
         revision,
@@ -78,7 +78,7 @@ def test_a_position_of_an_older_format_has_0_for_what_it_did_not_keep(
 
 def test_the_configuration_is_the_one_beside_the_position(engine: Engine) -> None:
     members = Configuration(frozenset({ReplicaId(1), ReplicaId(4)}))
-    key = section_prefix(GROUP, 0, Keyspace.CONFIGURATION)
+    key = keyspace_prefix(GROUP, 0, Keyspace.CONFIGURATION)
     put_all(engine, {STATE: encode_position(7, 5, 3), key: encode_configuration(members)})
     assert load_position(engine, GROUP) == position(0, 7, 5, 3, members)
 
@@ -88,7 +88,7 @@ def test_only_the_current_generation_counts(engine: Engine) -> None:
         engine,
         {
             STATE: encode_position(7, 5, 1),
-            section_prefix(GROUP, 2, Keyspace.STATE): encode_position(9, 6, 2),
+            keyspace_prefix(GROUP, 2, Keyspace.STATE): encode_position(9, 6, 2),
             generation_key(GROUP): encode_generation(Generation(2)),
             generation_key(GroupId(GROUP + 1)): encode_generation(Generation(3)),
         },
@@ -106,7 +106,7 @@ def test_only_the_current_generation_counts(engine: Engine) -> None:
         (STATE, encode_position(1, 1, 1) + b"\0"),
         (STATE, b"\4" + encode_position(1, 1, 1)[1:]),
         (STATE, b"\1" + encode_position(1, 1, 1)[1:]),
-        (section_prefix(GROUP, 0, Keyspace.CONFIGURATION), b"\1\0"),
+        (keyspace_prefix(GROUP, 0, Keyspace.CONFIGURATION), b"\1\0"),
         (generation_key(GROUP), b""),
         (generation_key(GROUP), bytes(5)),
     ],

@@ -15,11 +15,11 @@ from kvstore.proof.chaos.faults import (  # noqa: F401 - for FAULTS
     reshaping,
 )
 from kvstore.proof.chaos.faults.fault import FAULTS, Fault
-from kvstore.proof.chaos.target import Target
+from kvstore.proof.chaos.target import ChaosTarget
 from kvstore.spelling.values import split_list
 
 
-def kinds_named(text: str) -> tuple[type[Fault], ...]:
+def parse_fault_kinds(text: str) -> tuple[type[Fault], ...]:
     """Returns the fault classes named in a list such as "kill,pause", or () for "none".
 
     Raises ConfigurationError for an unknown name.
@@ -34,21 +34,23 @@ def kinds_named(text: str) -> tuple[type[Fault], ...]:
     return tuple([FAULTS[name] for name in names])
 
 
-def chosen_kinds(target: Target, asked: Sequence[type[Fault]] | None) -> tuple[type[Fault], ...]:
-    """Returns the kinds to inject: `asked` or, if that is None, all that `target` allows.
+def select_fault_kinds(
+    target: ChaosTarget, requested: Sequence[type[Fault]] | None
+) -> tuple[type[Fault], ...]:
+    """Returns the kinds to inject: `requested` or, if that is None, all that `target` allows.
 
     Raises ConfigurationError for the first requested kind that `target` does not allow.
     """
-    if asked is None:
-        return tuple([kind for kind in FAULTS.values() if _refusal(target, kind) is None])
-    for kind in asked:
-        refusal = _refusal(target, kind)
+    if requested is None:
+        return tuple([kind for kind in FAULTS.values() if _why_unsupported(target, kind) is None])
+    for kind in requested:
+        refusal = _why_unsupported(target, kind)
         if refusal is not None:
             raise ConfigurationError(f"fault {kind.name} cannot be injected here: {refusal}")
-    return tuple(asked)
+    return tuple(requested)
 
 
-def _refusal(target: Target, kind: type[Fault]) -> str | None:
+def _why_unsupported(target: ChaosTarget, kind: type[Fault]) -> str | None:
     if target.nodes and len(target.nodes) < kind.nodes_min:
         return f"it needs {kind.nodes_min} nodes, and there are {len(target.nodes)}"
-    return target.refusal(kind.breaks)
+    return target.why_unsupported(kind.breaks)

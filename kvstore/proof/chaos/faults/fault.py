@@ -10,18 +10,18 @@ from typing import ClassVar, Final
 
 from kvstore.errors import InvariantViolation
 from kvstore.proof.chaos.mesh import Mesh
-from kvstore.proof.chaos.target import NodeState, Part, Target
+from kvstore.proof.chaos.target import ChaosTarget, ClusterPart, NodeState
 
 
 @dataclass(frozen=True, slots=True)
-class Round:
+class ChaosRound:
     """One round of a chaos run: a fault, and its randomly drawn parameters."""
 
     number: int
     kind: type[Fault]
     nodes: tuple[str, ...]
     """All nodes in random order. A fault takes as many as it needs from the front."""
-    hold_s: float
+    duration_s: float
     """How long the fault lasts."""
     calm_s: float
     """How long the cluster is left alone before the fault."""
@@ -30,7 +30,7 @@ class Round:
 
 
 @dataclass(frozen=True, slots=True)
-class Begun:
+class InjectedFault:
     """The nodes that a fault hit, and a description of what it did."""
 
     targets: tuple[str, ...]
@@ -38,16 +38,16 @@ class Begun:
 
 
 @dataclass(frozen=True, slots=True)
-class Scene:
+class ChaosContext:
     """What a fault works with: the cluster, its random parameters, and callbacks into the run."""
 
-    target: Target
-    round: Round
-    leading: Callable[[], Awaitable[str | None]]
+    target: ChaosTarget
+    round: ChaosRound
+    busiest_leader: Callable[[], Awaitable[str | None]]
     """Returns the node that leads the most partitions, or None if there is no leader."""
-    whole: Callable[[], Awaitable[None]]
+    wait_until_healthy: Callable[[], Awaitable[None]]
     """Waits until all nodes serve and have caught up. Raises Unavailable on a timeout."""
-    note: Callable[[str, NodeState], None]
+    record_state: Callable[[str, NodeState], None]
     """Records that the fault has put a node into a new state, such as down or paused."""
 
     @property
@@ -66,30 +66,30 @@ class Fault(ABC):
     """
 
     name: ClassVar[str]
-    breaks: ClassVar[Part]
+    breaks: ClassVar[ClusterPart]
     """The part of the cluster that the fault breaks, which the target must support."""
     nodes_min: ClassVar[int] = 1
-    hold_s: ClassVar[tuple[float, float]] = (1.5, 5.0)
+    duration_range_s: ClassVar[tuple[float, float]] = (1.5, 5.0)
     """The minimum and maximum duration."""
-    is_over_once_begun: ClassVar[bool] = False
+    ends_within_begin: ClassVar[bool] = False
     """Whether `begin` both injects and undoes the fault, as a rolling restart does."""
 
     def __init_subclass__(cls) -> None:
         if "name" in cls.__dict__:
             FAULTS[cls.name] = cls
 
-    def __init__(self, scene: Scene) -> None:
-        self.scene = scene
-        self.target = scene.target
-        self.round = scene.round
+    def __init__(self, context: ChaosContext) -> None:
+        self.context = context
+        self.target = context.target
+        self.round = context.round
 
     @classmethod
-    def draw_hold_s(cls, random: Random, election_timeout_s: float) -> float:
+    def draw_duration_s(cls, random: Random, election_timeout_s: float) -> float:
         """Draws the duration of one fault of this kind."""
-        return random.uniform(*cls.hold_s)
+        return random.uniform(*cls.duration_range_s)
 
     @abstractmethod
-    async def begin(self) -> Begun:
+    async def begin(self) -> InjectedFault:
         """Injects the fault, and returns once it is in effect."""
 
     @abstractmethod

@@ -5,28 +5,28 @@ from __future__ import annotations
 from math import log10
 from random import Random
 
-from kvstore.proof.chaos.faults.fault import Begun, Fault
-from kvstore.proof.chaos.target import ClockMove, Part
+from kvstore.proof.chaos.faults.fault import Fault, InjectedFault
+from kvstore.proof.chaos.target import ClockMove, ClusterPart
 
 
 class DiskFull(Fault):
     """A node's disk is full."""
 
     name = "disk-full"
-    breaks = Part.DISKS
-    hold_s = (3.0, 6.0)
+    breaks = ClusterPart.DISKS
+    duration_range_s = (3.0, 6.0)
     _victim: str | None = None
 
-    async def begin(self) -> Begun:
+    async def begin(self) -> InjectedFault:
         """Fills the disk of one node."""
         self._victim = victim = self.round.nodes[0]
         await self.target.fill_disk(victim)
-        return Begun((victim,), "not a byte is left")
+        return InjectedFault((victim,), "not a byte is left")
 
     async def heal(self) -> None:
         """Frees the space on the disk that `begin` filled."""
         if self._victim is not None:
-            await self.target.make_room(self._victim)
+            await self.target.free_disk(self._victim)
 
 
 class MovedClocks(Fault):
@@ -36,20 +36,20 @@ class MovedClocks(Fault):
     """
 
     name = "clock"
-    breaks = Part.CLOCKS
+    breaks = ClusterPart.CLOCKS
     _victims: tuple[str, ...] = ()
 
-    async def begin(self) -> Begun:
+    async def begin(self) -> InjectedFault:
         """Makes the clocks of one node, or sometimes of all, jump or change their rate."""
         random = Random(self.round.strength)
         nodes = self.round.nodes
         self._victims = victims = nodes if random.random() < 0.3 else nodes[:1]
-        told = []
+        descriptions = []
         for node in victims:
-            move = draw_move(random, self.target.election_timeout_ms / 1000)
+            move = draw_clock_move(random, self.target.election_timeout_ms / 1000)
             await self.target.move_clocks(node, move)
-            told.append(move.text() if len(victims) == 1 else f"{node} {move.text()}")
-        return Begun(victims, "; ".join(told))
+            descriptions.append(move.text() if len(victims) == 1 else f"{node} {move.text()}")
+        return InjectedFault(victims, "; ".join(descriptions))
 
     async def heal(self) -> None:
         """Restores the clock rates and the wall clocks."""
@@ -57,7 +57,7 @@ class MovedClocks(Fault):
             await self.target.move_clocks(node, ClockMove())
 
 
-def draw_move(random: Random, election_timeout_s: float) -> ClockMove:
+def draw_clock_move(random: Random, election_timeout_s: float) -> ClockMove:
     """Draws a jump of the monotonic clock or a new rate, and half the time a wall clock jump.
 
     Monotonic jumps range from two election timeouts to five minutes, rates from 0.5 to 2, and wall

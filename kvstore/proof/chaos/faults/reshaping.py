@@ -6,21 +6,21 @@ spare a node.
 
 from __future__ import annotations
 
-from kvstore.proof.chaos.faults.fault import Begun, Fault
-from kvstore.proof.chaos.target import NodeState, Part
+from kvstore.proof.chaos.faults.fault import Fault, InjectedFault
+from kvstore.proof.chaos.target import ClusterPart, NodeState
 
 
-class Join(Fault):
+class JoinNode(Fault):
     """A new node joins and gets its share of the data. Later it is drained and removed."""
 
     name = "join"
-    breaks = Part.MEMBERS
-    hold_s = (3.0, 8.0)
+    breaks = ClusterPart.MEMBERS
+    duration_range_s = (3.0, 8.0)
     _new: str | None = None
 
-    async def begin(self) -> Begun:
+    async def begin(self) -> InjectedFault:
         """Adds a node."""
-        return Begun((await self._add(),), "it joins")
+        return InjectedFault((await self._add(),), "it joins")
 
     async def heal(self) -> None:
         """Drains and removes the new node."""
@@ -32,20 +32,20 @@ class Join(Fault):
         return self._new
 
 
-class Drain(Join):
+class DrainNode(JoinNode):
     """A node is drained, and later gets data again."""
 
     name = "drain"
-    hold_s = (0.0, 1.0)
+    duration_range_s = (0.0, 1.0)
     _victim: str | None = None
 
-    async def begin(self) -> Begun:
+    async def begin(self) -> InjectedFault:
         """Adds a node, drains an old node, and waits until the old node is empty."""
         new = await self._add()
         self._victim = victim = self.round.nodes[0]
         await self.target.drain(victim)
-        await self.target.emptied(victim)
-        return Begun((victim, new), "the first is drained; the second joined to take over")
+        await self.target.wait_until_drained(victim)
+        return InjectedFault((victim, new), "the first is drained; the second joined to take over")
 
     async def heal(self) -> None:
         """Undrains the old node and removes the new one."""
@@ -54,26 +54,27 @@ class Drain(Join):
         await super().heal()
 
 
-class Replace(Join):
+class ReplaceNode(JoinNode):
     """A node dies and other nodes take over its replicas. Then it returns."""
 
     name = "replace"
-    hold_s = (0.0, 1.0)
+    duration_range_s = (0.0, 1.0)
     _victim: str | None = None
 
-    async def begin(self) -> Begun:
+    async def begin(self) -> InjectedFault:
         """Adds a node, kills an old one, and waits until its replicas have moved."""
         new = await self._add()
         self._victim = victim = self.round.nodes[0]
         await self.target.kill(victim)
-        self.scene.note(victim, NodeState.DOWN)
-        await self.target.emptied(victim)
-        return Begun((victim, new), "the first died; the second joined to replace it")
+        self.context.record_state(victim, NodeState.DOWN)
+        await self.target.wait_until_drained(victim)
+        return InjectedFault((victim, new), "the first died; the second joined to replace it")
 
     async def heal(self) -> None:
         """Restarts the old node and removes the new one."""
         if self._victim is not None:
             await self.target.start(self._victim)
-            self.scene.note(self._victim, NodeState.RUNNING)
-            await self.scene.whole()  # the new node's data can move only to a reachable node
+            self.context.record_state(self._victim, NodeState.RUNNING)
+            # The new node's data can move only to a reachable node.
+            await self.context.wait_until_healthy()
         await super().heal()

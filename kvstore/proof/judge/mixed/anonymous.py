@@ -11,19 +11,19 @@ from collections.abc import Hashable, Mapping, Sequence
 from math import inf
 from typing import TypeVar
 
-from kvstore.proof.judge.call import Action, Call
+from kvstore.proof.judge.call import Action, MixedCall
 from kvstore.proof.judge.mixed.model import replay
-from kvstore.proof.judge.mixed.reference import Recorded, Reference
+from kvstore.proof.judge.mixed.reference import RecordedCall, ReferenceStream
 from kvstore.proof.judge.mixed.schedule import Contradiction
-from kvstore.proof.judge.mixed.timeline import State
-from kvstore.proof.judge.mixed.writes import Writes
-from kvstore.proof.judge.operation import Ending
+from kvstore.proof.judge.mixed.timeline import KeyState
+from kvstore.proof.judge.mixed.writes import WriteTimelines
+from kvstore.proof.judge.operation import OpOutcome
 
 L = TypeVar("L", bound=Hashable)
 R = TypeVar("R", bound=Hashable)
 
 
-def is_anonymous(call: Call) -> bool:
+def is_anonymous(call: MixedCall) -> bool:
     """Returns whether `call` is a single delete or touch that may have changed its key.
 
     Such a call writes no unique value, so its change in the stream does not identify it.
@@ -35,14 +35,14 @@ def is_anonymous(call: Call) -> bool:
 
 
 def match_anonymous(
-    calls: Sequence[Recorded], writes: Writes, reference: Reference
-) -> dict[int, State]:
+    calls: Sequence[RecordedCall], writes: WriteTimelines, reference: ReferenceStream
+) -> dict[int, KeyState]:
     """Matches single deletes and touches with the changes that identify no call.
 
     Returns, by `id` of the call, the earliest key state that each acknowledged one may have
     produced. Raises Contradiction if calls and changes cannot be matched.
     """
-    authors: dict[State, list[int]] = {
+    authors: dict[KeyState, list[int]] = {
         state: []
         for state in writes.anonymous
         # Skip recent transactions: the changes that identify their calls may lie past the end of
@@ -50,23 +50,23 @@ def match_anonymous(
         if not (state.change and state.change.transaction)
         or state.moment.latest_ns < reference.complete_ns
     }
-    acknowledged: dict[int, list[State]] = {}
+    acknowledged: dict[int, list[KeyState]] = {}
     for number, (operation, call) in enumerate(calls):
-        if is_anonymous(call) and operation.outcome is not Ending.FAIL:
+        if is_anonymous(call) and operation.outcome is not OpOutcome.FAIL:
             states = [each for each in _candidates(calls[number], writes) if each in authors]
             for state in states:
                 authors[state].append(number)
             if reference.covers(operation):
                 acknowledged[number] = states
-    if (made_up := _unmatched(authors)) is not None:
-        operations = [calls[number][0] for number in authors[made_up]]
-        raise Contradiction(f"no call is left to explain {made_up.moment.label}", *operations)
-    if (lost := _unmatched(acknowledged)) is not None:
+    if (unexplained := _find_unmatched(authors)) is not None:
+        operations = [calls[number][0] for number in authors[unexplained]]
+        raise Contradiction(f"no call is left to explain {unexplained.moment.label}", *operations)
+    if (lost := _find_unmatched(acknowledged)) is not None:
         raise Contradiction("an acknowledged write has no change of its own", calls[lost][0])
     return {id(calls[number][1]): states[0] for number, states in acknowledged.items()}
 
 
-def _candidates(recorded: Recorded, writes: Writes) -> list[State]:
+def _candidates(recorded: RecordedCall, writes: WriteTimelines) -> list[KeyState]:
     """Returns the states of the key that this delete or touch may have produced."""
     operation, call = recorded
     timeline = writes.timeline(call.accesses[0].key)
@@ -75,22 +75,22 @@ def _candidates(recorded: Recorded, writes: Writes) -> list[State]:
         before, state = timeline.states[position - 1 : position + 1]
         if state.change is None or state.change.transaction is not None:
             continue
-        done = replay(call.accesses, before.value, before.mod_revision)
-        if done.fits and done.values == [state.value]:
+        replayed = replay(call.accesses, before.value, before.mod_revision)
+        if replayed.results_match and replayed.values == [state.value]:
             found.append(state)
     return found
 
 
-def _unmatched(choices: Mapping[L, Sequence[R]]) -> L | None:
+def _find_unmatched(choices: Mapping[L, Sequence[R]]) -> L | None:
     """Finds a bipartite matching of items to their choices. Returns an unmatched item, or None."""
-    takers: dict[R, L] = {}
+    matched_to: dict[R, L] = {}
 
     def take(item: L, tried: set[R]) -> bool:
-        for choice in sorted(choices[item], key=takers.__contains__):
+        for choice in sorted(choices[item], key=matched_to.__contains__):
             if choice not in tried:
                 tried.add(choice)
-                if choice not in takers or take(takers[choice], tried):
-                    takers[choice] = item
+                if choice not in matched_to or take(matched_to[choice], tried):
+                    matched_to[choice] = item
                     return True
         return False
 

@@ -13,42 +13,42 @@ from dataclasses import dataclass, field
 
 from kvstore.codec.text import to_cell
 from kvstore.proof.judge.call import Action
-from kvstore.proof.judge.mixed.model import number_in
-from kvstore.proof.judge.mixed.reference import Entry, Recorded, Reference
+from kvstore.proof.judge.mixed.model import counter_value
+from kvstore.proof.judge.mixed.reference import RecordedCall, ReferenceEntry, ReferenceStream
 from kvstore.proof.judge.mixed.schedule import Contradiction
-from kvstore.proof.judge.operation import Ending
-from kvstore.proof.judge.stream import Change
+from kvstore.proof.judge.operation import OpOutcome
+from kvstore.proof.judge.stream import RecordedChange
 
 _Signature = tuple[Action, bytes, bytes | None]
 """What identifies a write: its action, its key, and its unique value, suffix or amount."""
 
 
 @dataclass(slots=True, eq=False)
-class Effect:
+class AtomicEffect:
     """The changes that took effect atomically: a single change, or all changes of a transaction."""
 
-    entries: list[Entry] = field(default_factory=list)
-    author: Recorded | None = None
+    entries: list[ReferenceEntry] = field(default_factory=list)
+    author: RecordedCall | None = None
     """The call that made the changes, or None if they identify no call."""
 
 
-def effects_of(reference: Reference, calls: Sequence[Recorded]) -> list[Effect]:
+def effects_of(reference: ReferenceStream, calls: Sequence[RecordedCall]) -> list[AtomicEffect]:
     """Returns all changes, grouped by atomic effect, each with the call that made it.
 
     Raises Contradiction for a call that took effect twice, or despite being refused.
     """
-    writers: dict[_Signature, Recorded] = {
+    writers: dict[_Signature, RecordedCall] = {
         (access.action, access.key, access.value): each
         for each in calls
         for access in each[1].writes
     }
-    effects: dict[object, Effect] = {}
+    effects: dict[object, AtomicEffect] = {}
     values: dict[bytes, bytes | None] = {}
     for entries in reference.partitions.values():
         for entry in entries:
             change = entry.change
             name = change.transaction or (change.partition, change.revision)
-            effect = effects.setdefault(name, Effect())
+            effect = effects.setdefault(name, AtomicEffect())
             effect.entries.append(entry)
             for signature in _signatures(change, values.get(change.key)):
                 effect.author = effect.author or writers.get(signature)
@@ -57,7 +57,7 @@ def effects_of(reference: Reference, calls: Sequence[Recorded]) -> list[Effect]:
     return list(effects.values())
 
 
-def _signatures(change: Change, before: bytes | None) -> Iterator[_Signature]:
+def _signatures(change: RecordedChange, before: bytes | None) -> Iterator[_Signature]:
     """Yields the writes that can turn `before` into the value of `change`."""
     key, value = change.key, change.value
     if value is None or value == before:
@@ -65,28 +65,31 @@ def _signatures(change: Change, before: bytes | None) -> Iterator[_Signature]:
     yield Action.PUT, key, value
     if value.startswith(before or b""):
         yield Action.APPEND, key, value[len(before or b"") :]
-    old, new = number_in(before), number_in(value)
+    old, new = counter_value(before), counter_value(value)
     if old is not None and new is not None:
         yield Action.INCREMENT, key, b"%d" % (new - old)
 
 
-def _check_authors(effects: Sequence[Effect]) -> None:
+def _check_authors(effects: Sequence[AtomicEffect]) -> None:
     """Raises Contradiction if a call took effect twice, or although it failed or was refused."""
-    first: dict[int, Change] = {}
+    first: dict[int, RecordedChange] = {}
     for effect in effects:
         if effect.author is None:
             continue
         (operation, call), change = effect.author, effect.entries[0].change
         earlier = first.setdefault(id(call), change)
         if earlier is not change:
-            detail = f"a call took effect twice: {described(earlier)}, and {described(change)}"
+            detail = (
+                f"a call took effect twice: {describe_change(earlier)}, and"
+                f" {describe_change(change)}"
+            )
             raise Contradiction(detail, operation)
-        if operation.outcome is Ending.FAIL or call.refusal is not None:
-            detail = f"a call was told that it changed nothing, but made {described(change)}"
+        if operation.outcome is OpOutcome.FAIL or call.refusal is not None:
+            detail = f"a call was told that it changed nothing, but made {describe_change(change)}"
             raise Contradiction(detail, operation)
 
 
-def described(change: Change) -> str:
+def describe_change(change: RecordedChange) -> str:
     """Describes a change, for use in an error message."""
     value = "" if change.value is None else f' = "{to_cell(change.value)}"'
     where = f"revision {change.revision} of partition {change.partition}"

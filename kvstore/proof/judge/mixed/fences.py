@@ -12,47 +12,51 @@ from typing import NamedTuple
 
 from kvstore.cluster import levels
 from kvstore.codec.text import to_cell
-from kvstore.proof.judge.mixed.reference import Recorded
-from kvstore.proof.judge.mixed.schedule import Moment, Schedule
-from kvstore.proof.judge.mixed.writes import Writes
+from kvstore.proof.judge.mixed.reference import RecordedCall
+from kvstore.proof.judge.mixed.schedule import LinearizationPoint, OrderConstraints
+from kvstore.proof.judge.mixed.writes import WriteTimelines
 
 
-class _Use(NamedTuple):
+class _FenceUse(NamedTuple):
     """A write or lock acquisition with a fencing token, and its linearization point."""
 
     token: int
-    moment: Moment
-    shuts_out: bool
+    moment: LinearizationPoint
+    raises_fence: bool
     """Whether writes of earlier lock holders are rejected from this moment on."""
 
 
-def order_by_fences(calls: Sequence[Recorded], writes: Writes, schedule: Schedule) -> None:
+def order_by_fences(
+    calls: Sequence[RecordedCall], writes: WriteTimelines, schedule: OrderConstraints
+) -> None:
     """Adds the ordering constraints that fencing tokens guarantee to `schedule`."""
-    uses: dict[tuple[bytes, int], list[_Use]] = {}
+    uses: dict[tuple[bytes, int], list[_FenceUse]] = {}
     for operation, call in calls:
         if call.fence is None:
             continue
-        lock, token, placed = call.fence.lock, call.fence.token, writes.placed(call)
+        lock, token, placed = call.fence.lock, call.fence.token, writes.effect_of(call)
         if call.lock_partition is not None and operation.is_ok:
-            use = _Use(token, schedule.add(operation), shuts_out=True)
+            use = _FenceUse(token, schedule.add(operation), raises_fence=True)
             uses.setdefault((lock, call.lock_partition), []).append(use)
         elif placed is not None:
             # Under the older rules, a prepared part raises the fence only when it is resolved.
-            shuts_out = not call.is_spread or call.feature_level >= levels.VERSIONED_RULES
+            raises_fence = not call.is_spread or call.feature_level >= levels.VERSIONED_RULES
             for partition in dict.fromkeys(each.partition for each in placed.changes):
-                uses.setdefault((lock, partition), []).append(_Use(token, placed.moment, shuts_out))
+                uses.setdefault((lock, partition), []).append(
+                    _FenceUse(token, placed.moment, raises_fence)
+                )
     for (lock, partition), of_fence in uses.items():
-        earlier: list[Moment] = []
+        earlier: list[LinearizationPoint] = []
         for token, of_token in groupby(sorted(of_fence, key=_token), _token):
             label = f'token {token} of lock "{to_cell(lock)}" in partition {partition}'
             raised = schedule.add(label=label)
-            raised.before += earlier
+            raised.predecessors += earlier
             earlier = [raised]
             for use in of_token:
-                if use.shuts_out:
-                    use.moment.follow(raised)
+                if use.raises_fence:
+                    use.moment.must_follow(raised)
                 earlier.append(use.moment)
 
 
-def _token(use: _Use) -> int:
+def _token(use: _FenceUse) -> int:
     return use.token

@@ -17,21 +17,27 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from kvstore.proof.judge.call import Call, Refusal
+from kvstore.proof.judge.call import MixedCall, RefusalReason
 from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.mixed.anonymous import is_anonymous, match_anonymous
-from kvstore.proof.judge.mixed.authors import described
+from kvstore.proof.judge.mixed.authors import describe_change
 from kvstore.proof.judge.mixed.fences import order_by_fences
-from kvstore.proof.judge.mixed.reads import Read, check_any, place, reads_of, with_moments
-from kvstore.proof.judge.mixed.reference import Recorded, Reference
-from kvstore.proof.judge.mixed.schedule import Contradiction, Moment, Schedule
+from kvstore.proof.judge.mixed.reads import (
+    KeyRead,
+    check_any_matches,
+    constrain_reads,
+    reads_of,
+    with_linearization_points,
+)
+from kvstore.proof.judge.mixed.reference import RecordedCall, ReferenceStream
+from kvstore.proof.judge.mixed.schedule import Contradiction, LinearizationPoint, OrderConstraints
 from kvstore.proof.judge.mixed.sessions import check_sessions
-from kvstore.proof.judge.mixed.writes import EarliestExpiry, Writes
+from kvstore.proof.judge.mixed.writes import EarliestExpiry, WriteTimelines
 from kvstore.proof.judge.operation import Operation
 from kvstore.proof.judge.registers.decide import OutOfTime
-from kvstore.proof.judge.stream import Stream
+from kvstore.proof.judge.stream import RecordedStream
 
-_ROUNDS_MAX: Final = 3
+_REFINEMENTS_MAX: Final = 3
 """The most refinement rounds. Each narrows the times of reads that match several key states."""
 _STALE_NS_PER_S: Final = 2e9
 """A replica measures its age by its own clock, which a fault may slow to half speed."""
@@ -47,7 +53,7 @@ class MixedJudgement:
     """The number of successful calls not judged, because the recorded stream ends earlier."""
 
 
-def at_any_time(operation: Operation, _ttl_s: float) -> int:
+def expiry_at_any_time(operation: Operation, _ttl_s: float) -> int:
     """Returns the start of `operation` as the earliest time at which its TTL can expire.
 
     This is the EarliestExpiry for histories whose clocks may have jumped.
@@ -57,7 +63,7 @@ def at_any_time(operation: Operation, _ttl_s: float) -> int:
 
 def judge_mixed(
     operations: Sequence[Operation],
-    earliest_expiry: EarliestExpiry = at_any_time,
+    earliest_expiry: EarliestExpiry = expiry_at_any_time,
     should_stop: Callable[[], bool] = lambda: False,
 ) -> MixedJudgement:
     """Checks the mixed workload's calls among `operations` against the guarantees.
@@ -66,19 +72,19 @@ def judge_mixed(
     """
     ordered = sorted(operations, key=lambda each: each.invoked_ns)
     calls = [(each, each.call) for each in ordered if each.call is not None]
-    reference = Reference(calls)
+    reference = ReferenceStream(calls)
     uncovered = sum(
         operation.is_ok and not call.is_reference and not reference.covers(operation)
         for operation, call in calls
     )
     try:
-        _Judge(calls, reference, earliest_expiry, should_stop).judge()
+        _MixedJudge(calls, reference, earliest_expiry, should_stop).judge()
     except Contradiction as contradiction:
         return MixedJudgement(contradiction.finding, uncovered)
     return MixedJudgement(None, uncovered)
 
 
-class _Judge:
+class _MixedJudge:
     """Checks the calls of the mixed workload against the recorded change stream.
 
     Its methods raise Contradiction for a violation, or OutOfTime.
@@ -86,8 +92,8 @@ class _Judge:
 
     def __init__(
         self,
-        calls: Sequence[Recorded],
-        reference: Reference,
+        calls: Sequence[RecordedCall],
+        reference: ReferenceStream,
         earliest_expiry: EarliestExpiry,
         should_stop: Callable[[], bool],
     ) -> None:
@@ -95,73 +101,79 @@ class _Judge:
         self._reference = reference
         self._should_stop = should_stop
         self._covered = [each for each in calls if reference.covers(each[0])]
-        self._schedule = Schedule()
-        self._writes = Writes(reference, calls, self._schedule, earliest_expiry)
+        self._schedule = OrderConstraints()
+        self._writes = WriteTimelines(reference, calls, self._schedule, earliest_expiry)
 
     def judge(self) -> None:
         order_by_fences(self._calls, self._writes, self._schedule)
-        self._settle()
-        self._place_reads()
+        self._propagate_bounds()
+        self._constrain_reads()
         anonymous = match_anonymous(self._calls, self._writes, self._reference)
         for operation, call in self._covered:
             if call.stream is not None:
                 self._check_watch(operation, call, call.stream)
             else:
-                self._check_unplaced(operation, call)
+                self._check_refused_or_stale(operation, call)
         plain = [each for each in self._covered if each[1].stream is None]
         check_sessions(plain, self._writes, anonymous)
 
-    def _settle(self) -> None:
+    def _propagate_bounds(self) -> None:
         if self._should_stop():
             raise OutOfTime
-        self._schedule.settle()
+        self._schedule.propagate_bounds()
 
-    def _place_reads(self) -> None:
+    def _constrain_reads(self) -> None:
         """Narrows the linearization points of reads to the key states that explain them."""
-        reads: list[tuple[Read, Moment]] = []
+        reads: list[tuple[KeyRead, LinearizationPoint]] = []
         waiting = self._calls
-        for _ in range(_ROUNDS_MAX):
-            ready = [each for each in waiting if self._is_whole(each[1])]
-            waiting = [each for each in waiting if not self._is_whole(each[1])]
+        for _ in range(_REFINEMENTS_MAX):
+            ready = [each for each in waiting if self._is_fully_recorded(each[1])]
+            waiting = [each for each in waiting if not self._is_fully_recorded(each[1])]
             reads += [read for each in ready for read in self._linearizable_reads(*each)]
             if not reads:
                 return
-            reads = place(reads)
-            self._settle()
+            reads = constrain_reads(reads)
+            self._propagate_bounds()
 
-    def _is_whole(self, call: Call) -> bool:
+    def _is_fully_recorded(self, call: MixedCall) -> bool:
         """Returns whether the recorded change stream runs long enough to cover all of `call`."""
-        placed = self._writes.placed(call)
+        placed = self._writes.effect_of(call)
         return placed is None or placed.moment.latest_ns < self._reference.complete_ns
 
-    def _linearizable_reads(self, operation: Operation, call: Call) -> list[tuple[Read, Moment]]:
+    def _linearizable_reads(
+        self, operation: Operation, call: MixedCall
+    ) -> list[tuple[KeyRead, LinearizationPoint]]:
         """Returns the reads of `call` that must be linearizable, each with its linearization point.
 
         An acknowledged write that is missing from the change stream counts as a read that matches
         no state of its key.
         """
-        placed = self._writes.placed(call)
+        placed = self._writes.effect_of(call)
         if placed is not None:
             return [(each, placed.moment) for each in reads_of(operation, call, self._writes)]
         is_read = call.is_linearizable and call.stream is None and call.refusal is None
         if not is_read or is_anonymous(call) or not self._reference.covers(operation):
             return []
-        return list(with_moments(reads_of(operation, call, self._writes), self._schedule))
+        return list(
+            with_linearization_points(reads_of(operation, call, self._writes), self._schedule)
+        )
 
-    def _check_unplaced(self, operation: Operation, call: Call) -> None:
+    def _check_refused_or_stale(self, operation: Operation, call: MixedCall) -> None:
         """Checks refused writes and stale reads, which get no linearization point.
 
         Their responses only need to match some state that the key had in the allowed period.
         """
         start_ns, end_ns = operation.invoked_ns, operation.returned_ns or inf
-        if call.refusal in (Refusal.CONDITION, Refusal.NOT_A_NUMBER):
-            check_any(reads_of(operation, call, self._writes), start_ns, end_ns, "during the call")
+        if call.refusal in (RefusalReason.CONDITION, RefusalReason.NOT_A_NUMBER):
+            check_any_matches(
+                reads_of(operation, call, self._writes), start_ns, end_ns, "during the call"
+            )
         elif call.staleness_s is not None:
             oldest_ns = start_ns - call.staleness_s * _STALE_NS_PER_S
             for read in reads_of(operation, call, self._writes):
-                check_any([read], oldest_ns, end_ns, "within the bound of staleness")
+                check_any_matches([read], oldest_ns, end_ns, "within the bound of staleness")
 
-    def _check_watch(self, operation: Operation, call: Call, stream: Stream) -> None:
+    def _check_watch(self, operation: Operation, call: MixedCall, stream: RecordedStream) -> None:
         """Checks that a watch delivered exactly its keys' changes, with their previous records."""
         keys = call.by_key()
         self._reference.check_watch(operation, stream, keys)
@@ -169,7 +181,10 @@ class _Judge:
             if timeline.partition in stream.after:
                 skipped = timeline.states[timeline.at_revision(stream.after[timeline.partition])[0]]
                 if skipped.change and skipped.moment.earliest_ns > operation.invoked_ns:
-                    detail = f"a watch had begun before {described(skipped.change)}, and skipped it"
+                    detail = (
+                        f"a watch had begun before {describe_change(skipped.change)}, and"
+                        f" skipped it"
+                    )
                     raise Contradiction(detail, operation, skipped.moment.operation)
         for change in stream.changes:
             if change.previous is not None:
@@ -179,5 +194,5 @@ class _Judge:
                     before.revision,
                     before.value,
                 ):
-                    detail = f"a watch gave a wrong previous record with {described(change)}"
+                    detail = f"a watch gave a wrong previous record with {describe_change(change)}"
                     raise Contradiction(detail, operation)

@@ -15,24 +15,24 @@ def _pair(one: Feature, other: Feature) -> str:
     return " + ".join(sorted((one.value, other.value)))
 
 
-PAIRS: Final = frozenset(_pair(*each) for each in combinations_with_replacement(Feature, 2))
+FEATURE_PAIRS: Final = frozenset(_pair(*each) for each in combinations_with_replacement(Feature, 2))
 """All pairs of features, including each feature paired with itself."""
 
 
-def meetings(operations: Iterable[Operation]) -> Counter[str]:
+def count_feature_pairs(operations: Iterable[Operation]) -> Counter[str]:
     """Counts, for each pair of features, how often they were used concurrently on one key.
 
     Only successful calls count.
     """
     counts: Counter[str] = Counter()
-    under_way: list[tuple[int, set[bytes], tuple[Feature, ...]]] = []
+    in_flight: list[tuple[int, set[bytes], tuple[Feature, ...]]] = []
     for each in sorted(operations, key=lambda each: each.invoked_ns):
         if each.call is None or not each.is_ok:
             continue
         keys = {access.key for access in each.call.accesses}
-        under_way = [other for other in under_way if other[0] > each.invoked_ns]
-        for _end_ns, other_keys, features in under_way:
+        in_flight = [other for other in in_flight if other[0] > each.invoked_ns]
+        for _end_ns, other_keys, features in in_flight:
             if not keys.isdisjoint(other_keys):
                 counts.update({_pair(*both) for both in product(each.call.features, features)})
-        under_way.append((each.returned_ns or 0, keys, each.call.features))
+        in_flight.append((each.returned_ns or 0, keys, each.call.features))
     return counts

@@ -6,53 +6,53 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from kvstore.proof.judge.call import Access, Action, Refusal
+from kvstore.proof.judge.call import Action, KeyAccess, RefusalReason
 
 _NEW_REVISION: Final = -1
 """A placeholder for the revision of a call's own write, which no condition can match."""
 
 
 @dataclass(slots=True)
-class Replay:
+class ReplayResult:
     """The result of applying one call's accesses to a model of one key."""
 
     values: list[bytes | None] = field(default_factory=list)
     """The key's value after each change; None means deleted."""
-    refusal: Refusal | None = None
+    refusal: RefusalReason | None = None
     """Why the model refuses the call, or None if it does not."""
-    fits: bool = True
+    results_match: bool = True
     """Whether the results that the caller got match the model."""
 
 
-def replay(accesses: Sequence[Access], value: bytes | None, revision: int) -> Replay:
+def replay(accesses: Sequence[KeyAccess], value: bytes | None, revision: int) -> ReplayResult:
     """Applies `accesses` to a key with this `value` and `revision` (None and 0 if absent)."""
-    done = Replay()
+    replayed = ReplayResult()
     for access in accesses:
         if access.if_revision not in (None, revision) or access.if_value not in (None, value):
-            done.refusal = Refusal.CONDITION
+            replayed.refusal = RefusalReason.CONDITION
             break
         if access.action is Action.GET:
             # After the call's own write, the revision is not known before the commit.
-            is_same_record = bool(done.values) or access.revision in (None, revision)
-            done.fits &= access.value == value and is_same_record
-        elif access.action is Action.INCREMENT and number_in(value) is None:
-            done.refusal = Refusal.NOT_A_NUMBER
+            is_same_record = bool(replayed.values) or access.revision in (None, revision)
+            replayed.results_match &= access.value == value and is_same_record
+        elif access.action is Action.INCREMENT and counter_value(value) is None:
+            replayed.refusal = RefusalReason.NOT_A_NUMBER
             break
         elif access.action is not Action.COMPARE:
             after, result = _write(access, value)
-            done.fits &= access.result in (None, result)
+            replayed.results_match &= access.result in (None, result)
             if value is not None or after is not None:
-                done.values.append(after)
+                replayed.values.append(after)
                 revision = 0 if after is None else _NEW_REVISION
             value = after
-    return done
+    return replayed
 
 
-def _write(access: Access, value: bytes | None) -> tuple[bytes | None, int | None]:
+def _write(access: KeyAccess, value: bytes | None) -> tuple[bytes | None, int | None]:
     """Returns the value after a write, and the write's result."""
     match access.action:
         case Action.INCREMENT:
-            total = (number_in(value) or 0) + (number_in(access.value) or 0)
+            total = (counter_value(value) or 0) + (counter_value(access.value) or 0)
             return b"%d" % total, total
         case Action.APPEND:
             longer = (value or b"") + (access.value or b"")
@@ -64,7 +64,7 @@ def _write(access: Access, value: bytes | None) -> tuple[bytes | None, int | Non
     return access.value, None
 
 
-def number_in(value: bytes | None) -> int | None:
+def counter_value(value: bytes | None) -> int | None:
     """Returns the value as a counter: 0 if the key is absent, None if it is not a number."""
     if value is None:
         return 0

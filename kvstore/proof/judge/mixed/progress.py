@@ -8,7 +8,7 @@ from typing import Final
 from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.operation import Operation
 
-PROMISE: Final = "progress"
+GUARANTEE: Final = "progress"
 _NS_PER_S: Final = 1e9
 
 
@@ -27,11 +27,15 @@ def judge_progress(operations: Sequence[Operation]) -> list[Finding]:
         else:
             continue
         detail = f"a call {what} on a healthy cluster; its limit is {each.call.limit_s:g} s"
-        findings.append(Finding(PROMISE, detail, (each,), reasons=_load_beside(each, operations)))
+        findings.append(
+            Finding(GUARANTEE, detail, (each,), reasons=_describe_concurrent_load(each, operations))
+        )
     return findings
 
 
-def _load_beside(starved: Operation, operations: Sequence[Operation]) -> tuple[str, ...]:
+def _describe_concurrent_load(
+    starved: Operation, operations: Sequence[Operation]
+) -> tuple[str, ...]:
     end_ns = starved.returned_ns or starved.invoked_ns + _NS_PER_S
     features = {
         feature.value

@@ -12,27 +12,27 @@ from itertools import islice
 from typing import Final
 
 from kvstore.codec.text import to_cell
-from kvstore.proof.judge.call import Access, Call, Scope
-from kvstore.proof.judge.mixed.authors import described
+from kvstore.proof.judge.call import AtomicScope, KeyAccess, MixedCall
+from kvstore.proof.judge.mixed.authors import describe_change
 from kvstore.proof.judge.mixed.model import replay
-from kvstore.proof.judge.mixed.schedule import Contradiction, Moment, Schedule
-from kvstore.proof.judge.mixed.timeline import Timeline
-from kvstore.proof.judge.mixed.writes import Writes
+from kvstore.proof.judge.mixed.schedule import Contradiction, LinearizationPoint, OrderConstraints
+from kvstore.proof.judge.mixed.timeline import KeyTimeline
+from kvstore.proof.judge.mixed.writes import WriteTimelines
 from kvstore.proof.judge.operation import Operation
 
 _SHOWN_MAX: Final = 5
 
 
 @dataclass(frozen=True, slots=True)
-class Read:
+class KeyRead:
     """What one call observed of a key that it did not change."""
 
     operation: Operation
-    call: Call
-    timeline: Timeline
-    accesses: Sequence[Access]
+    call: MixedCall
+    timeline: KeyTimeline
+    accesses: Sequence[KeyAccess]
 
-    def fitting(self, positions: range, end_ns: float) -> Iterator[int]:
+    def matching_positions(self, positions: range, end_ns: float) -> Iterator[int]:
         """Yields the `positions` in the key's timeline whose state could explain this read.
 
         `end_ns` is the latest time at which the read can have happened.
@@ -43,57 +43,65 @@ class Read:
             positions = range(max(positions.start, stated.start), min(positions.stop, stated.stop))
         for position in positions:
             state = timeline.states[position]
-            done = replay(self.accesses, state.value, state.mod_revision)
-            is_explained = call.refusal is not None or (done.fits and not done.values)
-            if is_explained and done.refusal is call.refusal and state.hidden_ns <= end_ns:
+            replayed = replay(self.accesses, state.value, state.mod_revision)
+            is_explained = call.refusal is not None or (
+                replayed.results_match and not replayed.values
+            )
+            if is_explained and replayed.refusal is call.refusal and state.hidden_ns <= end_ns:
                 yield position
 
-    def unexplained(self, positions: range, why: str, *also: Operation | None) -> Contradiction:
+    def contradiction(
+        self, positions: range, period: str, *also: Operation | None
+    ) -> Contradiction:
         """Returns the error for a response that matches none of the key states at `positions`.
 
-        `why` names their period in the message, such as "during the call". `also` has further
+        `period` names their period in the message, such as "during the call". `also` has further
         operations to show.
         """
         states = [self.timeline.states[each] for each in islice(positions, _SHOWN_MAX)]
         key = to_cell(self.accesses[0].key)
         return Contradiction(
-            f'no state of "{key}" {why} explains the answer',
+            f'no state of "{key}" {period} explains the answer',
             *(each.moment.operation for each in states),
             *also,
             self.operation,
             reasons=[
-                f"possible: {'absent' if each.change is None else described(each.change)}"
+                f"possible: {'absent' if each.change is None else describe_change(each.change)}"
                 for each in states
             ],
         )
 
 
-def reads_of(operation: Operation, call: Call, writes: Writes) -> list[Read]:
+def reads_of(operation: Operation, call: MixedCall, writes: WriteTimelines) -> list[KeyRead]:
     """Returns what `call` observed of each key that it used but did not change."""
-    placed = writes.placed(call)
+    placed = writes.effect_of(call)
     changed = set() if placed is None else {each.key for each in placed.changes}
     return [
-        Read(operation, call, writes.timeline(key), accesses)
+        KeyRead(operation, call, writes.timeline(key), accesses)
         for key, accesses in call.by_key().items()
         if key not in changed
     ]
 
 
-def with_moments(reads: Sequence[Read], schedule: Schedule) -> Iterator[tuple[Read, Moment]]:
+def with_linearization_points(
+    reads: Sequence[KeyRead], schedule: OrderConstraints
+) -> Iterator[tuple[KeyRead, LinearizationPoint]]:
     """Yields a call's reads with their linearization points. Atomic reads share one point."""
-    moments: dict[object, Moment] = {}
+    moments: dict[object, LinearizationPoint] = {}
     for read in reads:
         shared = {
-            Scope.CALL: None,
-            Scope.PARTITION: read.timeline.partition,
-            Scope.KEY: read.timeline,
+            AtomicScope.CALL: None,
+            AtomicScope.PARTITION: read.timeline.partition,
+            AtomicScope.KEY: read.timeline,
         }[read.call.scope]
         if shared not in moments:
             moments[shared] = schedule.add(read.operation)
         yield read, moments[shared]
 
 
-def place(reads: Iterable[tuple[Read, Moment]]) -> list[tuple[Read, Moment]]:
+def constrain_reads(
+    reads: Iterable[tuple[KeyRead, LinearizationPoint]],
+) -> list[tuple[KeyRead, LinearizationPoint]]:
     """Constrains the linearization point of each read to the key states that explain it.
 
     The point must lie between the first and the last matching state. Returns the ambiguous reads:
@@ -103,24 +111,29 @@ def place(reads: Iterable[tuple[Read, Moment]]) -> list[tuple[Read, Moment]]:
     for read, moment in reads:
         timeline = read.timeline
         possible = timeline.between(moment.earliest_ns, moment.latest_ns)
-        fitting = list(read.fitting(possible, moment.latest_ns))
-        if not fitting:
-            raise read.unexplained(possible, "during the call")
-        moment.follow(timeline.states[fitting[0]].moment)
-        end = timeline.end_of(fitting[-1])
+        matching = list(read.matching_positions(possible, moment.latest_ns))
+        if not matching:
+            raise read.contradiction(possible, "during the call")
+        moment.must_follow(timeline.states[matching[0]].moment)
+        end = timeline.end_of(matching[-1])
         if end is not None:
-            end.follow(moment)
-        if fitting[-1] - fitting[0] >= len(fitting):
+            end.must_follow(moment)
+        if matching[-1] - matching[0] >= len(matching):
             ambiguous.append((read, moment))
     return ambiguous
 
 
-def check_any(reads: Sequence[Read], start_ns: float, end_ns: float, why: str) -> None:
+def check_any_matches(
+    reads: Sequence[KeyRead], start_ns: float, end_ns: float, period: str
+) -> None:
     """Raises Contradiction unless a key state between the two times matches one of `reads`.
 
-    `why` names that period in the message, such as "during the call".
+    `period` names that period in the message, such as "during the call".
     """
     for read in reads:
-        if next(read.fitting(read.timeline.between(start_ns, end_ns), end_ns), None) is not None:
+        if (
+            next(read.matching_positions(read.timeline.between(start_ns, end_ns), end_ns), None)
+            is not None
+        ):
             return
-    raise reads[0].unexplained(reads[0].timeline.between(start_ns, end_ns), why)
+    raise reads[0].contradiction(reads[0].timeline.between(start_ns, end_ns), period)

@@ -6,41 +6,41 @@ from bisect import bisect_right
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
-from kvstore.proof.judge.call import Call
+from kvstore.proof.judge.call import MixedCall
 from kvstore.proof.judge.mixed.schedule import Contradiction
 from kvstore.proof.judge.operation import Operation
-from kvstore.proof.judge.stream import Change, Stream
+from kvstore.proof.judge.stream import RecordedChange, RecordedStream
 
-Recorded = tuple[Operation, Call]
+RecordedCall = tuple[Operation, MixedCall]
 """A call of the mixed workload, and the operation that holds its times and outcome."""
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class ReferenceEntry:
     """One change in the recorded change stream."""
 
-    change: Change
+    change: RecordedChange
     seen_ns: int
     """A time by which the change had happened."""
 
 
-class Reference:
+class ReferenceStream:
     """All changes of the mixed workload's keys, by partition, against which calls are checked.
 
     It is joined from the parts of the change stream that the workload recorded.
     """
 
-    def __init__(self, calls: Sequence[Recorded]) -> None:
+    def __init__(self, calls: Sequence[RecordedCall]) -> None:
         self.complete_ns = 0
         """Every write that took effect before this time is in the recorded stream."""
-        found: dict[tuple[int, int], Entry] = {}
+        found: dict[tuple[int, int], ReferenceEntry] = {}
         for operation, call in calls:
             if call.is_reference and call.stream is not None and operation.returned_ns is not None:
                 self.complete_ns = max(self.complete_ns, operation.invoked_ns)
                 for change in call.stream.changes:
-                    entry = Entry(change, operation.returned_ns)
+                    entry = ReferenceEntry(change, operation.returned_ns)
                     found.setdefault((change.partition, change.revision), entry)
-        self.partitions: dict[int, list[Entry]] = {}
+        self.partitions: dict[int, list[ReferenceEntry]] = {}
         for (partition, _revision), entry in sorted(found.items()):
             self.partitions.setdefault(partition, []).append(entry)
 
@@ -48,36 +48,38 @@ class Reference:
         """Returns whether `operation` succeeded before the end of the recorded change stream."""
         return operation.is_ok and (operation.returned_ns or 0) < self.complete_ns
 
-    def between(self, partition: int, after: int, through: int) -> list[Change]:
+    def between(self, partition: int, after: int, through: int) -> list[RecordedChange]:
         """Returns the changes of `partition` with after < revision ≤ through."""
         entries = self.partitions.get(partition, [])
         first, end = (bisect_right(entries, each, key=_revision) for each in (after, through))
         return [each.change for each in entries[first:end]]
 
-    def check_watch(self, operation: Operation, stream: Stream, keys: Collection[bytes]) -> None:
+    def check_watch(
+        self, operation: Operation, stream: RecordedStream, keys: Collection[bytes]
+    ) -> None:
         """Raises Contradiction unless a watch of `keys` delivered exactly their changes, in order.
 
         Empty `keys` means all keys.
         """
         for partition in sorted({*stream.through, *(each.partition for each in stream.changes)}):
             bounds = stream.after.get(partition, 0), stream.through.get(partition, 0)
-            due = [x for x in self.between(partition, *bounds) if not keys or x.key in keys]
-            given = [each for each in stream.changes if each.partition == partition]
-            if list(map(_essence, given)) != list(map(_essence, due)):
+            expected = [x for x in self.between(partition, *bounds) if not keys or x.key in keys]
+            delivered = [each for each in stream.changes if each.partition == partition]
+            if list(map(_without_previous, delivered)) != list(map(_without_previous, expected)):
                 raise Contradiction(
                     f"a watch did not deliver the changes of partition {partition}",
                     operation,
                     reasons=[
-                        f"delivered revisions: {[each.revision for each in given]}",
-                        f"due revisions: {[each.revision for each in due]}",
+                        f"delivered revisions: {[each.revision for each in delivered]}",
+                        f"due revisions: {[each.revision for each in expected]}",
                     ],
                 )
 
 
-def _revision(entry: Entry) -> int:
+def _revision(entry: ReferenceEntry) -> int:
     return entry.change.revision
 
 
-def _essence(change: Change) -> Change:
+def _without_previous(change: RecordedChange) -> RecordedChange:
     """Returns `change` without its previous record, which only some watches request."""
     return replace(change, previous=None)

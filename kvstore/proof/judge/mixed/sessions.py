@@ -8,16 +8,16 @@ from heapq import heappop, heappush
 from math import inf
 from typing import Final, NamedTuple
 
-from kvstore.proof.judge.call import Call, Feature
-from kvstore.proof.judge.mixed.reads import Read, reads_of
-from kvstore.proof.judge.mixed.reference import Recorded
-from kvstore.proof.judge.mixed.timeline import State
-from kvstore.proof.judge.mixed.writes import Writes
+from kvstore.proof.judge.call import Feature, MixedCall
+from kvstore.proof.judge.mixed.reads import KeyRead, reads_of
+from kvstore.proof.judge.mixed.reference import RecordedCall
+from kvstore.proof.judge.mixed.timeline import KeyState
+from kvstore.proof.judge.mixed.writes import WriteTimelines
 from kvstore.proof.judge.operation import Operation
 
 _OUTSIDE_SESSIONS: Final = frozenset({Feature.BACKUP, Feature.WATCH})
 
-_Place = int | bytes
+_PartitionOrKey = int | bytes
 """A partition or a single key."""
 
 
@@ -29,37 +29,37 @@ class _Floor(NamedTuple):
 
 
 def check_sessions(
-    calls: Sequence[Recorded], writes: Writes, anonymous: Mapping[int, State]
+    calls: Sequence[RecordedCall], writes: WriteTimelines, anonymous: Mapping[int, KeyState]
 ) -> None:
     """Checks that no read returns older data than its client had already written or read.
 
     `calls` are the acknowledged calls, in order of invocation. `anonymous` has the key state that
     each single delete or touch produced, by `id` of the call. Raises Contradiction.
     """
-    floors: dict[int, dict[_Place, _Floor]] = defaultdict(lambda: defaultdict(_Floor))
-    under_way: list[tuple[int, int, list[tuple[_Place, int]]]] = []
+    floors: dict[int, dict[_PartitionOrKey, _Floor]] = defaultdict(lambda: defaultdict(_Floor))
+    in_flight: list[tuple[int, int, list[tuple[_PartitionOrKey, int]]]] = []
     for number, (operation, call) in enumerate(calls):
-        while under_way and under_way[0][0] < operation.invoked_ns:
-            _, ended, seen = heappop(under_way)
+        while in_flight and in_flight[0][0] < operation.invoked_ns:
+            _, ended, seen = heappop(in_flight)
             witness = calls[ended][0]
-            for place, revision in seen:
-                if revision > floors[witness.client][place].revision:
-                    floors[witness.client][place] = _Floor(revision, witness)
+            for scope, revision in seen:
+                if revision > floors[witness.client][scope].revision:
+                    floors[witness.client][scope] = _Floor(revision, witness)
         if call.staleness_s is not None or _OUTSIDE_SESSIONS.intersection(call.features):
             continue
         if call.writes or call.refusal is not None:
-            seen = list(_written(call, writes, anonymous))
+            seen = list(_written_revisions(call, writes, anonymous))
         else:
             reads = reads_of(operation, call, writes)
-            seen = [_read(each, floors[operation.client]) for each in reads]
-        heappush(under_way, (operation.returned_ns or 0, number, [*seen, *call.revisions.items()]))
+            seen = [_check_session_read(each, floors[operation.client]) for each in reads]
+        heappush(in_flight, (operation.returned_ns or 0, number, [*seen, *call.revisions.items()]))
 
 
-def _written(
-    call: Call, writes: Writes, anonymous: Mapping[int, State]
-) -> Iterator[tuple[_Place, int]]:
+def _written_revisions(
+    call: MixedCall, writes: WriteTimelines, anonymous: Mapping[int, KeyState]
+) -> Iterator[tuple[_PartitionOrKey, int]]:
     """Yields each partition or key that `call` wrote, with the revision of the write."""
-    placed, state = writes.placed(call), anonymous.get(id(call))
+    placed, state = writes.effect_of(call), anonymous.get(id(call))
     if state is not None and state.change is not None:
         yield state.change.partition, state.revision
     for change in () if placed is None else placed.changes:
@@ -67,7 +67,9 @@ def _written(
         yield change.key if call.is_spread else change.partition, change.revision
 
 
-def _read(read: Read, floors: Mapping[_Place, _Floor]) -> tuple[_Place, int]:
+def _check_session_read(
+    read: KeyRead, floors: Mapping[_PartitionOrKey, _Floor]
+) -> tuple[_PartitionOrKey, int]:
     """Checks that a session read is no older than what its session had seen (`floors`).
 
     Returns the read's partition, and the oldest revision that explains the read. Raises
@@ -76,8 +78,8 @@ def _read(read: Read, floors: Mapping[_Place, _Floor]) -> tuple[_Place, int]:
     timeline, end_ns = read.timeline, read.operation.returned_ns or inf
     floor = max(floors[timeline.partition], floors[read.accesses[0].key], key=lambda x: x.revision)
     first, end = timeline.at_revision(floor.revision).start, timeline.between(-inf, end_ns).stop
-    position = next(read.fitting(range(first, end), end_ns), None)
+    position = next(read.matching_positions(range(first, end), end_ns), None)
     if position is None:
-        why = f"since revision {floor.revision}, which the session had seen,"
-        raise read.unexplained(range(first, end), why, floor.operation)
+        period = f"since revision {floor.revision}, which the session had seen,"
+        raise read.contradiction(range(first, end), period, floor.operation)
     return timeline.partition, timeline.states[position].revision

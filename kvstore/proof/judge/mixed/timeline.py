@@ -7,23 +7,23 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from kvstore.proof.judge.mixed.schedule import Moment
-from kvstore.proof.judge.stream import Change
+from kvstore.proof.judge.mixed.schedule import LinearizationPoint
+from kvstore.proof.judge.stream import RecordedChange
 
 NO_PARTITION: Final = -1
 """A placeholder for the partition of a never-written key, which the history does not record."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class State:
+class KeyState:
     """The state of a key between two consecutive changes."""
 
     value: bytes | None
     revision: int
     """The earliest revision of the partition at which the key may be in this state."""
-    moment: Moment
+    moment: LinearizationPoint
     """The linearization point at which the state began."""
-    change: Change | None = None
+    change: RecordedChange | None = None
     """The change that began this state.
 
     None for the initial state, and for a key that is hidden because its TTL ran out: the change
@@ -40,19 +40,19 @@ class State:
         return 0 if self.value is None else self.revision
 
 
-class Timeline:
+class KeyTimeline:
     """The states of one key in order. Position 0 is the initial, absent state."""
 
-    def __init__(self, beginning: Moment) -> None:
-        self.states = [State(None, 0, beginning)]
+    def __init__(self, beginning: LinearizationPoint) -> None:
+        self.states = [KeyState(None, 0, beginning)]
         self.partition = NO_PARTITION
 
-    def append(self, state: State) -> None:
+    def append(self, state: KeyState) -> None:
         """Appends the key's next state, which must begin after the current last one."""
-        state.moment.follow(self.states[-1].moment)
+        state.moment.must_follow(self.states[-1].moment)
         self.states.append(state)
 
-    def end_of(self, position: int) -> Moment | None:
+    def end_of(self, position: int) -> LinearizationPoint | None:
         """Returns the point at which the state at `position` ended, or None if it is the last."""
         return self.states[position + 1].moment if position + 1 < len(self.states) else None
 
@@ -68,5 +68,5 @@ class Timeline:
         return range(bisect_left(self.states, self.states[end - 1].revision, key=_revision), end)
 
 
-def _revision(state: State) -> int:
+def _revision(state: KeyState) -> int:
     return state.revision

@@ -7,28 +7,28 @@ from dataclasses import dataclass
 from itertools import groupby
 from math import inf
 
-from kvstore.proof.judge.call import WRITES, Access, Action, Call
-from kvstore.proof.judge.mixed.authors import Effect, described, effects_of
+from kvstore.proof.judge.call import WRITE_ACTIONS, Action, KeyAccess, MixedCall
+from kvstore.proof.judge.mixed.authors import AtomicEffect, describe_change, effects_of
 from kvstore.proof.judge.mixed.model import replay
-from kvstore.proof.judge.mixed.reference import Recorded, Reference
-from kvstore.proof.judge.mixed.schedule import Contradiction, Moment, Schedule
-from kvstore.proof.judge.mixed.timeline import State, Timeline
+from kvstore.proof.judge.mixed.reference import RecordedCall, ReferenceStream
+from kvstore.proof.judge.mixed.schedule import Contradiction, LinearizationPoint, OrderConstraints
+from kvstore.proof.judge.mixed.timeline import KeyState, KeyTimeline
 from kvstore.proof.judge.operation import Operation
-from kvstore.proof.judge.stream import Change, ChangeKind
+from kvstore.proof.judge.stream import ChangeKind, RecordedChange
 
 EarliestExpiry = Callable[[Operation, float], int]
 """Returns the earliest time at which a TTL (in seconds) set by the operation can expire."""
 
 
 @dataclass(frozen=True, slots=True)
-class Placed:
+class CallEffect:
     """The changes that a call made in the change stream, and their linearization point."""
 
-    moment: Moment
-    changes: Sequence[Change]
+    moment: LinearizationPoint
+    changes: Sequence[RecordedChange]
 
 
-class Writes:
+class WriteTimelines:
     """The sequence of states of every key, built from the change stream, and the calls' changes.
 
     The constructor raises Contradiction if a change does not match the call that made it.
@@ -36,89 +36,97 @@ class Writes:
 
     def __init__(
         self,
-        reference: Reference,
-        calls: Sequence[Recorded],
-        schedule: Schedule,
+        reference: ReferenceStream,
+        calls: Sequence[RecordedCall],
+        schedule: OrderConstraints,
         earliest_expiry: EarliestExpiry,
     ) -> None:
         self._schedule = schedule
         self._earliest_expiry = earliest_expiry
         self._beginning = schedule.add()
-        self._timelines: dict[bytes, Timeline] = {}
-        self._placed: dict[int, Placed] = {}
-        self.anonymous: list[State] = []
+        self._timelines: dict[bytes, KeyTimeline] = {}
+        self._call_effects: dict[int, CallEffect] = {}
+        self.anonymous: list[KeyState] = []
         """The key states produced by changes without a known call, except expiries."""
         effects = effects_of(reference, calls)
         moments = {effect: self._moment_of(effect) for effect in effects}
         by_entry = {id(entry): effect for effect in effects for entry in effect.entries}
         for entries in reference.partitions.values():
-            earlier: list[Moment] = []
+            earlier: list[LinearizationPoint] = []
             for effect, run in groupby(entries, lambda entry: by_entry[id(entry)]):
                 self._apply(effect, moments[effect], [entry.change for entry in run])
                 if not _may_be_late(effect):
                     while earlier:
-                        moments[effect].follow(earlier.pop())
+                        moments[effect].must_follow(earlier.pop())
                 earlier.append(moments[effect])
         for timeline in self._timelines.values():
-            self._hide(timeline)
+            self._append_expired_state(timeline)
 
-    def timeline(self, key: bytes) -> Timeline:
+    def timeline(self, key: bytes) -> KeyTimeline:
         """Returns the timeline of `key`."""
         if key not in self._timelines:
-            self._timelines[key] = Timeline(self._beginning)
+            self._timelines[key] = KeyTimeline(self._beginning)
         return self._timelines[key]
 
-    def placed(self, call: Call) -> Placed | None:
+    def effect_of(self, call: MixedCall) -> CallEffect | None:
         """Returns the changes that `call` made, or None if no change identifies the call."""
-        return self._placed.get(id(call))
+        return self._call_effects.get(id(call))
 
-    def _moment_of(self, effect: Effect) -> Moment:
+    def _moment_of(self, effect: AtomicEffect) -> LinearizationPoint:
         """Creates the linearization point of `effect`, and links the effect to its call."""
         changes = [entry.change for entry in effect.entries]
         if effect.author is None:
-            moment = self._schedule.add(label=described(changes[0]))
+            moment = self._schedule.add(label=describe_change(changes[0]))
         else:
             moment = self._schedule.add(effect.author[0])
-            self._placed[id(effect.author[1])] = Placed(moment, changes)
+            self._call_effects[id(effect.author[1])] = CallEffect(moment, changes)
         moment.end_ns = min(moment.end_ns, *(entry.seen_ns for entry in effect.entries))
         return moment
 
-    def _apply(self, effect: Effect, moment: Moment, changes: Sequence[Change]) -> None:
+    def _apply(
+        self, effect: AtomicEffect, moment: LinearizationPoint, changes: Sequence[RecordedChange]
+    ) -> None:
         """Extends the keys' timelines by the `changes` that `effect` made in one partition."""
         for key in dict.fromkeys(each.key for each in changes):
             of_key = [each for each in changes if each.key == key]
             timeline = self.timeline(key)
             timeline.partition = of_key[0].partition
             if effect.author is not None:
-                self._apply_named(timeline, effect.author, moment, of_key)
+                self._apply_identified(timeline, effect.author, moment, of_key)
             elif of_key[0].kind is ChangeKind.EXPIRY:
                 self._apply_expiry(timeline, moment, of_key[0])
             else:
                 change = of_key[-1]
                 expires_ns = inf if change.value is None else -inf  # a touch may set any TTL
-                timeline.append(State(change.value, change.revision, moment, change, expires_ns))
+                timeline.append(KeyState(change.value, change.revision, moment, change, expires_ns))
                 self.anonymous.append(timeline.states[-1])
 
-    def _apply_named(
-        self, timeline: Timeline, author: Recorded, moment: Moment, changes: Sequence[Change]
+    def _apply_identified(
+        self,
+        timeline: KeyTimeline,
+        author: RecordedCall,
+        moment: LinearizationPoint,
+        changes: Sequence[RecordedChange],
     ) -> None:
         """Checks that the call `author` explains the `changes` of one key, and adds the state."""
         (operation, call), before, last = author, timeline.states[-1], changes[-1]
         accesses = [each for each in call.accesses if each.key == last.key]
         values = [each.value for each in changes]
-        done = replay(accesses, before.value, before.mod_revision)
+        replayed = replay(accesses, before.value, before.mod_revision)
         revisions = {each.revision for each in accesses if each.action is Action.PUT} - {None}
-        is_told_right = done.fits and revisions <= {each.revision for each in changes}
-        if done.refusal is not None or done.values != values or not is_told_right:
-            found = "no key" if before.change is None else described(before.change)
-            detail = f"a call and its results do not explain {described(last)}, after {found}"
+        results_match = replayed.results_match and revisions <= {each.revision for each in changes}
+        if replayed.refusal is not None or replayed.values != values or not results_match:
+            found = "no key" if before.change is None else describe_change(before.change)
+            detail = f"a call and its results do not explain {describe_change(last)}, after {found}"
             raise Contradiction(detail, before.moment.operation, operation)
         if accesses[0].action is Action.PUT and replay(accesses, None, 0).values == values:
-            self._hide(timeline)
+            self._append_expired_state(timeline)
         expires_ns = inf if last.value is None else self._expiry(operation, accesses, before)
-        timeline.append(State(last.value, last.revision, moment, last, expires_ns))
+        timeline.append(KeyState(last.value, last.revision, moment, last, expires_ns))
 
-    def _expiry(self, operation: Operation, accesses: Sequence[Access], before: State) -> float:
+    def _expiry(
+        self, operation: Operation, accesses: Sequence[KeyAccess], before: KeyState
+    ) -> float:
         """Returns the earliest time at which the key can expire after `accesses`, or inf."""
         expires_ns = before.expires_ns
         for access in accesses:
@@ -126,28 +134,31 @@ class Writes:
                 new_ns = self._earliest_expiry(operation, access.ttl_s)
                 expires_ns = min(expires_ns, new_ns) if access.keep_ttl else new_ns
             elif (
-                access.action in WRITES - {Action.INCREMENT, Action.APPEND} and not access.keep_ttl
+                access.action in WRITE_ACTIONS - {Action.INCREMENT, Action.APPEND}
+                and not access.keep_ttl
             ):
                 expires_ns = inf
         return expires_ns
 
-    def _apply_expiry(self, timeline: Timeline, moment: Moment, change: Change) -> None:
+    def _apply_expiry(
+        self, timeline: KeyTimeline, moment: LinearizationPoint, change: RecordedChange
+    ) -> None:
         before = timeline.states[-1]
         if before.expires_ns == inf:
-            raise Contradiction(f"{described(change)} ended no TTL", before.moment.operation)
-        self._hide(timeline)
+            raise Contradiction(f"{describe_change(change)} ended no TTL", before.moment.operation)
+        self._append_expired_state(timeline)
         moment.start_ns = before.expires_ns
-        timeline.append(State(None, change.revision, moment, change))
+        timeline.append(KeyState(None, change.revision, moment, change))
 
-    def _hide(self, timeline: Timeline) -> None:
+    def _append_expired_state(self, timeline: KeyTimeline) -> None:
         """If the key's last value has a TTL, appends a state in which that value has expired."""
         last = timeline.states[-1]
         if last.expires_ns != inf:
             moment = self._schedule.add()
-            timeline.append(State(None, last.revision, moment, hidden_ns=last.expires_ns))
+            timeline.append(KeyState(None, last.revision, moment, hidden_ns=last.expires_ns))
 
 
-def _may_be_late(effect: Effect) -> bool:
+def _may_be_late(effect: AtomicEffect) -> bool:
     """Returns whether the stream may deliver the effect after later writes to other keys.
 
     A cross-partition transaction takes effect when its primary partition decides.

@@ -6,19 +6,19 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from typing import Final
 
-from kvstore.proof.judge.operation import Ending, Kind, Operation
-from kvstore.proof.judge.registers.decide import Limits, decide, never
-from kvstore.proof.judge.registers.register import Effect, effect_of
-from kvstore.proof.judge.registers.search import Verdict
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
+from kvstore.proof.judge.registers.decide import SearchLimits, check_linearizable, never_stop
+from kvstore.proof.judge.registers.register import RegisterEffect, effect_of
+from kvstore.proof.judge.registers.search import RegisterVerdict
 
 _CHECKS_MAX: Final = 2000
-_NEEDING_MAX: Final = 4
+_DEPENDENTS_MAX: Final = 4
 _POSITIONS_MAX: Final = 20_000
 """The search limit for one check. Removing one more operation is not worth a longer search."""
 
 
 def find_counterexample(
-    operations: Sequence[Operation], should_stop: Callable[[], bool] = never
+    operations: Sequence[Operation], should_stop: Callable[[], bool] = never_stop
 ) -> tuple[tuple[Operation, ...], int]:
     """Returns a small counterexample from the `operations` of a non-linearizable register.
 
@@ -30,8 +30,8 @@ def find_counterexample(
     write may matter, not its condition. Once `should_stop` returns True, the result so far is
     returned, which may be larger than necessary.
     """
-    bounds = Limits(_POSITIONS_MAX, should_stop)
-    until_ns = _first_wrong_answer(operations, bounds)
+    bounds = SearchLimits(_POSITIONS_MAX, should_stop)
+    until_ns = _earliest_violation_ns(operations, bounds)
     shrinker = _Shrinker(operations, until_ns, bounds)
     shrinker.shrink()
     return tuple(sorted(shrinker.kept, key=lambda each: each.invoked_ns)), until_ns
@@ -43,16 +43,16 @@ def _as_known_at(operations: Sequence[Operation], at_ns: int) -> dict[int, Opera
     Operations that began later are left out, and those still in flight have an unknown outcome.
     """
     known: dict[int, Operation] = {}
-    for place, operation in enumerate(operations):
+    for position, operation in enumerate(operations):
         returned_ns = operation.returned_ns
         if operation.invoked_ns > at_ns:
             continue
-        if returned_ns is None or returned_ns <= at_ns or operation.outcome is Ending.FAIL:
-            known[place] = operation
+        if returned_ns is None or returned_ns <= at_ns or operation.outcome is OpOutcome.FAIL:
+            known[position] = operation
         else:
-            known[place] = replace(
+            known[position] = replace(
                 operation,
-                outcome=Ending.UNKNOWN,
+                outcome=OpOutcome.UNKNOWN,
                 returned_ns=None,
                 output=None,
                 applied=None,
@@ -61,19 +61,19 @@ def _as_known_at(operations: Sequence[Operation], at_ns: int) -> dict[int, Opera
     return known
 
 
-def _is_bad(operations: Sequence[Operation], at_ns: int, limits: Limits) -> bool:
+def _is_violation(operations: Sequence[Operation], at_ns: int, limits: SearchLimits) -> bool:
     """Returns whether the history, as it was known at `at_ns`, is proven non-linearizable."""
     known = list(_as_known_at(operations, at_ns).values())
-    return decide(known, limits).verdict is Verdict.VIOLATION
+    return check_linearizable(known, limits).verdict is RegisterVerdict.VIOLATION
 
 
-def _first_wrong_answer(operations: Sequence[Operation], limits: Limits) -> int:
+def _earliest_violation_ns(operations: Sequence[Operation], limits: SearchLimits) -> int:
     """Returns the earliest time by which the history is invalid. It stays invalid afterwards."""
     moments = sorted({each.returned_ns for each in operations if each.returned_ns is not None})
     low, high = 0, len(moments) - 1
     while low < high and not limits.should_stop():
         middle = (low + high) // 2
-        if _is_bad(operations, moments[middle], limits):
+        if _is_violation(operations, moments[middle], limits):
             high = middle
         else:
             low = middle + 1
@@ -82,12 +82,12 @@ def _first_wrong_answer(operations: Sequence[Operation], limits: Limits) -> int:
 
 def _unconditional(operation: Operation) -> Operation | None:
     """Returns the write without its condition, or None if it is not a conditional write."""
-    if operation.outcome is Ending.FAIL or operation.applied is False:
+    if operation.outcome is OpOutcome.FAIL or operation.applied is False:
         return None
-    if operation.op is Kind.DELETE and operation.applied:
+    if operation.op is OpKind.DELETE and operation.applied:
         return replace(operation, applied=None)
-    if operation.op is Kind.CAS and operation.input != operation.expected:
-        kind = Kind.DELETE if operation.input is None else Kind.PUT
+    if operation.op is OpKind.CAS and operation.input != operation.expected:
+        kind = OpKind.DELETE if operation.input is None else OpKind.PUT
         return replace(operation, op=kind, expected=None, applied=None)
     return None
 
@@ -111,7 +111,7 @@ class _Shrinker:
         self,
         operations: Sequence[Operation],
         until_ns: int,
-        limits: Limits,
+        limits: SearchLimits,
     ) -> None:
         self._kept = [each for each in operations if each.invoked_ns <= until_ns]
         self._originals: dict[int, Operation] = {}
@@ -127,94 +127,99 @@ class _Shrinker:
 
     def shrink(self) -> None:
         """Reduces `kept` to the operations that are needed."""
-        self._forget_conditions()
-        self._try([place for place, effect in enumerate(self._effects()) if effect.avoids])
+        self._drop_conditions()
+        self._try_removing(
+            [position for position, effect in enumerate(self._effects()) if effect.avoids]
+        )
         size = max(1, len(self._kept) // 2)
-        while self._may_go_on():
+        while self._has_budget():
             before = len(self._kept)
-            self._remove_runs(size)
+            self._remove_chunks(size)
             if size > 1:
                 size //= 2
             elif len(self._kept) == before:
                 return
 
-    def _forget_conditions(self) -> None:
+    def _drop_conditions(self) -> None:
         """Drops as many conditions as possible, first all at once and then in smaller batches."""
         size = len(self._kept)
-        while size and self._may_go_on():
-            places = [place for place, each in enumerate(self._kept) if _unconditional(each)]
-            for first in range(0, len(places), size):
-                self._forget(places[first : first + size])
-            size = min(size, len(places)) // 4
+        while size and self._has_budget():
+            positions = [
+                position for position, each in enumerate(self._kept) if _unconditional(each)
+            ]
+            for first in range(0, len(positions), size):
+                self._try_dropping_conditions(positions[first : first + size])
+            size = min(size, len(positions)) // 4
 
-    def _forget(self, places: Sequence[int]) -> None:
-        """Drops the conditions of the writes at `places`, if the history stays invalid."""
-        less = list(self._kept)
-        for place in places:
-            less[place] = _unconditional(less[place]) or less[place]
+    def _try_dropping_conditions(self, positions: Sequence[int]) -> None:
+        """Drops the conditions of the writes at `positions`, if the history stays invalid."""
+        weakened = list(self._kept)
+        for position in positions:
+            weakened[position] = _unconditional(weakened[position]) or weakened[position]
         self._checks += 1
-        if self._may_go_on() and _is_bad(less, self._until_ns, self._limits):
-            for place in places:
-                self._originals[id(less[place])] = self._kept[place]
-            self._kept = less
+        if self._has_budget() and _is_violation(weakened, self._until_ns, self._limits):
+            for position in positions:
+                self._originals[id(weakened[position])] = self._kept[position]
+            self._kept = weakened
 
-    def _may_go_on(self) -> bool:
+    def _has_budget(self) -> bool:
         return self._checks < _CHECKS_MAX and not self._limits.should_stop()
 
-    def _remove_runs(self, size: int) -> None:
+    def _remove_chunks(self, size: int) -> None:
         """Tries to remove each chunk of `size` consecutive operations."""
-        place = 0
-        while place < len(self._kept) and self._may_go_on():
-            run = range(place, min(place + size, len(self._kept)))
-            if not self._try(run):
-                place += size
+        position = 0
+        while position < len(self._kept) and self._has_budget():
+            run = range(position, min(position + size, len(self._kept)))
+            if not self._try_removing(run):
+                position += size
 
-    def _effects(self) -> list[Effect]:
+    def _effects(self) -> list[RegisterEffect]:
         known = _as_known_at(self._kept, self._until_ns)
-        return [effect_of(each) or Effect() for each in known.values()]
+        return [effect_of(each) or RegisterEffect() for each in known.values()]
 
-    def _try(self, places: Sequence[int]) -> bool:
-        """Removes the operations at `places` and their dependents, if the rest stays invalid.
+    def _try_removing(self, positions: Sequence[int]) -> bool:
+        """Removes the operations at `positions` and their dependents, if the rest stays invalid.
 
         Returns whether anything was removed.
         """
-        rest = self._without(places)
+        rest = self._without(positions)
         if len(rest) == len(self._kept):
             return False
         self._checks += 1
-        if not _is_bad(rest, self._until_ns, self._limits):
+        if not _is_violation(rest, self._until_ns, self._limits):
             return False
         self._kept = rest
         return True
 
-    def _is_nobodys_source(
+    def _is_unobserved_write(
         self,
-        place: int,
-        needing: Sequence[int],
-        effects: Sequence[Effect],
-        leaving: Collection[int],
+        position: int,
+        dependents: Sequence[int],
+        effects: Sequence[RegisterEffect],
+        removing: Collection[int],
     ) -> bool:
-        """Returns whether the write at `place` can be removed without removing its value's readers.
+        """Returns whether the write at `position` can be removed without removing its value's
+        readers.
 
-        `needing` lists the operations that require the value. None of them can have read this write
-        if each ended before the write, or follows a later write that is kept. The last remaining
-        write of a value is never removed alone, so that the counterexample shows where the value
-        came from.
+        `dependents` lists the operations that require the value. None of them can have read this
+        write if each ended before the write, or follows a later write that is kept. The last
+        remaining write of a value is never removed alone, so that the counterexample shows where
+        the value came from.
         """
-        write, value = self._kept[place], effects[place].writes
-        if write.returned_ns is None or len(needing) > _NEEDING_MAX:
+        write, value = self._kept[position], effects[position].writes
+        if write.returned_ns is None or len(dependents) > _DEPENDENTS_MAX:
             return False
         writers = [p for p, effect in enumerate(effects) if effect.writes == value]
-        if all(writer in leaving for writer in writers):
+        if all(writer in removing for writer in writers):
             return False
-        for each in needing:
+        for each in dependents:
             reader = self._kept[each]
             if reader.returned_ns is not None and reader.returned_ns < write.invoked_ns:
                 continue
             if not any(
                 effect.writes is not None
                 and effect.requires is None  # else it might be removed with its source
-                and between not in leaving
+                and between not in removing
                 and self._kept[between].is_ok
                 and write.returned_ns < self._kept[between].invoked_ns
                 and _ends_by(self._kept[between], reader.invoked_ns - 1)
@@ -223,28 +228,32 @@ class _Shrinker:
                 return False
         return True
 
-    def _without(self, places: Sequence[int]) -> list[Operation]:
-        """Returns the kept operations without those at `places` and those that depend on them.
+    def _without(self, positions: Sequence[int]) -> list[Operation]:
+        """Returns the kept operations without those at `positions` and those that depend on them.
 
         Returns all kept operations if the removal could make a valid history look invalid.
         """
         effects = self._effects()
         by_need: dict[object, list[int]] = {}
-        for place, effect in enumerate(effects):
+        for position, effect in enumerate(effects):
             if effect.requires is not None:
-                by_need.setdefault(effect.requires, []).append(place)
-        gone = [False] * len(effects)
-        going = list(places)
-        leaving = set(places)
-        while going:
-            place = going.pop()
-            if not gone[place]:
-                gone[place] = True
-                needing = by_need.get(effects[place].writes, ())
-                if not self._is_nobodys_source(place, needing, effects, leaving):
-                    going.extend(needing)
-        writes_go = any(gone[place] and effect.writes for place, effect in enumerate(effects))
-        avoids_stay = any(not gone[place] and effect.avoids for place, effect in enumerate(effects))
-        if writes_go and avoids_stay:
+                by_need.setdefault(effect.requires, []).append(position)
+        is_removed = [False] * len(effects)
+        to_remove = list(positions)
+        removing = set(positions)
+        while to_remove:
+            position = to_remove.pop()
+            if not is_removed[position]:
+                is_removed[position] = True
+                dependents = by_need.get(effects[position].writes, ())
+                if not self._is_unobserved_write(position, dependents, effects, removing):
+                    to_remove.extend(dependents)
+        removes_write = any(
+            is_removed[position] and effect.writes for position, effect in enumerate(effects)
+        )
+        keeps_avoider = any(
+            not is_removed[position] and effect.avoids for position, effect in enumerate(effects)
+        )
+        if removes_write and keeps_avoider:
             return self._kept
-        return [each for place, each in enumerate(self._kept) if not gone[place]]
+        return [each for position, each in enumerate(self._kept) if not is_removed[position]]

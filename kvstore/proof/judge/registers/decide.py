@@ -9,17 +9,17 @@ from itertools import pairwise
 from typing import Final, TypeVar
 
 from kvstore.proof.judge.operation import Operation
-from kvstore.proof.judge.registers.register import Steps, make_steps
-from kvstore.proof.judge.registers.search import Found, Search, Verdict
+from kvstore.proof.judge.registers.register import RegisterSteps, make_steps
+from kvstore.proof.judge.registers.search import LinearizationSearch, RegisterVerdict, SearchResult
 
 _BEFORE_ALL_NS: Final = -1
 
 
 T = TypeVar("T")
-_ASK_EVERY = 256
+_POLL_EVERY = 256
 
 
-def is_refuted_by_zones(steps: Steps) -> bool:
+def is_refuted_by_zones(steps: RegisterSteps) -> bool:
     """Returns whether two groups of operations (clusters) prove that there is no valid order.
 
     A *step* is an operation on the register. If a value has a single writer, that write and the
@@ -49,7 +49,7 @@ def is_refuted_by_zones(steps: Steps) -> bool:
     return False
 
 
-def is_decided_by_zones(steps: Steps) -> bool:
+def is_decided_by_zones(steps: RegisterSteps) -> bool:
     """Returns whether `steps` are linearizable whenever `is_refuted_by_zones` finds no conflict.
 
     A *cluster* is a write and the reads of its value. If writes are unconditional and every
@@ -62,50 +62,50 @@ def is_decided_by_zones(steps: Steps) -> bool:
     must precede P and P must precede A, which is a pair after all. So the clusters can be ordered,
     each with its write first.
     """
-    if steps.certain < len(steps) or any(avoids >= 0 for avoids in steps.avoids):
+    if steps.certain_count < len(steps) or any(avoids >= 0 for avoids in steps.avoids):
         return False
     if any(r >= 0 and w >= 0 for r, w in zip(steps.requires, steps.writes, strict=True)):
         return False
-    sources = _sources(steps)
-    return all(requires < 0 or sources[requires] == 1 for requires in steps.requires)
+    writer_counts = _count_writers(steps)
+    return all(requires < 0 or writer_counts[requires] == 1 for requires in steps.requires)
 
 
-def _sources(steps: Steps) -> list[int]:
+def _count_writers(steps: RegisterSteps) -> list[int]:
     """Returns the number of writers of each value, counting the initial value as one."""
-    sources = [0] * steps.values
-    sources[steps.initial] = 1
+    writer_counts = [0] * steps.value_count
+    writer_counts[steps.initial] = 1
     for writes in steps.writes:
         if writes >= 0:
-            sources[writes] += 1
-    return sources
+            writer_counts[writes] += 1
+    return writer_counts
 
 
-def _clusters(steps: Steps) -> list[tuple[int, int]] | None:
+def _clusters(steps: RegisterSteps) -> list[tuple[int, int]] | None:
     """Groups each write with the reads of its value, and returns each group's time bounds.
 
     The bounds are the earliest end and the latest start in the group. Returns None if a read ends
     before the write of its value begins.
     """
-    sources = _sources(steps)
+    writer_counts = _count_writers(steps)
     first_end = {steps.initial: _BEFORE_ALL_NS}
     last_start = {steps.initial: _BEFORE_ALL_NS}
     begun = {steps.initial: _BEFORE_ALL_NS}
     alone: list[tuple[int, int]] = []
-    for place in range(steps.certain):
-        writes = steps.writes[place]
-        if writes > 0 and sources[writes] == 1:
-            begun[writes] = last_start[writes] = steps.invoked[place]
-            first_end[writes] = steps.deadline[place]
+    for position in range(steps.certain_count):
+        writes = steps.writes[position]
+        if writes > 0 and writer_counts[writes] == 1:
+            begun[writes] = last_start[writes] = steps.invoked[position]
+            first_end[writes] = steps.deadline[position]
         elif writes >= 0:
-            alone.append((steps.deadline[place], steps.invoked[place]))
-    for place in range(steps.certain):
-        requires = steps.requires[place]
-        if requires >= 0 and sources[requires] == 1:
-            if steps.deadline[place] < begun[requires]:
+            alone.append((steps.deadline[position], steps.invoked[position]))
+    for position in range(steps.certain_count):
+        requires = steps.requires[position]
+        if requires >= 0 and writer_counts[requires] == 1:
+            if steps.deadline[position] < begun[requires]:
                 return None
-            first_end[requires] = min(first_end[requires], steps.deadline[place])
-            last_start[requires] = max(last_start[requires], steps.invoked[place])
-    if sources[steps.initial] > 1:  # it may recur, so its readers need not be contiguous
+            first_end[requires] = min(first_end[requires], steps.deadline[position])
+            last_start[requires] = max(last_start[requires], steps.invoked[position])
+    if writer_counts[steps.initial] > 1:  # it may recur, so its readers need not be contiguous
         del first_end[steps.initial]
     return [*alone, *((end, last_start[value]) for value, end in first_end.items())]
 
@@ -114,54 +114,54 @@ class OutOfTime(Exception):
     """The checker was asked to stop before it had checked the whole history."""
 
 
-def never() -> bool:
+def never_stop() -> bool:
     """Returns False: the default for `should_stop`."""
     return False
 
 
-def in_time(items: Iterable[T], should_stop: Callable[[], bool]) -> Iterator[T]:
+def interruptible(items: Iterable[T], should_stop: Callable[[], bool]) -> Iterator[T]:
     """Yields `items`, and raises OutOfTime once `should_stop` returns True."""
     for count, item in enumerate(items):
-        if count % _ASK_EVERY == 0 and should_stop():
+        if count % _POLL_EVERY == 0 and should_stop():
             raise OutOfTime
         yield item
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class SearchLimits:
     """The effort that the linearizability search may spend on one key.
 
     It is counted in search states (positions), not in time, so that results are reproducible.
     """
 
     positions_max: int = 500_000
-    should_stop: Callable[[], bool] = never
+    should_stop: Callable[[], bool] = never_stop
     """Polled periodically, so that callers with a time limit can end the search early."""
 
 
-def decide(operations: Sequence[Operation], limits: Limits) -> Found:
+def check_linearizable(operations: Sequence[Operation], limits: SearchLimits) -> SearchResult:
     """Decides whether the operations on one register are linearizable.
 
     The result has an order only if a search was needed, and is UNDECIDED if that hit its limit.
     """
     steps = make_steps(operations)
     if _is_impossible(steps) or is_refuted_by_zones(steps):
-        return Found(Verdict.VIOLATION, (), 0)
+        return SearchResult(RegisterVerdict.VIOLATION, (), 0)
     if is_decided_by_zones(steps):
-        return Found(Verdict.LINEARIZABLE, (), 0)
-    return Search(steps).run(limits.positions_max, limits.should_stop)
+        return SearchResult(RegisterVerdict.LINEARIZABLE, (), 0)
+    return LinearizationSearch(steps).run(limits.positions_max, limits.should_stop)
 
 
-def _is_impossible(steps: Steps) -> bool:
+def _is_impossible(steps: RegisterSteps) -> bool:
     """Returns whether a value was read that was never written, or before it was written."""
-    written = [False] * steps.values
+    written = [False] * steps.value_count
     written[steps.initial] = True
     for writes in steps.writes:
         if writes >= 0:
             written[writes] = True
-    for place in range(steps.certain):
-        requires = steps.requires[place]
-        if steps.deadline[place] < steps.invoked[place]:
+    for position in range(steps.certain_count):
+        requires = steps.requires[position]
+        if steps.deadline[position] < steps.invoked[position]:
             return True
         if requires >= 0 and not written[requires]:
             return True

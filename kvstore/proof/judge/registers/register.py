@@ -32,61 +32,61 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kvstore.proof.judge.operation import Ending, Kind, Operation
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 
-Value = tuple[bytes | None]
+RegisterValue = tuple[bytes | None]
 """A value of a register; (None,) means absent."""
 
 ANY: Final = -1
 """A placeholder for a step that requires, avoids or writes no value."""
-_ABSENT: Final[Value] = (None,)
+_ABSENT: Final[RegisterValue] = (None,)
 _NEVER_NS: Final = 1 << 80
 
 
 @dataclass(frozen=True, slots=True)
-class Effect:
+class RegisterEffect:
     """The value that an operation requires its register to have, not to have, and then writes.
 
     Each field is None if it does not apply.
     """
 
-    requires: Value | None = None
-    avoids: Value | None = None
-    writes: Value | None = None
+    requires: RegisterValue | None = None
+    avoids: RegisterValue | None = None
+    writes: RegisterValue | None = None
 
 
-def effect_of(operation: Operation) -> Effect | None:
+def effect_of(operation: Operation) -> RegisterEffect | None:
     """Returns the values that `operation` requires, excludes and writes in its register.
 
     Returns None if it neither changes nor reveals anything, such as a failed operation.
     """
-    if operation.outcome is Ending.FAIL:
+    if operation.outcome is OpOutcome.FAIL:
         return None
-    certain = operation.outcome is Ending.OK
+    certain = operation.outcome is OpOutcome.OK
     written, expected = (operation.input,), (operation.expected,)
-    effect: Effect | None = None
+    effect: RegisterEffect | None = None
     match operation.op:
-        case Kind.GET if certain:
-            effect = Effect(requires=(operation.output,))
-        case Kind.PUT:
-            effect = Effect(writes=written)
-        case Kind.DELETE if operation.applied is None:
-            effect = Effect(writes=_ABSENT)
-        case Kind.DELETE if operation.applied:
-            effect = Effect(avoids=_ABSENT, writes=_ABSENT)
-        case Kind.DELETE:
-            effect = Effect(requires=_ABSENT)
-        case Kind.CAS if certain and not operation.applied:
-            effect = Effect(avoids=expected)
-        case Kind.CAS if written != expected:
-            effect = Effect(requires=expected, writes=written)
-        case Kind.CAS if certain:
-            effect = Effect(requires=expected)
+        case OpKind.GET if certain:
+            effect = RegisterEffect(requires=(operation.output,))
+        case OpKind.PUT:
+            effect = RegisterEffect(writes=written)
+        case OpKind.DELETE if operation.applied is None:
+            effect = RegisterEffect(writes=_ABSENT)
+        case OpKind.DELETE if operation.applied:
+            effect = RegisterEffect(avoids=_ABSENT, writes=_ABSENT)
+        case OpKind.DELETE:
+            effect = RegisterEffect(requires=_ABSENT)
+        case OpKind.CAS if certain and not operation.applied:
+            effect = RegisterEffect(avoids=expected)
+        case OpKind.CAS if written != expected:
+            effect = RegisterEffect(requires=expected, writes=written)
+        case OpKind.CAS if certain:
+            effect = RegisterEffect(requires=expected)
     return effect
 
 
 @dataclass(slots=True)
-class Steps:
+class RegisterSteps:
     """The operations (steps) on one register, as parallel lists.
 
     Those that certainly took effect come first, in order of invocation. Those with an unknown
@@ -100,10 +100,10 @@ class Steps:
     requires: list[int]
     avoids: list[int]
     writes: list[int]
-    certain: int
+    certain_count: int
     """The number of steps that certainly took effect."""
-    values: int
-    """Values are numbered from 0 to `values` - 1; equal numbers are equal values."""
+    value_count: int
+    """Values are numbered from 0 to `value_count` - 1; equal numbers are equal values."""
     initial: int
     """The number of the register's initial value."""
 
@@ -112,7 +112,7 @@ class Steps:
 
 
 @dataclass(slots=True)
-class _Step:
+class _RegisterStep:
     """One operation on a register, with its time bounds and the numbers of its values."""
 
     operation: Operation
@@ -121,23 +121,23 @@ class _Step:
     requires: int
     avoids: int
     writes: int
-    certain: bool
-    dropped: bool = False
+    is_certain: bool
+    is_dropped: bool = False
 
 
-class _Maker:
+class _StepsBuilder:
     """Builds and simplifies the search's model (steps) of the operations on one key."""
 
     def __init__(self) -> None:
-        self._values: dict[Value, int] = {}
-        self._initial = self._value(_ABSENT)
-        self._steps: list[_Step] = []
-        self._writers: list[list[_Step]] = []
-        self._readers: list[list[_Step]] = []
+        self._values: dict[RegisterValue, int] = {}
+        self._initial = self._value_number(_ABSENT)
+        self._steps: list[_RegisterStep] = []
+        self._writers: list[list[_RegisterStep]] = []
+        self._readers: list[list[_RegisterStep]] = []
         """The certain and optional steps, by the value that they require."""
         self._any_avoids = False
 
-    def make(self, operations: Sequence[Operation]) -> Steps:
+    def build(self, operations: Sequence[Operation]) -> RegisterSteps:
         for operation in operations:
             effect = effect_of(operation)
             if effect is not None:
@@ -152,24 +152,24 @@ class _Maker:
             self._any_avoids |= step.avoids >= 0
         self._bind_readers_to_writers()
         if not self._any_avoids:
-            self._drop_what_nobody_needs()
+            self._drop_unneeded_writes()
         self._merge_values()
         return self._finish()
 
-    def _value(self, value: Value | None) -> int:
+    def _value_number(self, value: RegisterValue | None) -> int:
         """Returns the number of `value`, assigning the next one if it is new. None gives ANY."""
         return ANY if value is None else self._values.setdefault(value, len(self._values))
 
-    def _step(self, operation: Operation, effect: Effect) -> _Step:
+    def _step(self, operation: Operation, effect: RegisterEffect) -> _RegisterStep:
         returned = operation.returned_ns
-        return _Step(
+        return _RegisterStep(
             operation,
             operation.invoked_ns,
             _NEVER_NS if returned is None else returned,
-            self._value(effect.requires),
-            self._value(effect.avoids),
-            self._value(effect.writes),
-            operation.outcome is Ending.OK,
+            self._value_number(effect.requires),
+            self._value_number(effect.avoids),
+            self._value_number(effect.writes),
+            operation.outcome is OpOutcome.OK,
         )
 
     def _bind_readers_to_writers(self) -> None:
@@ -184,12 +184,12 @@ class _Maker:
             if value == self._initial or len(writers) != 1:
                 continue
             writer = writers[0]
-            readers = [step for step in self._readers[value] if step.certain]
+            readers = [step for step in self._readers[value] if step.is_certain]
             if not readers:
                 continue
             deadline = min([step.deadline for step in readers])
-            if not writer.certain or deadline < writer.deadline:
-                writer.certain = True
+            if not writer.is_certain or deadline < writer.deadline:
+                writer.is_certain = True
                 writer.deadline = min(writer.deadline, deadline)
                 if writer.requires >= 0:
                     changed.append(writer.requires)
@@ -199,20 +199,20 @@ class _Maker:
                     if reader.writes >= 0:
                         changed.append(reader.writes)
 
-    def _drop_what_nobody_needs(self) -> None:
+    def _drop_unneeded_writes(self) -> None:
         """Drops the writes of unknown outcome whose value no operation requires.
 
         Dropping a `cas` may make other writes unneeded.
         """
-        optional = [step for step in reversed(self._steps) if not step.certain]
+        optional = [step for step in reversed(self._steps) if not step.is_certain]
         needs = [len(readers) for readers in self._readers]
         unneeded = [step for step in optional if not needs[step.writes]]
-        waiting: dict[int, list[_Step]] = {}
+        waiting: dict[int, list[_RegisterStep]] = {}
         for step in optional:
             waiting.setdefault(step.writes, []).append(step)
         while unneeded:
             step = unneeded.pop()
-            step.dropped = True
+            step.is_dropped = True
             if step.requires >= 0:
                 needs[step.requires] -= 1
                 if not needs[step.requires]:
@@ -220,9 +220,9 @@ class _Maker:
 
     def _merge_values(self) -> None:
         """Merges the values that no operation requires or avoids into the value number 0."""
-        kept = [step for step in self._steps if not step.dropped]
+        kept = [step for step in self._steps if not step.is_dropped]
         seen = sorted({value for s in kept for value in (s.requires, s.avoids) if value >= 0})
-        number = {value: place for place, value in enumerate(seen, 1)}
+        number = {value: position for position, value in enumerate(seen, 1)}
         number[ANY] = ANY
         for step in kept:
             step.requires = number[step.requires]
@@ -231,21 +231,21 @@ class _Maker:
         self._initial = number.get(self._initial, 0)
         self._steps = kept
 
-    def _finish(self) -> Steps:
-        steps = sorted(self._steps, key=lambda step: (not step.certain, step.invoked))
-        return Steps(
+    def _finish(self) -> RegisterSteps:
+        steps = sorted(self._steps, key=lambda step: (not step.is_certain, step.invoked))
+        return RegisterSteps(
             operations=[step.operation for step in steps],
             invoked=[step.invoked for step in steps],
             deadline=[step.deadline for step in steps],
             requires=[step.requires for step in steps],
             avoids=[step.avoids for step in steps],
             writes=[step.writes for step in steps],
-            certain=sum([step.certain for step in steps]),
-            values=1 + max([max(s.requires, s.avoids, s.writes) for s in steps], default=0),
+            certain_count=sum([step.is_certain for step in steps]),
+            value_count=1 + max([max(s.requires, s.avoids, s.writes) for s in steps], default=0),
             initial=self._initial,
         )
 
 
-def make_steps(operations: Sequence[Operation]) -> Steps:
+def make_steps(operations: Sequence[Operation]) -> RegisterSteps:
     """Models the `operations` on one register, initially absent, as steps for the search."""
-    return _Maker().make(operations)
+    return _StepsBuilder().build(operations)

@@ -15,7 +15,7 @@ Registers allow further pruning. None of these rules changes the verdict:
   which never end, it is the one that began first. Any other could be swapped with it.
 - **A write that obstructs nothing is placed without trying others** (`_is_safe_to_place`).
 - **Used optional steps are a cost.** If a position failed with some of them used, it also fails
-  with more of them used (`_Seen`).
+  with more of them used (`_VisitedStates`).
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from enum import Enum, unique
 from typing import Final
 
 from kvstore.proof.judge.operation import Operation
-from kvstore.proof.judge.registers.register import ANY, Steps
+from kvstore.proof.judge.registers.register import ANY, RegisterSteps
 
-_ASK_EVERY: Final = 1024
+_POLL_EVERY: Final = 1024
 
 
 @unique
-class Verdict(Enum):
+class RegisterVerdict(Enum):
     """Whether the operations on one register are linearizable."""
 
     LINEARIZABLE = "linearizable"
@@ -43,17 +43,17 @@ class Verdict(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class SearchResult:
     """The result of checking one register for linearizability."""
 
-    verdict: Verdict
+    verdict: RegisterVerdict
     order: tuple[Operation, ...]
     """A valid order, if a search found one. Unneeded writes of unknown outcome are left out."""
     positions: int
     """The number of search states visited."""
 
 
-class _Seen:
+class _VisitedStates:
     """Search states that lead to no valid order, with the unknown-outcome operations they used."""
 
     __slots__ = ("_used",)
@@ -75,7 +75,7 @@ class _Seen:
 
 
 @dataclass(slots=True)
-class _Frame:
+class _SearchFrame:
     """A search state to backtrack to, and the operations that remain to be tried from it."""
 
     base: int
@@ -87,7 +87,7 @@ class _Frame:
     untried: list[int]
 
 
-class Search:
+class LinearizationSearch:
     """One search for a valid order of the operations (steps) on a register.
 
     Steps that certainly took effect are numbered by invocation. All below `base` are placed, and so
@@ -101,12 +101,12 @@ class Search:
         "_bits",
         "_by_end",
         "_by_end_at",
-        "_certain",
-        "_classes",
+        "_certain_count",
         "_effects",
         "_has_optional_cas",
         "_needed",
         "_needed_optionally",
+        "_optional_by_effect",
         "_placed",
         "_steps",
         "_used",
@@ -114,50 +114,52 @@ class Search:
         "_writers",
     )
 
-    def __init__(self, steps: Steps) -> None:
+    def __init__(self, steps: RegisterSteps) -> None:
         self._steps = steps
-        self._certain = steps.certain
+        self._certain_count = steps.certain_count
         self._base = 0
         self._bits = 0
         # Certain steps by deadline, and the first of these that is not placed.
-        self._by_end = sorted(range(steps.certain), key=lambda step: steps.deadline[step])
+        self._by_end = sorted(range(steps.certain_count), key=lambda step: steps.deadline[step])
         self._by_end_at = 0
         self._value = steps.initial
         self._used = 0
         self._placed: list[int] = []
         # Unplaced steps by value: certain ones that require it, all that require it, those that
         # avoid it, and those that write it.
-        self._needed = [0] * steps.values
-        self._needed_optionally = [0] * steps.values
-        self._avoided = [0] * steps.values
+        self._needed = [0] * steps.value_count
+        self._needed_optionally = [0] * steps.value_count
+        self._avoided = [0] * steps.value_count
         self._avoids_left = 0
-        self._writers = [0] * steps.values
+        self._writers = [0] * steps.value_count
         for step in range(len(steps)):
-            self._count(step, 1)
+            self._update_counts(step, 1)
         self._effects = list(zip(steps.requires, steps.avoids, steps.writes, strict=True))
         # Optional steps grouped by effect, each group in order of invocation.
-        self._classes: dict[tuple[int, int, int], list[int]] = {}
-        for step in range(steps.certain, len(steps)):
-            self._classes.setdefault(self._effects[step], []).append(step)
-        self._has_optional_cas = any(requires >= 0 for requires, _, _ in self._classes)
+        self._optional_by_effect: dict[tuple[int, int, int], list[int]] = {}
+        for step in range(steps.certain_count, len(steps)):
+            self._optional_by_effect.setdefault(self._effects[step], []).append(step)
+        self._has_optional_cas = any(requires >= 0 for requires, _, _ in self._optional_by_effect)
 
-    def run(self, positions_max: int, should_stop: Callable[[], bool] = lambda: False) -> Found:
+    def run(
+        self, positions_max: int, should_stop: Callable[[], bool] = lambda: False
+    ) -> SearchResult:
         """Searches for a linearization, and returns the verdict.
 
         Gives up with UNDECIDED after `positions_max` search states, or once `should_stop` returns
         True.
         """
-        frames: list[_Frame] = []
-        seen = _Seen()
+        frames: list[_SearchFrame] = []
+        seen = _VisitedStates()
         visited = 0
         while True:
             visited += 1
-            if visited > positions_max or (visited % _ASK_EVERY == 0 and should_stop()):
-                return Found(Verdict.UNDECIDED, (), visited)
-            pending = self._place_what_changes_nothing()
+            if visited > positions_max or (visited % _POLL_EVERY == 0 and should_stop()):
+                return SearchResult(RegisterVerdict.UNDECIDED, (), visited)
+            pending = self._place_matching_reads()
             if pending is None:
                 order = tuple([self._steps.operations[step] for step in self._placed])
-                return Found(Verdict.LINEARIZABLE, order, visited)
+                return SearchResult(RegisterVerdict.LINEARIZABLE, order, visited)
             if seen.add((self._base, self._bits, self._value), self._used):
                 untried = self._candidates(pending)
                 if untried:
@@ -165,14 +167,14 @@ class Search:
             while frames and not frames[-1].untried:
                 frames.pop()
             if not frames:
-                return Found(Verdict.VIOLATION, (), visited)
-            self._return_to(frames[-1])
+                return SearchResult(RegisterVerdict.VIOLATION, (), visited)
+            self._backtrack_to(frames[-1])
             self._place(frames[-1].untried.pop())
 
     # Positions
 
-    def _frame(self, untried: list[int]) -> _Frame:
-        return _Frame(
+    def _frame(self, untried: list[int]) -> _SearchFrame:
+        return _SearchFrame(
             self._base,
             self._bits,
             self._by_end_at,
@@ -182,43 +184,43 @@ class Search:
             untried,
         )
 
-    def _return_to(self, frame: _Frame) -> None:
+    def _backtrack_to(self, frame: _SearchFrame) -> None:
         """Restores the search state of `frame`, undoing the steps placed since."""
         placed = self._placed
         while len(placed) > frame.placed:
-            self._count(placed.pop(), 1)
+            self._update_counts(placed.pop(), 1)
         self._base, self._bits, self._by_end_at = frame.base, frame.bits, frame.by_end
         self._value, self._used = frame.value, frame.used
 
     def _place(self, step: int) -> None:
         """Appends `step` to the order, and applies its write."""
         self._placed.append(step)
-        self._count(step, -1)
+        self._update_counts(step, -1)
         if self._steps.writes[step] >= 0:
             self._value = self._steps.writes[step]
-        if step < self._certain:
+        if step < self._certain_count:
             self._bits |= 1 << (step - self._base)
         else:
-            self._used |= 1 << (step - self._certain)
+            self._used |= 1 << (step - self._certain_count)
 
-    def _count(self, step: int, by: int) -> None:
+    def _update_counts(self, step: int, delta: int) -> None:
         """Adjusts the counts of unplaced steps that require, avoid or write `step`'s values."""
         steps = self._steps
         requires, avoids, writes = steps.requires[step], steps.avoids[step], steps.writes[step]
         if requires >= 0:
-            self._needed_optionally[requires] += by
-            if step < self._certain:
-                self._needed[requires] += by
+            self._needed_optionally[requires] += delta
+            if step < self._certain_count:
+                self._needed[requires] += delta
         if avoids >= 0:
-            self._avoided[avoids] += by
-            self._avoids_left += by
+            self._avoided[avoids] += delta
+            self._avoids_left += delta
         if writes >= 0:
-            self._writers[writes] += by
+            self._writers[writes] += delta
 
     def _is_placed(self, step: int) -> bool:
         return step < self._base or bool(self._bits >> (step - self._base) & 1)
 
-    def _place_what_changes_nothing(self) -> list[int] | None:
+    def _place_matching_reads(self) -> list[int] | None:
         """Appends to the order all operations that write nothing and fit the current value.
 
         Returns the operations that certainly took effect and may come next, or None if all such
@@ -230,7 +232,7 @@ class Search:
             low = (~self._bits & (self._bits + 1)).bit_length() - 1
             self._base += low
             self._bits >>= low
-            if self._base == self._certain:
+            if self._base == self._certain_count:
                 return None
             while self._is_placed(self._by_end[self._by_end_at]):
                 self._by_end_at += 1
@@ -247,7 +249,7 @@ class Search:
         They come in order of invocation.
         """
         base = self._base
-        end = bisect_right(self._steps.invoked, until, base, self._certain)
+        end = bisect_right(self._steps.invoked, until, base, self._certain_count)
         left = ~self._bits & ((1 << (end - base)) - 1)
         while left:
             lowest = left & -left
@@ -276,12 +278,12 @@ class Search:
             requires >= 0 or avoids >= 0 for requires, avoids, _writes in by_effect
         ):
             for step in by_effect.values():
-                if self._is_in_nobodys_way(step, pending):
+                if self._is_safe_to_place(step, pending):
                     return [step]
         until = deadline[self._by_end[self._by_end_at]]
         optional = [
             step
-            for step in self._optional(until)
+            for step in self._optional_candidates(until)
             if self._effects[step] not in by_effect and self._may_overwrite(step)
         ]
         certain = sorted(by_effect.values(), key=lambda step: -deadline[step])
@@ -297,11 +299,11 @@ class Search:
         if writes == value or self._writers[value]:
             return True
         needed = self._needed[value]
-        if step < self._certain and self._steps.requires[step] == value:
+        if step < self._certain_count and self._steps.requires[step] == value:
             needed -= 1
         return not needed
 
-    def _is_in_nobodys_way(self, step: int, pending: list[int]) -> bool:
+    def _is_safe_to_place(self, step: int, pending: list[int]) -> bool:
         """Returns whether the unconditional write `step` can come next without backtracking."""
         # Let `step` write v, and take any valid order of the remaining operations. Its first
         # operation is a write, since nothing else fits, and the caller has checked that this write
@@ -321,24 +323,24 @@ class Search:
                 return False
         if self._avoids_left:
             until = steps.deadline[step]
-            for other in (*self._unplaced(until), *self._optional(until)):
+            for other in (*self._unplaced(until), *self._optional_candidates(until)):
                 if steps.writes[other] >= 0 and self._avoided[steps.writes[other]]:
                     return False
         return True
 
-    def _optional(self, until: int) -> Iterator[int]:
+    def _optional_candidates(self, until: int) -> Iterator[int]:
         """Yields the unknown-outcome operations that are worth trying next, if begun by `until`.
 
         Of several such operations with the same effect, only the first unused one is considered.
         """
         steps = self._steps
-        for (requires, avoids, writes), members in self._classes.items():
+        for (requires, avoids, writes), members in self._optional_by_effect.items():
             if requires not in (ANY, self._value) or avoids == self._value:
                 continue
             if not self._needed_optionally[writes] and not self._avoids_left:
                 continue
             for step in members:
-                if not self._used >> (step - self._certain) & 1:
+                if not self._used >> (step - self._certain_count) & 1:
                     if steps.invoked[step] <= until:
                         yield step
                     break

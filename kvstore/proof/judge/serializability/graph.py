@@ -24,17 +24,17 @@ TIMED: Final = 8
 """Added to WW or RW if only real time shows which version is earlier."""
 TIME: Final = 16
 """The source ended before the target began."""
-_THROUGH: Final = 0
+_FROM_JUNCTION: Final = 0
 """Marks an edge out of a junction (a helper node). The edge into the junction has the kind."""
 _VISITS_MAX: Final = 1_000_000
 """The effort limit per component, after which the shortest cycle so far is used."""
 
 
 class Edge(NamedTuple):
-    """A dependency on `key` that leads to the later transaction `to`. `why` is WW, WR or RW."""
+    """A dependency on `key` that leads to the later transaction `to`. `kind` is WW, WR or RW."""
 
     to: int
-    why: int
+    kind: int
     key: bytes
 
 
@@ -42,16 +42,16 @@ Edges = Mapping[int, Sequence[Edge]]
 IsEnd = Callable[[int], bool]
 
 
-class Link(NamedTuple):
+class CycleLink(NamedTuple):
     """One edge of a dependency cycle: the transaction `before` must precede `after`."""
 
     before: int
     after: int
-    why: int
+    kind: int
     key: bytes
 
 
-class Graph:
+class DependencyGraph:
     """The dependencies between transactions, which are numbered, with their start and end times."""
 
     def __init__(self, begun_ns: Sequence[int], ended_ns: Sequence[float]) -> None:
@@ -60,38 +60,40 @@ class Graph:
         self._ended_ns = list(ended_ns)
         self._edges: list[list[Edge]] = [[] for _ in begun_ns]
 
-    def add(self, before: int, after: int, why: int, key: bytes) -> None:
+    def add(self, before: int, after: int, kind: int, key: bytes) -> None:
         """Records that `before` precedes `after`, unless they are the same transaction.
 
-        `why` is the kind of dependency on `key`, such as WW.
+        `kind` is the kind of dependency on `key`, such as WW.
         """
         if before != after:
-            self._edges[before].append(Edge(after, why, key))
+            self._edges[before].append(Edge(after, kind, key))
 
-    def join(self, before: Iterable[tuple[int, int]], after: Collection[int], key: bytes) -> None:
+    def add_all_pairs(
+        self, before: Iterable[tuple[int, int]], after: Collection[int], key: bytes
+    ) -> None:
         """Records that each (transaction, edge kind) in `before` precedes each one in `after`.
 
         To save edges, they are linked through a junction: a node that begins before all others and
         never ends. Transactions on both sides get direct edges, so there should be few of them.
         """
         if len(after) < 2:
-            for transaction, why in before:
+            for transaction, kind in before:
                 for each in after:
-                    self.add(transaction, each, why, key)
+                    self.add(transaction, each, kind, key)
             return
         junction = len(self._edges)
-        self._edges.append([Edge(each, _THROUGH, key) for each in after])
+        self._edges.append([Edge(each, _FROM_JUNCTION, key) for each in after])
         self._begun_ns.append(-1)
         self._ended_ns.append(inf)
         both = frozenset(after)
-        for transaction, why in before:
+        for transaction, kind in before:
             if transaction not in both:
-                self._edges[transaction].append(Edge(junction, why, key))
+                self._edges[transaction].append(Edge(junction, kind, key))
                 continue
             for each in after:
-                self.add(transaction, each, why, key)
+                self.add(transaction, each, kind, key)
 
-    def rings(self) -> Iterator[list[Link]]:
+    def cycles(self) -> Iterator[list[CycleLink]]:
         """Yields a short cycle for each strongly connected component, or path back in time.
 
         Yields nothing if the edges allow a valid order.
@@ -99,9 +101,9 @@ class Graph:
         edges = dict(enumerate(self._edges))
         earliest_ns = [inf] * len(edges)
         """The earliest end reachable from each node, except through cycles already reported."""
-        for component in components(edges):
+        for component in strongly_connected_components(edges):
             if len(component) > 1:
-                yield from self._knots(component)
+                yield from self._component_cycles(component)
                 for node in component:
                     earliest_ns[node] = self._ended_ns[node]
                 continue
@@ -109,11 +111,11 @@ class Graph:
             reached_ns = min([earliest_ns[edge.to] for edge in edges[node]], default=inf)
             begun_ns = self._begun_ns[node]
             if reached_ns < begun_ns:
-                yield self._back_in_time(node, earliest_ns)
+                yield self._real_time_cycle(node, earliest_ns)
                 reached_ns = inf
             earliest_ns[node] = min(reached_ns, self._ended_ns[node])
 
-    def _back_in_time(self, start: int, earliest_ns: Sequence[float]) -> list[Link]:
+    def _real_time_cycle(self, start: int, earliest_ns: Sequence[float]) -> list[CycleLink]:
         """Returns the shortest cycle through a transaction that ended before `start` began."""
         begun_ns = self._begun_ns[start]
 
@@ -123,28 +125,32 @@ class Graph:
         path, _visits = self._shortest_path(start, following, self._ended_before(start), inf)
         return _closed_by_time(path)
 
-    def _knots(self, component: Sequence[int]) -> Iterator[list[Link]]:
+    def _component_cycles(self, component: Sequence[int]) -> Iterator[list[CycleLink]]:
         """Yields short cycles in a strongly connected `component`, preferring the simplest anomaly.
 
         Tries write-write edges alone first, then adds write-read, read-write and real-time edges.
         """
         for kinds in (WW, WW | WR, WW | WR | RW):
-            inner = self._within(component, kinds)
-            knots = [knot for knot in components(inner) if len(knot) > 1]
-            for knot in knots:
-                yield self._shortest_of(self._within(knot, kinds), _is_same, 2)
-            if knots:
+            inner = self._edges_within(component, kinds)
+            subcomponents = [
+                subcomponent
+                for subcomponent in strongly_connected_components(inner)
+                if len(subcomponent) > 1
+            ]
+            for subcomponent in subcomponents:
+                yield self._shortest_of(self._edges_within(subcomponent, kinds), _is_same, 2)
+            if subcomponents:
                 return
-        inner = self._within(component, WW | WR | RW | TIMED)
+        inner = self._edges_within(component, WW | WR | RW | TIMED)
         path = self._shortest_of(inner, self._ended_before, 1)
         yield _closed_by_time(path) if path else self._shortest_of(inner, _is_same, 2)
 
-    def _within(self, nodes: Collection[int], kinds: int) -> Edges:
+    def _edges_within(self, nodes: Collection[int], kinds: int) -> Edges:
         """Returns the edges between `nodes` whose kind flags are all in `kinds`."""
         inside = frozenset(nodes)
         return {
             node: [
-                edge for edge in self._edges[node] if edge.to in inside and not edge.why & ~kinds
+                edge for edge in self._edges[node] if edge.to in inside and not edge.kind & ~kinds
             ]
             for node in nodes
         }
@@ -155,13 +161,13 @@ class Graph:
 
     def _shortest_of(
         self, edges: Edges, end_for: Callable[[int], IsEnd], length_min: int
-    ) -> list[Link]:
+    ) -> list[CycleLink]:
         """Searches from each transaction in `edges`, and returns the shortest path found, or [].
 
         `end_for(start)` returns a predicate for the nodes at which a path from `start` may end. The
         search stops early at a path of `length_min` links, or after _VISITS_MAX visits.
         """
-        best: list[Link] = []
+        best: list[CycleLink] = []
         visits = 0
         for start in edges:
             if len(best) == length_min or visits > _VISITS_MAX:
@@ -181,12 +187,12 @@ class Graph:
         following: Callable[[int], Iterable[Edge]],
         is_end: IsEnd,
         shorter_than: float,
-    ) -> tuple[list[Link], int]:
+    ) -> tuple[list[CycleLink], int]:
         """Returns the shortest path from `start` to an end, and the number of nodes visited.
 
         The path is empty unless it has fewer than `shorter_than` links. Junctions do not count.
         """
-        came: dict[int, tuple[int, Edge]] = {}
+        came_from: dict[int, tuple[int, Edge]] = {}
         waiting = deque([(start, 1)])
         while waiting:
             node, length = waiting.popleft()
@@ -194,59 +200,61 @@ class Graph:
                 break
             for edge in following(node):
                 if is_end(edge.to):
-                    return _links(start, came, node, edge), len(came)
-                if edge.to in came or edge.to == start:
+                    return _reconstruct_path(start, came_from, node, edge), len(came_from)
+                if edge.to in came_from or edge.to == start:
                     continue
-                came[edge.to] = (node, edge)
+                came_from[edge.to] = (node, edge)
                 if self._begun_ns[edge.to] < 0:
                     waiting.appendleft((edge.to, length))
                 else:
                     waiting.append((edge.to, length + 1))
-        return [], len(came)
+        return [], len(came_from)
 
 
 def _is_same(start: int) -> IsEnd:
     return lambda node: node == start
 
 
-def _links(start: int, came: Mapping[int, tuple[int, Edge]], node: int, edge: Edge) -> list[Link]:
+def _reconstruct_path(
+    start: int, came_from: Mapping[int, tuple[int, Edge]], node: int, edge: Edge
+) -> list[CycleLink]:
     """Reconstructs the path from `start` through `node` to the target of `edge`."""
     links = []
     while True:
         after = edge.to
-        if edge.why == _THROUGH:
-            node, edge = came[node]
-        links.append(Link(node, after, edge.why, edge.key))
+        if edge.kind == _FROM_JUNCTION:
+            node, edge = came_from[node]
+        links.append(CycleLink(node, after, edge.kind, edge.key))
         if node == start:
             return links[::-1]
-        node, edge = came[node]
+        node, edge = came_from[node]
 
 
-def _closed_by_time(path: list[Link]) -> list[Link]:
+def _closed_by_time(path: list[CycleLink]) -> list[CycleLink]:
     """Closes `path` into a cycle with a real-time edge from its last transaction to its first."""
-    return [*path, Link(path[-1].after, path[0].before, TIME, b"")]
+    return [*path, CycleLink(path[-1].after, path[0].before, TIME, b"")]
 
 
-def components(edges: Edges) -> Iterator[list[int]]:
+def strongly_connected_components(edges: Edges) -> Iterator[list[int]]:
     """Yields the strongly connected components in reverse topological order (Tarjan)."""
     found: dict[int, int] = {}
     """The order in which the nodes were discovered."""
     lowest: dict[int, int] = {}
     """The low-link of each node that is not yet in a component."""
-    row: list[int] = []
+    stack: list[int] = []
     """Tarjan's stack: the nodes that are not yet in a component, in order of discovery."""
     for root in edges:
         if root in found:
             continue
         path = [(root, iter(edges[root]))]
         found[root] = lowest[root] = len(found)
-        row.append(root)
+        stack.append(root)
         while path:
             node, following = path[-1]
-            for to, _why, _key in following:
+            for to, _kind, _key in following:
                 if to not in found:
                     found[to] = lowest[to] = len(found)
-                    row.append(to)
+                    stack.append(to)
                     path.append((to, iter(edges[to])))
                     break
                 if to in lowest and found[to] < lowest[node]:
@@ -256,11 +264,11 @@ def components(edges: Edges) -> Iterator[list[int]]:
                 if path and lowest[node] < lowest[path[-1][0]]:
                     lowest[path[-1][0]] = lowest[node]
                 if lowest[node] == found[node]:
-                    place = len(row) - 1
-                    while row[place] != node:
-                        place -= 1
-                    component = row[place:]
-                    del row[place:]
+                    position = len(stack) - 1
+                    while stack[position] != node:
+                        position -= 1
+                    component = stack[position:]
+                    del stack[position:]
                     for each in component:
                         del lowest[each]
                     yield component

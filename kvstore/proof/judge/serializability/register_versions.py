@@ -15,16 +15,16 @@ from itertools import islice
 from math import inf
 
 from kvstore.proof.judge.finding import Finding
-from kvstore.proof.judge.serializability.graph import RW, TIMED, WR, WW, Graph
-from kvstore.proof.judge.serializability.uses import KeyUses, Use
+from kvstore.proof.judge.serializability.graph import RW, TIMED, WR, WW, DependencyGraph
+from kvstore.proof.judge.serializability.uses import KeyUse, KeyUses
 
 
 @dataclass(slots=True)
-class Version:
+class RegisterVersion:
     """A value that was written to a register, with its writer and the transactions that read it."""
 
-    writer: Use
-    readers: Sequence[Use]
+    writer: KeyUse
+    readers: Sequence[KeyUse]
     first_end_ns: float = inf
     first_to_end: int = -1
     last_begin_ns: int = -1
@@ -32,49 +32,51 @@ class Version:
     """`first_to_end` and `last_to_begin` are transaction numbers among `writer` and `readers`."""
 
 
-Versions = dict[tuple[bytes, bytes], Version]
+RegisterVersions = dict[tuple[bytes, bytes], RegisterVersion]
 """Versions by key and value."""
 
 
-def order_register(of: KeyUses, graph: Graph, versions: Versions) -> list[Finding]:
+def order_register(
+    key_uses: KeyUses, graph: DependencyGraph, versions: RegisterVersions
+) -> list[Finding]:
     """Adds one register's dependencies to `graph`, and its versions to `versions`.
 
     Returns the anomalies that the register shows on its own, such as a lost update.
     """
     findings: list[Finding] = []
-    readers: dict[bytes | None, list[Use]] = {}
-    for use in of.uses:
+    readers: dict[bytes | None, list[KeyUse]] = {}
+    for use in key_uses.uses:
         if use.has_read:
             readers.setdefault(use.found, []).append(use)
-    writers = [use for use in of.uses if use.written]
+    writers = [use for use in key_uses.uses if use.written]
     for value, of_value in list(readers.items()):
-        stranger = None if value is None else of.stranger(value, of_value[0])
-        if stranger is not None:
-            findings.append(stranger)
+        invalid_read = None if value is None else key_uses.invalid_read_finding(value, of_value[0])
+        if invalid_read is not None:
+            findings.append(invalid_read)
             continue
-        writer = None if value is None else of.writer_of(value)
+        writer = None if value is None else key_uses.writer_of(value)
         if writer is not None:
             for reader in of_value:
-                graph.add(writer.transaction, reader.transaction, WR, of.key)
-        honest, found = of.sort_out(value, of_value)
+                graph.add(writer.transaction, reader.transaction, WR, key_uses.key)
+        ordered_readers, found = key_uses.check_readers(value, of_value)
         findings.extend(found)
-        readers[value] = honest
+        readers[value] = ordered_readers
         # All versions follow the absent one. The successor of any other version is known only if
         # its writer read that version.
-        following = writers if value is None else [each for each in honest if each.written]
-        before = [(reader.transaction, RW) for reader in honest]
-        graph.join(before, [each.transaction for each in following], of.key)
-    of_key = [_version(of, writer, readers.get(writer.written[-1], ())) for writer in writers]
+        following = writers if value is None else [each for each in ordered_readers if each.written]
+        before = [(reader.transaction, RW) for reader in ordered_readers]
+        graph.add_all_pairs(before, [each.transaction for each in following], key_uses.key)
+    of_key = [_version(key_uses, writer, readers.get(writer.written[-1], ())) for writer in writers]
     for version in of_key:
-        versions[of.key, version.writer.written[-1]] = version
-    _order_by_time(of.key, of_key, graph)
+        versions[key_uses.key, version.writer.written[-1]] = version
+    _order_by_time(key_uses.key, of_key, graph)
     return findings
 
 
-def _version(of: KeyUses, writer: Use, readers: Sequence[Use]) -> Version:
-    version = Version(writer, readers)
+def _version(key_uses: KeyUses, writer: KeyUse, readers: Sequence[KeyUse]) -> RegisterVersion:
+    version = RegisterVersion(writer, readers)
     for use in (writer, *readers):
-        transaction = of.transactions[use.transaction]
+        transaction = key_uses.transactions[use.transaction]
         if transaction.invoked_ns > version.last_begin_ns:
             version.last_begin_ns = transaction.invoked_ns
             version.last_to_begin = use.transaction
@@ -84,25 +86,27 @@ def _version(of: KeyUses, writer: Use, readers: Sequence[Use]) -> Version:
     return version
 
 
-def _order_by_time(key: bytes, versions: Sequence[Version], graph: Graph) -> None:
+def _order_by_time(key: bytes, versions: Sequence[RegisterVersion], graph: DependencyGraph) -> None:
     """Adds to `graph` the order between a register's `versions` that real time implies."""
     by_begin = sorted(versions, key=lambda version: version.last_begin_ns)
     begins_ns = [version.last_begin_ns for version in by_begin]
     for version in versions:
         first_later = bisect_right(begins_ns, version.first_end_ns)
-        later = list(_next(version, by_begin, first_later))
+        later = list(_direct_successors(version, by_begin, first_later))
         before = [(reader.transaction, RW | TIMED) for reader in version.readers]
         before.append((version.writer.transaction, WW | TIMED))
-        graph.join(before, [each.writer.transaction for each in later], key)
+        graph.add_all_pairs(before, [each.writer.transaction for each in later], key)
 
 
-def _next(version: Version, by_begin: Sequence[Version], place: int) -> Iterator[Version]:
+def _direct_successors(
+    version: RegisterVersion, by_begin: Sequence[RegisterVersion], position: int
+) -> Iterator[RegisterVersion]:
     """Yields the versions that may directly follow `version` in real time.
 
-    The candidates are `by_begin[place:]`. A candidate is left out if another one precedes it.
+    The candidates are `by_begin[position:]`. A candidate is left out if another one precedes it.
     """
     first_end_ns = inf
-    for other in islice(by_begin, place, None):
+    for other in islice(by_begin, position, None):
         if other.last_begin_ns > first_end_ns:
             return
         if other is not version:

@@ -10,22 +10,26 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from kvstore.proof.judge.operation import Kind, Operation, Step
+from kvstore.proof.judge.operation import Operation, OpKind, TxnStep
 
-_WRITES: Final = (frozenset[Kind](), frozenset({Kind.PUT}), frozenset({Kind.APPEND}))
+_ALLOWED_WRITE_KINDS: Final = (
+    frozenset[OpKind](),
+    frozenset({OpKind.PUT}),
+    frozenset({OpKind.APPEND}),
+)
 """The allowed sets of write kinds per key: none, a register's, or a list's."""
 
 
-def join_shared(
+def merge_single_operations(
     transactions: Sequence[Operation], objects: dict[bytes, list[Operation]]
-) -> tuple[list[Operation], dict[bytes, set[Kind]]]:
+) -> tuple[list[Operation], dict[bytes, set[OpKind]]]:
     """Turns the single operations on the transactions' keys into transactions of one step.
 
     Removes these keys from `objects`, the operations by key. Returns all transactions, and the keys
     that are neither registers nor lists and so cannot be checked, with the kinds of their
     operations.
     """
-    kinds: dict[bytes, set[Kind]] = {}
+    kinds: dict[bytes, set[OpKind]] = {}
     for each in transactions:
         for step in each.steps or ():
             kinds.setdefault(step.key, set()).add(step.op)
@@ -34,23 +38,27 @@ def join_shared(
         for each in objects.pop(key, ()):
             of_key.add(each.op)
             single.append(each)
-    mixed = {key: of_key for key, of_key in kinds.items() if of_key - {Kind.GET} not in _WRITES}
+    mixed = {
+        key: of_key
+        for key, of_key in kinds.items()
+        if of_key - {OpKind.GET} not in _ALLOWED_WRITE_KINDS
+    }
     joined = list(transactions)
     if mixed:
-        joined = [_without(each, mixed) for each in transactions]
-    joined.extend(_of_one_step(each for each in single if each.key not in mixed))
+        joined = [_without_keys(each, mixed) for each in transactions]
+    joined.extend(_as_transactions(each for each in single if each.key not in mixed))
     return joined, mixed
 
 
-def _without(transaction: Operation, keys: Iterable[bytes]) -> Operation:
+def _without_keys(transaction: Operation, keys: Iterable[bytes]) -> Operation:
     steps = [step for step in transaction.steps or () if step.key not in keys]
     return replace(transaction, steps=steps)
 
 
-def _of_one_step(operations: Iterable[Operation]) -> Iterable[Operation]:
+def _as_transactions(operations: Iterable[Operation]) -> Iterable[Operation]:
     for each in operations:
-        is_read = each.op is Kind.GET
+        is_read = each.op is OpKind.GET
         # Skip reads that are not linearizable or did not succeed.
         if not is_read or (each.is_ok and each.is_linearizable):
-            step = Step(each.op, each.key, each.output if is_read else each.input)
-            yield replace(each, op=Kind.TXN, input=None, output=None, receipt=None, steps=(step,))
+            step = TxnStep(each.op, each.key, each.output if is_read else each.input)
+            yield replace(each, op=OpKind.TXN, input=None, output=None, receipt=None, steps=(step,))

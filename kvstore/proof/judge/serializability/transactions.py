@@ -17,60 +17,63 @@ from kvstore.codec.text import to_cell
 from kvstore.errors import ConfigurationError
 from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.lists import elements_of
-from kvstore.proof.judge.operation import Ending, Kind, Operation
-from kvstore.proof.judge.registers.decide import in_time, never
-from kvstore.proof.judge.serializability.anomalies import ring_finding
-from kvstore.proof.judge.serializability.graph import Graph
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
+from kvstore.proof.judge.registers.decide import interruptible, never_stop
+from kvstore.proof.judge.serializability.anomalies import cycle_finding
+from kvstore.proof.judge.serializability.graph import DependencyGraph
 from kvstore.proof.judge.serializability.list_versions import order_list
-from kvstore.proof.judge.serializability.register_versions import Versions, order_register
-from kvstore.proof.judge.serializability.uses import PROMISE, KeyUses, Use, uses_of
+from kvstore.proof.judge.serializability.register_versions import RegisterVersions, order_register
+from kvstore.proof.judge.serializability.uses import GUARANTEE, KeyUse, KeyUses, uses_of
 
 
 def judge_transactions(
-    transactions: Sequence[Operation], should_stop: Callable[[], bool] = never
+    transactions: Sequence[Operation], should_stop: Callable[[], bool] = never_stop
 ) -> list[Finding]:
     """Checks that `transactions` are strictly serializable, and returns the anomalies.
 
     Each key is a list or a register. Raises ConfigurationError if a value was written to the same
     key twice, and OutOfTime if `should_stop` returns True.
     """
-    known = _Known(transactions, should_stop)
+    index = _TransactionIndex(transactions, should_stop)
     ended_ns = [inf if each.returned_ns is None else each.returned_ns for each in transactions]
-    graph = Graph([each.invoked_ns for each in transactions], ended_ns)
-    findings = known.contradictions()
-    versions: Versions = {}
-    for of_key in in_time(known.by_key(), should_stop):
-        if of_key.key in known.lists:
+    graph = DependencyGraph([each.invoked_ns for each in transactions], ended_ns)
+    findings = index.contradictions()
+    versions: RegisterVersions = {}
+    for of_key in interruptible(index.by_key(), should_stop):
+        if of_key.key in index.lists:
             findings.extend(order_list(of_key, graph))
         else:
             findings.extend(order_register(of_key, graph, versions))
-    for ring in in_time(graph.rings(), should_stop):
-        findings.append(ring_finding(ring, transactions, versions))
+    for cycle in interruptible(graph.cycles(), should_stop):
+        findings.append(cycle_finding(cycle, transactions, versions))
     return findings
 
 
-class _Known:
+class _TransactionIndex:
     """What transactions did with each key, and which of them took effect."""
 
     def __init__(self, transactions: Sequence[Operation], should_stop: Callable[[], bool]) -> None:
         self._transactions = transactions
         self.lists: Final = {
-            step.key for each in transactions for step in each.steps or () if step.op is Kind.APPEND
+            step.key
+            for each in transactions
+            for step in each.steps or ()
+            if step.op is OpKind.APPEND
         }
-        self._uses: list[dict[bytes, Use]] = []
+        self._uses: list[dict[bytes, KeyUse]] = []
         """What each transaction did with each key."""
         self._contradictory: list[tuple[int, bytes]] = []
-        self._writers: dict[bytes, dict[bytes, Use]] = {}
+        self._writers: dict[bytes, dict[bytes, KeyUse]] = {}
         """The writing transaction, by key and value."""
-        for number, each in enumerate(in_time(transactions, should_stop)):
+        for number, each in enumerate(interruptible(transactions, should_stop)):
             uses, contradictory = uses_of(number, each.steps or (), self.lists)
             self._uses.append(uses)
             self._contradictory.extend([(number, key) for key in contradictory])
             for key, use in uses.items():
-                self._take_writes(key, use)
-        self._effective = self._find_effective()
+                self._index_writes(key, use)
+        self._committed = self._find_committed()
 
-    def _take_writes(self, key: bytes, use: Use) -> None:
+    def _index_writes(self, key: bytes, use: KeyUse) -> None:
         """Records `use` as the writer of its values. Raises ConfigurationError for a duplicate."""
         of_key = self._writers.setdefault(key, {})
         for value in use.written:
@@ -81,29 +84,29 @@ class _Known:
                 )
             of_key[value] = use
 
-    def _find_effective(self) -> set[int]:
+    def _find_committed(self) -> set[int]:
         """Returns the transactions that took effect.
 
         These are the acknowledged ones, and those of unknown outcome whose writes were read by a
         transaction that took effect.
         """
-        effective = {number for number, each in enumerate(self._transactions) if each.is_ok}
-        open_ones = {
+        committed = {number for number, each in enumerate(self._transactions) if each.is_ok}
+        in_doubt = {
             number
             for number, each in enumerate(self._transactions)
-            if each.outcome is Ending.UNKNOWN
+            if each.outcome is OpOutcome.UNKNOWN
         }
         longest: dict[bytes, bytes] = {}
-        waiting = list(effective)
+        waiting = list(committed)
         while waiting:
             for key, use in self._uses[waiting.pop()].items():
                 for value in self._values_found(key, use.found or b"", longest):
                     writer = self._writers[key].get(value)
-                    if writer is not None and writer.transaction in open_ones:
-                        open_ones.remove(writer.transaction)
-                        effective.add(writer.transaction)
+                    if writer is not None and writer.transaction in in_doubt:
+                        in_doubt.remove(writer.transaction)
+                        committed.add(writer.transaction)
                         waiting.append(writer.transaction)
-        return effective
+        return committed
 
     def _values_found(self, key: bytes, found: bytes, longest: dict[bytes, bytes]) -> list[bytes]:
         """Returns the written values that a read of `key` with the result `found` has observed.
@@ -123,16 +126,16 @@ class _Known:
         """Returns findings for transactions whose reads contradict their own earlier operations."""
         findings = []
         for number, key in self._contradictory:
-            if number in self._effective:
+            if number in self._committed:
                 detail = f'what it read from "{to_cell(key)}" does not fit its own steps'
                 shown = (self._transactions[number],)
-                findings.append(Finding(PROMISE, f"internal inconsistency: {detail}", shown))
+                findings.append(Finding(GUARANTEE, f"internal inconsistency: {detail}", shown))
         return findings
 
     def by_key(self) -> list[KeyUses]:
         """Returns the uses of each key by the transactions that took effect."""
-        by_key: dict[bytes, list[Use]] = {}
-        for number in sorted(self._effective):
+        by_key: dict[bytes, list[KeyUse]] = {}
+        for number in sorted(self._committed):
             for key, use in self._uses[number].items():
                 by_key.setdefault(key, []).append(use)
         return [

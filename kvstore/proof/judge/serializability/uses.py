@@ -13,13 +13,13 @@ from typing import Final
 from kvstore.codec.text import to_cell
 from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.lists import content_of, elements_of
-from kvstore.proof.judge.operation import SEPARATOR, Ending, Kind, Operation, Step
+from kvstore.proof.judge.operation import SEPARATOR, Operation, OpKind, OpOutcome, TxnStep
 
-PROMISE: Final = "transactions"
+GUARANTEE: Final = "transactions"
 
 
 @dataclass(slots=True)
-class Use:
+class KeyUse:
     """What one transaction read from one key, and what it wrote to that key."""
 
     transaction: int
@@ -33,28 +33,28 @@ class Use:
 
 
 def uses_of(
-    number: int, steps: Sequence[Step], lists: Container[bytes]
-) -> tuple[dict[bytes, Use], list[bytes]]:
+    number: int, steps: Sequence[TxnStep], lists: Container[bytes]
+) -> tuple[dict[bytes, KeyUse], list[bytes]]:
     """Summarizes what the transaction `number` read and wrote, by key.
 
     Also returns the keys on which its reads contradict its own `steps`. `lists` has the keys that
     are lists; all others are registers.
     """
-    uses: dict[bytes, Use] = {}
+    uses: dict[bytes, KeyUse] = {}
     contradictory: list[bytes] = []
     for step in steps:
         use = uses.get(step.key)
         if use is None:
-            use = uses[step.key] = Use(number)
-        if step.op is not Kind.GET:
+            use = uses[step.key] = KeyUse(number)
+        if step.op is not OpKind.GET:
             use.written.append(step.value or b"")
-        elif not _read(use, step.value, step.key in lists):
+        elif not _record_read(use, step.value, step.key in lists):
             contradictory.append(step.key)
-    contradictory += [key for key, use in uses.items() if _has_foreseen(use, key in lists)]
+    contradictory += [key for key, use in uses.items() if _reads_own_later_write(use, key in lists)]
     return uses, contradictory
 
 
-def _has_foreseen(use: Use, is_list: bool) -> bool:
+def _reads_own_later_write(use: KeyUse, is_list: bool) -> bool:
     """Returns whether the transaction read a value that it wrote only later."""
     if not use.written or not use.found:
         return False
@@ -62,13 +62,13 @@ def _has_foreseen(use: Use, is_list: bool) -> bool:
     return any(value in found for value in use.written)
 
 
-def _read(use: Use, value: bytes | None, is_list: bool) -> bool:
+def _record_read(use: KeyUse, value: bytes | None, is_list: bool) -> bool:
     """Adds a read to `use`, and returns whether it fits the transaction's earlier operations."""
     found = content_of(value) if is_list else value
     if use.written:
         if not is_list:
             return value == use.written[-1]
-        found = _without_end(found or b"", SEPARATOR.join(use.written))
+        found = _without_suffix(found or b"", SEPARATOR.join(use.written))
         if found is None:
             return False
     if use.has_read:
@@ -77,7 +77,7 @@ def _read(use: Use, value: bytes | None, is_list: bool) -> bool:
     return True
 
 
-def _without_end(content: bytes, end: bytes) -> bytes | None:
+def _without_suffix(content: bytes, end: bytes) -> bytes | None:
     """Returns the list without the suffix `end`, or None if it does not end with that."""
     if content == end:
         return b""
@@ -90,26 +90,26 @@ class KeyUses:
     """The reads and writes of all transactions on one key."""
 
     key: bytes
-    uses: Sequence[Use]
+    uses: Sequence[KeyUse]
     """The uses by transactions that took effect."""
-    writers: Mapping[bytes, Use]
+    writers: Mapping[bytes, KeyUse]
     """The writer of each value or element, including failed transactions."""
     transactions: Sequence[Operation]
 
-    def writer_of(self, value: bytes) -> Use | None:
+    def writer_of(self, value: bytes) -> KeyUse | None:
         """Returns the writer of `value`, unless there is none or its transaction failed."""
         writer = self.writers.get(value)
-        if writer is None or self.transactions[writer.transaction].outcome is Ending.FAIL:
+        if writer is None or self.transactions[writer.transaction].outcome is OpOutcome.FAIL:
             return None
         return writer
 
-    def finding(self, name: str, detail: str, *uses: Use | None) -> Finding:
+    def finding(self, name: str, detail: str, *uses: KeyUse | None) -> Finding:
         """Returns a finding about this key alone, which shows the transactions of `uses`."""
         shown = dict.fromkeys(use.transaction for use in uses if use is not None)
         operations = tuple([self.transactions[number] for number in shown])
-        return Finding(PROMISE, f"{name}: {detail}", operations)
+        return Finding(GUARANTEE, f"{name}: {detail}", operations)
 
-    def stranger(self, value: bytes, reader: Use) -> Finding | None:
+    def invalid_read_finding(self, value: bytes, reader: KeyUse) -> Finding | None:
         """Returns a finding if `reader` read a value that no committed transaction wrote."""
         if self.writer_of(value) is not None:
             return None
@@ -119,7 +119,9 @@ class KeyUses:
         detail = f"{shown} was read, and the transaction that wrote it failed"
         return self.finding("G1a (aborted read)", detail, writer, reader)
 
-    def sort_out(self, value: bytes | None, readers: list[Use]) -> tuple[list[Use], list[Finding]]:
+    def check_readers(
+        self, value: bytes | None, readers: list[KeyUse]
+    ) -> tuple[list[KeyUse], list[Finding]]:
         """Checks the `readers` of the version `value` for intermediate reads and lost updates.
 
         Returns the readers that precede the next version, and the findings. Readers that a finding

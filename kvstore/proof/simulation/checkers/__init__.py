@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.bounds import BoundedHosts, BoundedReplicas, BoundedSessions
-from kvstore.proof.simulation.checkers.checker import Checker, ReplicaChecker, ReplicaWatch
-from kvstore.proof.simulation.checkers.departures import LetGoBeforeDeleted
+from kvstore.proof.simulation.checkers.checker import Checker, ReplicaChangeDetector, ReplicaChecker
+from kvstore.proof.simulation.checkers.departures import RemovedBeforeDeleted
 from kvstore.proof.simulation.checkers.disks import (
     CommittedOnDisks,
-    DiskRecord,
+    DiskLogTracker,
     PersistedBeforeApplied,
     PersistedBeforeSent,
 )
@@ -22,15 +22,15 @@ from kvstore.proof.simulation.checkers.elections import (
     OneVotePerTerm,
 )
 from kvstore.proof.simulation.checkers.logs import LeaderAppendOnly, LeaderCompleteness, LogMatching
-from kvstore.proof.simulation.checkers.no_way_back import NoWayBack
-from kvstore.proof.simulation.checkers.states import AppliedBeforeAnswered, StateMachineSafety
+from kvstore.proof.simulation.checkers.no_way_back import Monotonicity
+from kvstore.proof.simulation.checkers.states import AppliedBeforeAcknowledged, StateMachineSafety
 
 __all__ = ["Checker", "Violation", "all_checkers"]
 
 
 def all_checkers() -> list[Checker]:
     """Returns new instances of all checkers for one run, in the order in which to call them."""
-    disk = DiskRecord()
+    disk = DiskLogTracker()
     of_replicas: list[ReplicaChecker] = [
         ElectionSafety(),
         LeaderAppendOnly(),
@@ -39,17 +39,17 @@ def all_checkers() -> list[Checker]:
         StateMachineSafety(),
         CommittedOnDisks(disk),
         PersistedBeforeApplied(disk),
-        AppliedBeforeAnswered(),
-        NoWayBack(),
+        AppliedBeforeAcknowledged(),
+        Monotonicity(),
         ConfigurationOverlap(),
-        LetGoBeforeDeleted(),
+        RemovedBeforeDeleted(),
         BoundedReplicas(),
         BoundedSessions(),
     ]
     return [
         disk,
         *of_replicas,
-        ReplicaWatch(of_replicas),
+        ReplicaChangeDetector(of_replicas),
         OneVotePerTerm(),
         PersistedBeforeSent(disk),
         BoundedHosts(),

@@ -8,9 +8,15 @@ from kvstore.cluster.ids import GroupId, MemberId
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.status import PeerStatus, Status
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.checkers.checker import Change, Checker, Cluster, Node, ReplicaChecker
-from kvstore.replica.log.log_pipeline import RECORD_BYTES_AIM
-from kvstore.replica.scrub.scrubber import READINGS_MAX
+from kvstore.proof.simulation.checkers.checker import (
+    Checker,
+    ObservedCluster,
+    ObservedNode,
+    ReplicaChange,
+    ReplicaChecker,
+)
+from kvstore.replica.log.log_pipeline import RECORD_BYTES_TARGET
+from kvstore.replica.scrub.scrubber import HASH_JOBS_MAX
 from kvstore.storage.state.sessions import WINDOW
 
 _INVARIANT: Final = "bounded hosts"
@@ -32,7 +38,7 @@ class BoundedHosts(Checker):
     At the end of a run, with nothing in flight, all counts must be zero.
     """
 
-    def on_round(self, node: Node) -> None:
+    def on_round(self, node: ObservedNode) -> None:
         """Checks the bounds on admitted requests, snapshots open for scrubs, and pending writes."""
         host = node.host
         admission, limits = host.admission, host.admission.limits
@@ -40,23 +46,23 @@ class BoundedHosts(Checker):
             raise self._violation(node, "more requests have left than had entered")
         if admission.bytes > max(limits.bytes_max, _BATCH_BYTES_MAX):
             raise self._violation(node, f"{admission.bytes} bytes of requests are under way")
-        if host.scrubber.readings > READINGS_MAX:
-            raise self._violation(node, f"{host.scrubber.readings} views of scrubs are open")
+        if host.scrubber.hashing > HASH_JOBS_MAX:
+            raise self._violation(node, f"{host.scrubber.hashing} views of scrubs are open")
         waiting = host.pipeline.waiting
         if waiting > _BUNDLES_PER_GROUP_MAX * len(host.replicas):
             raise self._violation(node, f"{waiting} bundles wait for the disk")
 
-    def on_persisted(self, node: Node) -> None:
+    def on_persisted(self, node: ObservedNode) -> None:
         """Checks how much of each log is cached in memory."""
         host = node.host
         # Entries that are not yet applied or written cannot be evicted, nor can the last record.
-        kept_bytes_max = host.config.uncommitted_bytes_max + 2 * RECORD_BYTES_AIM
+        kept_bytes_max = host.config.uncommitted_bytes_max + 2 * RECORD_BYTES_TARGET
         for group, replica in host.replicas.items():
             cached = replica.log.cached_bytes
             if cached > replica.log.cached_bytes_max + kept_bytes_max:
                 raise self._violation(node, f"{cached} bytes of group {group}'s log are in memory")
 
-    def at_end(self, cluster: Cluster) -> None:
+    def at_end(self, cluster: ObservedCluster) -> None:
         """Checks that all counts have returned to zero."""
         for node in cluster.nodes:
             host = node.host
@@ -72,7 +78,7 @@ class BoundedHosts(Checker):
                 if count:
                     raise self._violation(node, f"at rest, there are {count} {what}")
 
-    def _violation(self, node: Node, detail: str) -> Violation:
+    def _violation(self, node: ObservedNode, detail: str) -> Violation:
         return Violation(_INVARIANT, f"replica {node.replica_id}: {detail}")
 
 
@@ -88,13 +94,13 @@ class BoundedReplicas(ReplicaChecker):
         self._highest: dict[tuple[MemberId, GroupId], int] = {}
         """The highest log index since the node started. No proposal can be above it."""
 
-    def on_start(self, node: Node) -> None:
+    def on_start(self, node: ObservedNode) -> None:
         """Records the limits that the node is configured with."""
         self._config = node.host.config
 
-    def on_change(self, change: Change) -> None:
+    def on_change(self, change: ReplicaChange) -> None:
         """Checks pending proposals and, on a leader, waiting reads and unacknowledged appends."""
-        key = (change.node, change.group)
+        key = (change.member, change.group)
         highest = int(change.now.last_index)
         if change.before is not None:
             highest = max(highest, self._highest[key])
@@ -103,13 +109,13 @@ class BoundedReplicas(ReplicaChecker):
         if change.replica.proposed > not_applied:
             raise Violation(
                 "bounded replicas",
-                f"{change.place} waits for {change.replica.proposed} proposals, with {not_applied}"
-                " entries to apply",
+                f"{change.location} waits for {change.replica.proposed} proposals, with"
+                f" {not_applied} entries to apply",
             )
         if change.now.is_leader:
             problem = self._problem_of_leader(change.status)
             if problem is not None:
-                raise Violation("bounded replicas", f"{change.place}, leader: {problem}")
+                raise Violation("bounded replicas", f"{change.location}, leader: {problem}")
 
     def _problem_of_leader(self, status: Status) -> str | None:
         config = self._config
@@ -139,10 +145,10 @@ class BoundedReplicas(ReplicaChecker):
 class BoundedSessions(ReplicaChecker):
     """Checks that a partition limits its sessions, and the results that it keeps for each."""
 
-    def on_change(self, change: Change) -> None:
+    def on_change(self, change: ReplicaChange) -> None:
         """Checks both limits whenever the replica has applied entries."""
         state = change.replica.state
-        sessions = None if state is None else state.sessions_read
+        sessions = None if state is None else state.loaded_sessions
         if state is None or sessions is None:
             return
         if change.before is not None and change.before.applied == change.now.applied:
@@ -150,11 +156,12 @@ class BoundedSessions(ReplicaChecker):
         if len(sessions) > state.sessions_max:
             raise Violation(
                 "bounded sessions",
-                f"{change.place} keeps {len(sessions)} sessions, and may keep {state.sessions_max}",
+                f"{change.location} keeps {len(sessions)} sessions, and may keep"
+                f" {state.sessions_max}",
             )
         if sessions.results_max > WINDOW:
             raise Violation(
                 "bounded sessions",
-                f"{change.place} keeps {sessions.results_max} results of one session, and may keep"
-                f" {WINDOW}",
+                f"{change.location} keeps {sessions.results_max} results of one session, and may"
+                f" keep {WINDOW}",
             )

@@ -11,7 +11,7 @@ from kvstore.cluster.ids import GroupId, Index, MemberId, ReplicaId, Term
 from kvstore.cluster.raft.messages import Entry
 from kvstore.cluster.raft.ready import Role
 from kvstore.cluster.raft.status import Status
-from kvstore.codec.peer.host_messages import ROW, LeadershipRequest, LeadershipResponse
+from kvstore.codec.peer.host_messages import ROW_LENGTH, LeadershipRequest, LeadershipResponse
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.proof.simulation.runtime.engine import SimulatedEngine
@@ -23,13 +23,13 @@ from kvstore.system.environment import GroupMessage
 
 _ALL_BYTES: Final = 1 << 62
 
-Electorate = tuple[frozenset[MemberId], ...]
+JointVoters = tuple[frozenset[MemberId], ...]
 """The sets of voters that each need a majority: two in a joint configuration (dissertation 4.3)."""
 
 _HOOKS: Final = ("on_start", "on_round", "on_send", "on_persisted", "on_crash", "on_done", "at_end")
 
 
-class Node(Protocol):
+class ObservedNode(Protocol):
     """The interface through which invariant checkers inspect a running node."""
 
     @property
@@ -52,18 +52,18 @@ class Node(Protocol):
         ...
 
 
-class Storage(Protocol):
+class NodeStorageView(Protocol):
     """The disk and the engine of a simulated node. Their faults do not affect reads by checkers."""
 
     files: MemoryFileSystem
     engine: SimulatedEngine
 
 
-class Cluster(Protocol):
+class ObservedCluster(Protocol):
     """The interface through which invariant checkers inspect a cluster."""
 
     @property
-    def nodes(self) -> Sequence[Node]:
+    def nodes(self) -> Sequence[ObservedNode]:
         """The running nodes, excluding paused ones."""
         ...
 
@@ -75,29 +75,29 @@ class Checker:
     with the size of the state.
     """
 
-    def on_start(self, node: Node) -> None:
+    def on_start(self, node: ObservedNode) -> None:
         """Called when `node` has started, before it processes any input."""
 
-    def on_round(self, node: Node) -> None:
+    def on_round(self, node: ObservedNode) -> None:
         """Called after each round, in which the node processes all input that has arrived."""
 
-    def on_send(self, node: Node, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
+    def on_send(self, node: ObservedNode, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
         """Called when the node hands `messages` to the network."""
 
-    def on_persisted(self, node: Node) -> None:
+    def on_persisted(self, node: ObservedNode) -> None:
         """Called when a write to the commit log has completed and the host was notified."""
 
-    def on_crash(self, node: Node) -> None:
+    def on_crash(self, node: ObservedNode) -> None:
         """Called when the node's process dies. Unsynced writes may be lost."""
 
     def on_done(self, key: bytes, value: bytes) -> None:
         """Called when a client learns that `value`, which is unique, was put under `key`."""
 
-    def at_end(self, cluster: Cluster) -> None:
+    def at_end(self, cluster: ObservedCluster) -> None:
         """Called when the cluster is at rest: no faults, requests, or pending writes."""
 
 
-class View(NamedTuple):
+class RaftState(NamedTuple):
     """The Raft state of a replica at one moment."""
 
     role: Role
@@ -115,17 +115,17 @@ class View(NamedTuple):
 
 
 @dataclass(slots=True)
-class Change:
+class ReplicaChange:
     """How one replica has changed since the checkers last saw it."""
 
-    node: MemberId
+    member: MemberId
     """The member of the group. A node that left and came back is a different member."""
     group: GroupId
     replica: Replica
-    before: View | None
+    before: RaftState | None
     """The previous view since the node started; None if the replica has just started."""
-    now: View
-    kept: Index
+    now: RaftState
+    unchanged_index: Index
     """The index up to which the log is unchanged since it was last seen, even across a restart."""
     entries: Sequence[Entry]
     """The entries after `unchanged_index`, whether appended or replacing earlier entries."""
@@ -139,26 +139,26 @@ class Change:
         return self._status
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         """The group and replica, for error messages."""
-        return f"group {self.group} on replica {self.node}"
+        return f"group {self.group} on replica {self.member}"
 
 
 class ReplicaChecker(Checker):
     """A checker that inspects one replica at a time, whenever that replica changes."""
 
-    def on_change(self, change: Change) -> None:
+    def on_change(self, change: ReplicaChange) -> None:
         """Called when a replica has started or changed, with all changes since the last call."""
 
 
-class _Known:
+class _ObservedReplica:
     """The last observed state of one replica."""
 
-    __slots__ = ("first", "me", "terms", "view")
+    __slots__ = ("first", "me", "raft_state", "terms")
 
     def __init__(self, me: MemberId, first: Index) -> None:
         self.me = me
-        self.view: View | None = None
+        self.raft_state: RaftState | None = None
         self.first = first
         """The first index whose term is in `terms`."""
         self.terms = array("Q")
@@ -180,46 +180,46 @@ class _Known:
         return Index(kept)
 
 
-class ReplicaWatch(Checker):
+class ReplicaChangeDetector(Checker):
     """Detects which replicas changed in each round of a node's work, and notifies `checkers`."""
 
     def __init__(self, checkers: Sequence[ReplicaChecker]) -> None:
         self._checkers: Final = checkers
-        self._known: dict[ReplicaId, dict[GroupId, _Known]] = {}
+        self._known: dict[ReplicaId, dict[GroupId, _ObservedReplica]] = {}
 
-    def on_start(self, node: Node) -> None:
+    def on_start(self, node: ObservedNode) -> None:
         """Forgets what was last seen of the node's replicas, and reports all of them as new."""
         for known in self._known.setdefault(node.replica_id, {}).values():
-            known.view = None
+            known.raft_state = None
         self.on_round(node)
 
-    def on_round(self, node: Node) -> None:
+    def on_round(self, node: ObservedNode) -> None:
         """Reports each replica that changed since it was last seen."""
         of_node = self._known[node.replica_id]
         for group, replica in node.host.replicas.items():
             # Most replicas are unchanged, so a RaftState is built only for those that changed.
-            seen = replica.core.glance() + replica.log.glance()
+            seen = replica.core.basic_status() + replica.log.last_index_and_term()
             known = of_node.get(group)
             if known is None or known.me != replica.me:
-                known = of_node[group] = _Known(replica.me, replica.log.first_index())
-            before = known.view
+                known = of_node[group] = _ObservedReplica(replica.me, replica.log.first_index())
+            before = known.raft_state
             if before != seen:
-                now = known.view = View._make(seen)
-                change = Change(replica.me, group, replica, before, now, now.last_index, ())
-                self._tell(change, known)
+                now = known.raft_state = RaftState._make(seen)
+                change = ReplicaChange(replica.me, group, replica, before, now, now.last_index, ())
+                self._report_change(change, known)
 
-    def _tell(self, change: Change, known: _Known) -> None:
+    def _report_change(self, change: ReplicaChange, known: _ObservedReplica) -> None:
         log, last = change.replica.log, change.now.last_index
         if change.before is None or change.before[-2:] != change.now[-2:]:
-            change.kept = known.update(log, last)
-            if change.kept < last:
-                low = max(Index(change.kept + 1), log.first_index())
+            change.unchanged_index = known.update(log, last)
+            if change.unchanged_index < last:
+                low = max(Index(change.unchanged_index + 1), log.first_index())
                 change.entries = log.entries(low, Index(last + 1), _ALL_BYTES)
         for checker in self._checkers:
             checker.on_change(change)
 
 
-def electorate(replica: Replica) -> Electorate:
+def voters_of(replica: Replica) -> JointVoters:
     """Returns the voters of the replica's configuration: one set, or two in joint consensus."""
     configuration = replica.core.configuration
     if configuration.outgoing:
@@ -227,15 +227,15 @@ def electorate(replica: Replica) -> Electorate:
     return (configuration.voters,)
 
 
-def is_alone(replica: Replica) -> bool:
+def is_sole_voter(replica: Replica) -> bool:
     """Returns whether `replica` is the only voter.
 
     Such a replica may forget a term that no other replica has seen, and enter that term again.
     """
-    return all(len(voters) <= 1 for voters in electorate(replica))
+    return all(len(voters) <= 1 for voters in voters_of(replica))
 
 
-class Observers:
+class CheckerHooks:
     """Calls the hooks of the checkers. An exception from a hook ends the run.
 
     Hooks run in the middle of the node's own work, and the node must not mistake their exceptions
@@ -248,11 +248,11 @@ class Observers:
         self._kernel = kernel
         watchers = list(checkers)
         self._hooks: dict[str, list[Callable[..., None]]] = {
-            name: [getattr(each, name) for each in watchers if _has_own(each, name)]
+            name: [getattr(each, name) for each in watchers if _overrides(each, name)]
             for name in _HOOKS
         }
 
-    def tell(self, hook: str, *arguments: Any, nodes: Iterable[Storage] = ()) -> None:
+    def notify(self, hook: str, *arguments: Any, nodes: Iterable[NodeStorageView] = ()) -> None:
         """Calls the method named `hook` on all checkers, which may inspect `nodes`.
 
         Checkers read a node's log through the node's own code. Injected disk failures and bit rot
@@ -260,17 +260,17 @@ class Observers:
         """
         watched = tuple(nodes)
         for node in watched:
-            node.files.is_watched = node.engine.is_watched = True
+            node.files.is_inspected = node.engine.is_inspected = True
         self._call(hook, arguments)
         for node in watched:
-            node.files.is_watched = node.engine.is_watched = False
+            node.files.is_inspected = node.engine.is_inspected = False
 
-    def tell_of(self, node: Storage, hook: str, *arguments: Any) -> None:
+    def notify_for_node(self, node: NodeStorageView, hook: str, *arguments: Any) -> None:
         """Calls the method named `hook` on all checkers, with `node` as the first argument."""
         files, engine = node.files, node.engine
-        files.is_watched = engine.is_watched = True
+        files.is_inspected = engine.is_inspected = True
         self._call(hook, (node, *arguments))
-        files.is_watched = engine.is_watched = False
+        files.is_inspected = engine.is_inspected = False
 
     def _call(self, hook: str, arguments: tuple[Any, ...]) -> None:
         try:
@@ -280,16 +280,16 @@ class Observers:
             self._kernel.fail(violation)
 
 
-def _has_own(checker: object, name: str) -> bool:
+def _overrides(checker: object, name: str) -> bool:
     """Returns whether the checker overrides the hook `name`. Most checkers use few hooks."""
     own = getattr(type(checker), name, None)
     return own is not None and own is not getattr(Checker, name)
 
 
-def rows_of(
+def leadership_rows(
     message: LeadershipRequest | LeadershipResponse,
 ) -> Iterator[tuple[GroupId, Term, MemberId]]:
     """Yields the group, term and sender for each Raft group in a batched leadership check."""
-    for at in range(0, len(message.numbers), ROW):
+    for at in range(0, len(message.numbers), ROW_LENGTH):
         sender, _to = message.member_epochs.get(at, (message.sender, message.to))
         yield GroupId(message.numbers[at]), Term(message.numbers[at + 1]), sender

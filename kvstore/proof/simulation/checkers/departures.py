@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from kvstore.cluster.ids import GroupId, MemberId, ReplicaId, Term
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.checkers.checker import Change, Node, ReplicaChecker
+from kvstore.proof.simulation.checkers.checker import ObservedNode, ReplicaChange, ReplicaChecker
 
 
-class LetGoBeforeDeleted(ReplicaChecker):
+class RemovedBeforeDeleted(ReplicaChecker):
     """Checks that no node deletes the replica of a current member.
 
     A group's members are given by the configuration that its newest leader has committed.
@@ -20,7 +20,7 @@ class LetGoBeforeDeleted(ReplicaChecker):
         self._members: dict[GroupId, tuple[Term, frozenset[MemberId]]] = {}
         self._held: dict[ReplicaId, dict[GroupId, MemberId]] = {}
 
-    def on_change(self, change: Change) -> None:
+    def on_change(self, change: ReplicaChange) -> None:
         """Records the members that a leader has committed."""
         if change.now.is_leader:
             term, _ = self._members.get(change.group, (Term(0), None))
@@ -28,11 +28,11 @@ class LetGoBeforeDeleted(ReplicaChecker):
             if change.now.term >= term and not core.is_changing_members:
                 self._members[change.group] = change.now.term, core.configuration.members
 
-    def on_start(self, node: Node) -> None:
+    def on_start(self, node: ObservedNode) -> None:
         """Forgets which replicas the node had before it restarted."""
         self._held.pop(node.replica_id, None)
 
-    def on_round(self, node: Node) -> None:
+    def on_round(self, node: ObservedNode) -> None:
         """Checks each replica that the node has dropped since the previous check."""
         replicas = node.host.replicas
         held = self._held.get(node.replica_id)

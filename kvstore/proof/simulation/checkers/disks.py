@@ -21,13 +21,13 @@ from kvstore.codec.peer.host_messages import (
 from kvstore.commitlog.commit_log import CommitLog, LogPosition, LogRecord
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.checker import (
-    Change,
     Checker,
-    Electorate,
-    Node,
+    JointVoters,
+    ObservedNode,
+    ReplicaChange,
     ReplicaChecker,
-    electorate,
-    rows_of,
+    leadership_rows,
+    voters_of,
 )
 from kvstore.replica.log.log_pipeline import AppendLog
 from kvstore.replica.log.log_records import RecordKind, decode_entry_heads, decode_hard_state
@@ -84,7 +84,7 @@ class DiskLog:
         self._terms.extend(terms)
 
 
-class _Witness:
+class _RecordingLog:
     """Sits between a node's log pipeline and its commit log, and records what was written."""
 
     def __init__(self, log: AppendLog, written: list[tuple[GroupId, Index, Sequence[int]]]) -> None:
@@ -101,7 +101,7 @@ class _Witness:
         return positions
 
 
-class DiskRecord(Checker):
+class DiskLogTracker(Checker):
     """Tracks which log entries each replica has on disk, even while its node is down.
 
     The core trusts what its host says about the disk, and the host trusts its own bookkeeping. So
@@ -114,7 +114,7 @@ class DiskRecord(Checker):
         """The replicas last seen on each node since it started."""
         self._written: dict[ReplicaId, list[tuple[GroupId, Index, Sequence[int]]]] = {}
 
-    def on_start(self, node: Node) -> None:
+    def on_start(self, node: ObservedNode) -> None:
         """Begins to intercept the node's writes to its commit log."""
         me: Final = node.replica_id
         self._logs.setdefault(me, {})
@@ -122,10 +122,10 @@ class DiskRecord(Checker):
         written = self._written[me] = []
         pipeline = node.host.pipeline
         # Intercept the writes to the commit log, because only the log itself can be trusted.
-        pipeline._log = _Witness(pipeline._log, written)
+        pipeline._log = _RecordingLog(pipeline._log, written)
         self.on_round(node)
 
-    def on_round(self, node: Node) -> None:
+    def on_round(self, node: ObservedNode) -> None:
         """Starts a DiskLog for each new replica, from the log that the replica loaded from disk."""
         seen, replicas = self._seen[node.replica_id], node.host.replicas
         if seen != replicas:
@@ -156,15 +156,15 @@ class CommittedOnDisks(ReplicaChecker):
     that index stands for all earlier ones.
     """
 
-    def __init__(self, disk: DiskRecord) -> None:
+    def __init__(self, disk: DiskLogTracker) -> None:
         self._disk = disk
         self._highest: dict[GroupId, Index] = {}
-        self._electorates: dict[tuple[MemberId, GroupId], Electorate] = {}
+        self._electorates: dict[tuple[MemberId, GroupId], JointVoters] = {}
 
-    def on_change(self, change: Change) -> None:
+    def on_change(self, change: ReplicaChange) -> None:
         """Checks the commit index if it is the highest seen in the group so far."""
-        key = (change.node, change.group)
-        now = electorate(change.replica)
+        key = (change.member, change.group)
+        now = voters_of(change.replica)
         # The replica may have begun a membership change right after the commit.
         before = self._electorates.get(key, now)
         self._electorates[key] = now
@@ -178,19 +178,21 @@ class CommittedOnDisks(ReplicaChecker):
         if not any(self._is_on_disks(change.group, commit, term, each) for each in (before, now)):
             raise Violation(
                 "committed on disks",
-                f"{change.place} knows entry {commit} of term {term} to be committed, but it is on"
-                f" the disks of {sorted(self._holders(change.group, commit, term, now))} only",
+                f"{change.location} knows entry {commit} of term {term} to be committed, but it is"
+                f" on the disks of {sorted(self._holders(change.group, commit, term, now))} only",
             )
 
-    def _is_on_disks(self, group: GroupId, index: Index, term: Term, electors: Electorate) -> bool:
-        holders = self._holders(group, index, term, electors)
-        return all(2 * len(holders & voters) > len(voters) for voters in electors)
+    def _is_on_disks(
+        self, group: GroupId, index: Index, term: Term, joint_voters: JointVoters
+    ) -> bool:
+        holders = self._holders(group, index, term, joint_voters)
+        return all(2 * len(holders & voters) > len(voters) for voters in joint_voters)
 
     def _holders(
-        self, group: GroupId, index: Index, term: Term, electors: Electorate
+        self, group: GroupId, index: Index, term: Term, joint_voters: JointVoters
     ) -> set[MemberId]:
         holders = set()
-        for member in frozenset().union(*electors):
+        for member in frozenset().union(*joint_voters):
             disk = self._disk.log(member, group)
             if disk is not None and disk.term(index) == term:
                 holders.add(member)
@@ -204,21 +206,21 @@ class PersistedBeforeApplied(ReplicaChecker):
     entry stands for all earlier ones.
     """
 
-    def __init__(self, disk: DiskRecord) -> None:
+    def __init__(self, disk: DiskLogTracker) -> None:
         self._disk = disk
 
-    def on_change(self, change: Change) -> None:
+    def on_change(self, change: ReplicaChange) -> None:
         """Checks the last applied entry against the disk."""
         applied, log = change.now.applied, change.replica.log
         if change.before is None or applied == change.before.applied or applied < log.first_index():
             return
-        disk = self._disk.log(change.node, change.group)
+        disk = self._disk.log(change.member, change.group)
         on_disk = None if disk is None else disk.term(applied)
         if on_disk != log.term(applied):
             raise Violation(
                 "persisted before applied",
-                f"{change.place} applied entry {applied} of term {log.term(applied)}; on its disk"
-                f" is {'nothing' if on_disk is None else f'one of term {on_disk}'} there",
+                f"{change.location} applied entry {applied} of term {log.term(applied)}; on its"
+                f" disk is {'nothing' if on_disk is None else f'one of term {on_disk}'} there",
             )
 
 
@@ -241,16 +243,16 @@ class PersistedBeforeSent(Checker):
     | all others | the term |
     """
 
-    def __init__(self, disk: DiskRecord) -> None:
+    def __init__(self, disk: DiskLogTracker) -> None:
         self._disk = disk
 
-    def on_send(self, node: Node, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
+    def on_send(self, node: ObservedNode, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
         """Checks the claims of each message against the sender's disk."""
         commit_log = node.commit_log
         states: dict[GroupId, HardState] = {}
         for group, message in messages:
             if isinstance(message, (LeadershipRequest, LeadershipResponse)):
-                for each, term, _ in rows_of(message):
+                for each, term, _ in leadership_rows(message):
                     on_disk = hard_state_on_disk(commit_log, each)
                     self._require_term(node, each, message, term, on_disk)
                 continue
@@ -262,7 +264,7 @@ class PersistedBeforeSent(Checker):
                 self._check_entries(node, group, message)
 
     def _check_vote(
-        self, node: Node, group: GroupId, message: PeerMessage, state: HardState
+        self, node: ObservedNode, group: GroupId, message: PeerMessage, state: HardState
     ) -> None:
         if isinstance(message, _UNCHECKED):
             return
@@ -284,7 +286,7 @@ class PersistedBeforeSent(Checker):
             )
 
     def _require_term(
-        self, node: Node, group: GroupId, message: PeerMessage, term: Term, state: HardState
+        self, node: ObservedNode, group: GroupId, message: PeerMessage, term: Term, state: HardState
     ) -> None:
         if term > state.term:
             raise Violation(
@@ -293,7 +295,7 @@ class PersistedBeforeSent(Checker):
                 f" {state.term}",
             )
 
-    def _check_entries(self, node: Node, group: GroupId, message: AppendResponse) -> None:
+    def _check_entries(self, node: ObservedNode, group: GroupId, message: AppendResponse) -> None:
         disk = self._disk.log(message.sender, group)
         replica = node.host.replicas.get(group)
         index = message.index

@@ -17,13 +17,13 @@ from kvstore.cluster.raft.messages import (
 from kvstore.codec.peer.host_messages import LeadershipRequest
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.checker import (
-    Change,
     Checker,
-    Electorate,
-    Node,
+    JointVoters,
+    ObservedNode,
+    ReplicaChange,
     ReplicaChecker,
-    electorate,
-    rows_of,
+    leadership_rows,
+    voters_of,
 )
 from kvstore.proof.simulation.checkers.disks import hard_state_on_disk
 from kvstore.system.environment import GroupMessage
@@ -41,21 +41,21 @@ class ElectionSafety(ReplicaChecker):
     def __init__(self) -> None:
         self._leaders: dict[tuple[GroupId, Term], MemberId] = {}
 
-    def on_change(self, change: Change) -> None:
+    def on_change(self, change: ReplicaChange) -> None:
         """Records a replica that has the leader role."""
         if change.now.is_leader:
-            self._claim(change.group, change.now.term, change.node)
+            self._record_leader(change.group, change.now.term, change.member)
 
-    def on_send(self, node: Node, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
+    def on_send(self, node: ObservedNode, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
         """Records the senders of messages that only a leader sends."""
         for group, message in messages:
             if isinstance(message, _ONLY_A_LEADER_SENDS):
-                self._claim(group, message.term, message.sender)
+                self._record_leader(group, message.term, message.sender)
             elif isinstance(message, LeadershipRequest):
-                for each, term, leader in rows_of(message):
-                    self._claim(each, term, leader)
+                for each, term, leader in leadership_rows(message):
+                    self._record_leader(each, term, leader)
 
-    def _claim(self, group: GroupId, term: Term, leader: MemberId) -> None:
+    def _record_leader(self, group: GroupId, term: Term, leader: MemberId) -> None:
         known = self._leaders.setdefault((group, term), leader)
         if known != leader:
             raise Violation(
@@ -74,30 +74,32 @@ class OneVotePerTerm(Checker):
     def __init__(self) -> None:
         self._votes: dict[tuple[MemberId, GroupId], dict[Term, MemberId]] = {}
 
-    def on_send(self, node: Node, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
+    def on_send(self, node: ObservedNode, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
         """Records the votes that the messages cast, ignoring pre-votes."""
         for group, message in messages:
             if isinstance(message, VoteRequest):
                 if not message.pre_vote:
-                    self._cast(message.sender, group, message.term, message.sender)
+                    self._record_vote(message.sender, group, message.term, message.sender)
             elif isinstance(message, VoteResponse) and message.granted and not message.pre_vote:
-                self._cast(message.sender, group, message.term, message.to)
+                self._record_vote(message.sender, group, message.term, message.to)
 
-    def on_start(self, node: Node) -> None:
+    def on_start(self, node: ObservedNode) -> None:
         """Records the votes that the node finds on its disk."""
-        self._look_at_disk(node)
+        self._record_disk_votes(node)
 
-    def on_crash(self, node: Node) -> None:
+    def on_crash(self, node: ObservedNode) -> None:
         """Records the votes that the node leaves on its disk."""
-        self._look_at_disk(node)
+        self._record_disk_votes(node)
 
-    def _look_at_disk(self, node: Node) -> None:
+    def _record_disk_votes(self, node: ObservedNode) -> None:
         for group, replica in node.host.replicas.items():
             state = hard_state_on_disk(node.commit_log, group)
             if state.vote is not None:
-                self._cast(replica.me, group, state.term, state.vote)
+                self._record_vote(replica.me, group, state.term, state.vote)
 
-    def _cast(self, voter: MemberId, group: GroupId, term: Term, candidate: MemberId) -> None:
+    def _record_vote(
+        self, voter: MemberId, group: GroupId, term: Term, candidate: MemberId
+    ) -> None:
         votes = self._votes.setdefault((voter, group), {})
         known = votes.setdefault(term, candidate)
         if known != candidate:
@@ -117,35 +119,35 @@ class ConfigurationOverlap(ReplicaChecker):
     """
 
     def __init__(self) -> None:
-        self._known: dict[tuple[MemberId, GroupId], tuple[Term, Electorate]] = {}
+        self._known: dict[tuple[MemberId, GroupId], tuple[Term, JointVoters]] = {}
 
-    def on_change(self, change: Change) -> None:
+    def on_change(self, change: ReplicaChange) -> None:
         """Compares a leader's configuration with its previous one in the same term."""
         term = change.now.term
         if not change.now.is_leader:
             return
-        key = (change.node, change.group)
-        now = electorate(change.replica)
+        key = (change.member, change.group)
+        now = voters_of(change.replica)
         known_term, before = self._known.get(key, (term, now))
         self._known[key] = (term, now)
-        if known_term == term and before != now and not do_overlap(before, now):
+        if known_term == term and before != now and not quorums_intersect(before, now):
             raise Violation(
                 "configuration overlap",
-                f"{change.place}, leader of term {term}, went from {_text(before)} to"
-                f" {_text(now)}: both can decide alone",
+                f"{change.location}, leader of term {term}, went from {_format_voters(before)} to"
+                f" {_format_voters(now)}: both can decide alone",
             )
 
 
-def do_overlap(one: Electorate, other: Electorate) -> bool:
+def quorums_intersect(one: JointVoters, other: JointVoters) -> bool:
     """Returns whether every quorum of `one` intersects every quorum of `other`.
 
     A quorum contains a majority of each of its voter sets. So it suffices to find one set on
     each side such that all their majorities intersect.
     """
-    return any(_majorities_meet(first, second) for first in one for second in other)
+    return any(_majorities_intersect(first, second) for first in one for second in other)
 
 
-def _majorities_meet(first: frozenset[MemberId], second: frozenset[MemberId]) -> bool:
+def _majorities_intersect(first: frozenset[MemberId], second: frozenset[MemberId]) -> bool:
     common = len(first & second)
     # The fewest common members that a majority of each set must include.
     of_first = max(0, len(first) // 2 + 1 - (len(first) - common))
@@ -153,5 +155,5 @@ def _majorities_meet(first: frozenset[MemberId], second: frozenset[MemberId]) ->
     return of_first + of_second > common
 
 
-def _text(electors: Electorate) -> str:
-    return " and ".join(str(sorted(voters)) for voters in electors)
+def _format_voters(joint_voters: JointVoters) -> str:
+    return " and ".join(str(sorted(voters)) for voters in joint_voters)

@@ -13,7 +13,12 @@ from xxhash import xxh3_64_intdigest
 from kvstore.cluster.ids import GroupId, Index, ReplicaId, Term
 from kvstore.cluster.raft.messages import AppendRequest, Entry
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.checkers.checker import Change, Node, ReplicaChecker, is_alone
+from kvstore.proof.simulation.checkers.checker import (
+    ObservedNode,
+    ReplicaChange,
+    ReplicaChecker,
+    is_sole_voter,
+)
 from kvstore.replica.log.log_store import LogStore
 from kvstore.system.environment import GroupMessage
 
@@ -23,7 +28,7 @@ _INVARIANT: Final = "leader completeness"
 class LeaderAppendOnly(ReplicaChecker):
     """Checks leader append-only (dissertation 3.2): a leader never changes its entries."""
 
-    def on_change(self, change: Change) -> None:
+    def on_change(self, change: ReplicaChange) -> None:
         """Checks that a leader has kept all entries since it was last seen in this term."""
         before, now = change.before, change.now
         if (
@@ -31,12 +36,12 @@ class LeaderAppendOnly(ReplicaChecker):
             and before.is_leader
             and now.is_leader
             and before.term == now.term
-            and change.kept < before.last_index
+            and change.unchanged_index < before.last_index
         ):
             raise Violation(
                 "leader append-only",
-                f"{change.place} leads term {now.term} and had {before.last_index} entries; of"
-                f" these only {change.kept} are as they were",
+                f"{change.location} leads term {now.term} and had {before.last_index} entries; of"
+                f" these only {change.unchanged_index} are as they were",
             )
 
 
@@ -52,20 +57,20 @@ class LogMatching(ReplicaChecker):
         self._known: dict[tuple[GroupId, Index, Term], tuple[Term, int, int]] = {}
         """By group, index and term: the previous entry's term, and this entry's kind and hash."""
 
-    def on_change(self, change: Change) -> None:
+    def on_change(self, change: ReplicaChange) -> None:
         """Checks the entries that were added to the log."""
-        if change.entries and not is_alone(change.replica):
+        if change.entries and not is_sole_voter(change.replica):
             before = change.replica.log.term(Index(change.entries[0].index - 1))
-            self._check(change.group, before, change.entries, change.place)
+            self._check(change.group, before, change.entries, change.location)
 
-    def on_send(self, node: Node, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
+    def on_send(self, node: ObservedNode, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
         """Checks the entries in append requests."""
         for group, message in messages:
             if isinstance(message, AppendRequest) and message.entries:
-                place = f"group {group}, sent by replica {node.replica_id}"
-                self._check(group, message.prev_term, message.entries, place)
+                location = f"group {group}, sent by replica {node.replica_id}"
+                self._check(group, message.prev_term, message.entries, location)
 
-    def _check(self, group: GroupId, before: Term, entries: Sequence[Entry], place: str) -> None:
+    def _check(self, group: GroupId, before: Term, entries: Sequence[Entry], location: str) -> None:
         for entry in entries:
             seen = (before, int(entry.kind), xxh3_64_intdigest(entry.data))
             known = self._known.setdefault((group, entry.index, entry.term), seen)
@@ -73,35 +78,35 @@ class LogMatching(ReplicaChecker):
                 what = "follow entries of different terms" if known[0] != before else "differ"
                 raise Violation(
                     "log matching",
-                    f"two entries {entry.index} of term {entry.term} {what}: one is in {place}",
+                    f"two entries {entry.index} of term {entry.term} {what}: one is in {location}",
                 )
             before = entry.term
 
 
 @dataclass(slots=True)
-class _Committed:
+class _CommitHistory:
     """The terms of one group's committed entries, and how far each term advanced the commit."""
 
     terms: array[int] = field(default_factory=lambda: array("Q"))
     """By index - 1: the term of the entry."""
-    seen_in: list[Term] = field(default_factory=list)
+    commit_terms: list[Term] = field(default_factory=list)
     """The terms in which the commit index was seen to advance, in ascending order."""
-    up_to: list[Index] = field(default_factory=list)
+    commit_indexes: list[Index] = field(default_factory=list)
     """The commit index at the end of each term in `commit_terms`."""
 
-    def before(self, term: Term) -> Index:
+    def commit_before(self, term: Term) -> Index:
         """Returns the highest commit index seen in terms below `term`."""
-        place = bisect_left(self.seen_in, term)
-        return self.up_to[place - 1] if place else Index(0)
+        position = bisect_left(self.commit_terms, term)
+        return self.commit_indexes[position - 1] if position else Index(0)
 
-    def note(self, term: Term, index: Index) -> None:
+    def record(self, term: Term, index: Index) -> None:
         """Records that the commit index first reached `index` in `term`."""
-        place = bisect_left(self.seen_in, term)
-        if place == len(self.seen_in) or self.seen_in[place] != term:
-            self.seen_in.insert(place, term)
-            self.up_to.insert(place, index)
-        for later in range(place, len(self.up_to)):
-            self.up_to[later] = max(self.up_to[later], index)
+        position = bisect_left(self.commit_terms, term)
+        if position == len(self.commit_terms) or self.commit_terms[position] != term:
+            self.commit_terms.insert(position, term)
+            self.commit_indexes.insert(position, index)
+        for later in range(position, len(self.commit_indexes)):
+            self.commit_indexes[later] = max(self.commit_indexes[later], index)
 
 
 class LeaderCompleteness(ReplicaChecker):
@@ -113,11 +118,11 @@ class LeaderCompleteness(ReplicaChecker):
     """
 
     def __init__(self) -> None:
-        self._committed: dict[GroupId, _Committed] = {}
+        self._committed: dict[GroupId, _CommitHistory] = {}
 
-    def on_change(self, change: Change) -> None:
+    def on_change(self, change: ReplicaChange) -> None:
         """Checks newly committed entries, and the log of a new leader."""
-        committed = self._committed.setdefault(change.group, _Committed())
+        committed = self._committed.setdefault(change.group, _CommitHistory())
         before, now, log = change.before, change.now, change.replica.log
         # The core may know of commits beyond what it has handed to its log.
         commit = min(now.commit, now.last_index)
@@ -129,7 +134,12 @@ class LeaderCompleteness(ReplicaChecker):
             self._check_leader(change, committed, log)
 
     def _check_commit(
-        self, change: Change, committed: _Committed, log: LogStore, checked: Index, commit: Index
+        self,
+        change: ReplicaChange,
+        committed: _CommitHistory,
+        log: LogStore,
+        checked: Index,
+        commit: Index,
     ) -> None:
         known = len(committed.terms)
         low = max(checked + 1, log.first_index())
@@ -141,22 +151,24 @@ class LeaderCompleteness(ReplicaChecker):
                 if term != committed.terms[index - 1]:
                     raise Violation(
                         _INVARIANT,
-                        f"{change.place} commits entry {index} of term {term}; committed was one of"
-                        f" term {committed.terms[index - 1]}",
+                        f"{change.location} commits entry {index} of term {term}; committed was"
+                        f" one of term {committed.terms[index - 1]}",
                     )
             elif index == len(committed.terms) + 1:
                 committed.terms.append(term)
         if len(committed.terms) > known:
-            committed.note(change.now.term, Index(len(committed.terms)))
+            committed.record(change.now.term, Index(len(committed.terms)))
 
-    def _check_leader(self, change: Change, committed: _Committed, log: LogStore) -> None:
-        needed = committed.before(change.now.term)
+    def _check_leader(
+        self, change: ReplicaChange, committed: _CommitHistory, log: LogStore
+    ) -> None:
+        needed = committed.commit_before(change.now.term)
         if needed < log.first_index():
             return
         has = log.term(needed) if needed <= change.now.last_index else None
         if has != committed.terms[needed - 1]:
             raise Violation(
                 _INVARIANT,
-                f"{change.place} leads term {change.now.term} without the entry {needed} of term"
+                f"{change.location} leads term {change.now.term} without the entry {needed} of term"
                 f" {committed.terms[needed - 1]}, which was committed before",
             )

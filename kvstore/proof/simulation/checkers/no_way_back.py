@@ -13,13 +13,13 @@ from typing import Final
 from kvstore.cluster.ids import GroupId, Index, MemberId, Term
 from kvstore.cluster.raft.ready import HardState
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.checkers.checker import Change, Node, ReplicaChecker
+from kvstore.proof.simulation.checkers.checker import ObservedNode, ReplicaChange, ReplicaChecker
 from kvstore.proof.simulation.checkers.disks import hard_state_on_disk
 
 _INVARIANT: Final = "no way back"
 
 
-class NoWayBack(ReplicaChecker):
+class Monotonicity(ReplicaChecker):
     """Checks that a replica's term, vote and indexes never go backwards."""
 
     def __init__(self) -> None:
@@ -31,16 +31,16 @@ class NoWayBack(ReplicaChecker):
         A follower that leaves the group and returns starts afresh.
         """
 
-    def on_crash(self, node: Node) -> None:
+    def on_crash(self, node: ObservedNode) -> None:
         """Records the hard states on the node's disk."""
         for group, replica in node.host.replicas.items():
             self._durable[replica.me, group] = hard_state_on_disk(node.commit_log, group)
 
-    def on_change(self, change: Change) -> None:
+    def on_change(self, change: ReplicaChange) -> None:
         """Compares the replica with its last observed state or, after a crash, with its disk."""
         before, now = change.before, change.now
         if before is None:
-            self._check_new_incarnation(change)
+            self._check_after_restart(change)
         else:
             for name, was, is_ in (
                 ("term", before.term, now.term),
@@ -48,35 +48,38 @@ class NoWayBack(ReplicaChecker):
                 ("applied", before.applied, now.applied),
             ):
                 if is_ < was:
-                    raise Violation(_INVARIANT, f"{change.place}: {name} went from {was} to {is_}")
+                    raise Violation(
+                        _INVARIANT, f"{change.location}: {name} went from {was} to {is_}"
+                    )
             if now.term == before.term and before.vote not in (None, now.vote):
                 raise Violation(
                     _INVARIANT,
-                    f"{change.place}: its vote in term {now.term} went from {before.vote} to"
+                    f"{change.location}: its vote in term {now.term} went from {before.vote} to"
                     f" {now.vote}",
                 )
         if now.is_leader:
             self._check_matches(change)
 
-    def _check_new_incarnation(self, change: Change) -> None:
-        durable = self._durable.pop((change.node, change.group), None)
+    def _check_after_restart(self, change: ReplicaChange) -> None:
+        durable = self._durable.pop((change.member, change.group), None)
         now = change.now
         if durable is None:
             return
         if now.term < durable.term:
             raise Violation(
                 _INVARIANT,
-                f"{change.place} had term {durable.term} on disk, and begins again in {now.term}",
+                f"{change.location} had term {durable.term} on disk, and begins again in"
+                f" {now.term}",
             )
         if now.term == durable.term and durable.vote not in (None, now.vote):
             raise Violation(
                 _INVARIANT,
-                f"{change.place} had its vote for {durable.vote} in term {now.term} on disk, and"
+                f"{change.location} had its vote for {durable.vote} in term {now.term} on disk, and"
                 f" begins again with {now.vote}",
             )
 
-    def _check_matches(self, change: Change) -> None:
-        term, key = change.now.term, (change.group, change.node)
+    def _check_matches(self, change: ReplicaChange) -> None:
+        term, key = change.now.term, (change.group, change.member)
         known_term, known = self._matches.get(key, (term, {}))
         now = {peer.replica: peer.match for peer in change.status.peers}
         self._matches[key] = term, now
@@ -84,6 +87,6 @@ class NoWayBack(ReplicaChecker):
             if known_term == term and match < known.get(peer, 0):
                 raise Violation(
                     _INVARIANT,
-                    f"{change.place}, leader of term {term}: the match index of {peer} went from"
+                    f"{change.location}, leader of term {term}: the match index of {peer} went from"
                     f" {known[peer]} to {match}",
                 )

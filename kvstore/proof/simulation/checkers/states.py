@@ -13,7 +13,12 @@ from kvstore.codec.command import decode_command
 from kvstore.codec.peer.scrub import is_mark
 from kvstore.codec.steps import transaction_in
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.checkers.checker import Change, Cluster, Node, ReplicaChecker
+from kvstore.proof.simulation.checkers.checker import (
+    ObservedCluster,
+    ObservedNode,
+    ReplicaChange,
+    ReplicaChecker,
+)
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.storage.state.partition_state import PartitionState
 
@@ -36,34 +41,34 @@ class StateMachineSafety(ReplicaChecker):
         """By group and index: the term, kind and hash of the entry that was applied there."""
         self._fingerprints: dict[GroupId, dict[Index, tuple[int, MemberId]]] = {}
         self._last_fingerprint: dict[tuple[MemberId, GroupId], Index] = {}
-        self._nodes: dict[ReplicaId, Node] = {}
+        self._nodes: dict[ReplicaId, ObservedNode] = {}
 
-    def on_start(self, node: Node) -> None:
+    def on_start(self, node: ObservedNode) -> None:
         """Remembers the node, to ask later whether its state was damaged on purpose."""
         self._nodes[node.replica_id] = node
 
-    def on_change(self, change: Change) -> None:
+    def on_change(self, change: ReplicaChange) -> None:
         """Compares newly applied entries, and occasionally the fingerprint of the state."""
         before, now = change.before, change.now
         if before is None:
-            self._last_fingerprint.pop((change.node, change.group), None)
+            self._last_fingerprint.pop((change.member, change.group), None)
         elif now.applied > before.applied:
             self._check_entries(change, Index(before.applied + 1), now.applied)
         state = change.replica.state
         if state is not None and now.applied == now.commit == now.last_index:
-            last = self._last_fingerprint.get((change.node, change.group), Index(0))
+            last = self._last_fingerprint.get((change.member, change.group), Index(0))
             if now.applied >= last + ENTRIES_BETWEEN_FINGERPRINTS:
-                self._last_fingerprint[change.node, change.group] = now.applied
-                self._check_state(change.node, change.group, state)
+                self._last_fingerprint[change.member, change.group] = now.applied
+                self._check_state(change.member, change.group, state)
 
-    def at_end(self, cluster: Cluster) -> None:
+    def at_end(self, cluster: ObservedCluster) -> None:
         """Compares the final states of all replicas."""
         for node in cluster.nodes:
             for group, replica in node.host.replicas.items():
                 if replica.state is not None:
                     self._check_state(replica.me, group, replica.state)
 
-    def _check_entries(self, change: Change, low: Index, high: Index) -> None:
+    def _check_entries(self, change: ReplicaChange, low: Index, high: Index) -> None:
         applied = self._applied.setdefault(change.group, {})
         log = change.replica.log
         low = max(low, log.first_index())
@@ -75,7 +80,7 @@ class StateMachineSafety(ReplicaChecker):
             if known != seen:
                 raise Violation(
                     "state machine safety",
-                    f"{change.place} applied another entry {entry.index}, of term {entry.term};"
+                    f"{change.location} applied another entry {entry.index}, of term {entry.term};"
                     f" the entry applied elsewhere has term {known[0]}",
                 )
 
@@ -96,7 +101,7 @@ class StateMachineSafety(ReplicaChecker):
             del known[min(known)]
 
 
-class AppliedBeforeAnswered(ReplicaChecker):
+class AppliedBeforeAcknowledged(ReplicaChecker):
     """Checks that some replica has applied each write before the write is acknowledged.
 
     A write also counts as applied if it is prepared as part of a transaction. A leader responds
@@ -106,11 +111,11 @@ class AppliedBeforeAnswered(ReplicaChecker):
     """
 
     def __init__(self) -> None:
-        self._looked_at: Final[set[tuple[GroupId, Index]]] = set()
+        self._seen_entries: Final[set[tuple[GroupId, Index]]] = set()
         self._applied: Final[set[tuple[bytes, bytes]]] = set()
         """The key and value of every write that some replica has applied."""
 
-    def on_change(self, change: Change) -> None:
+    def on_change(self, change: ReplicaChange) -> None:
         """Records the writes in newly applied entries."""
         before, applied = change.before, change.now.applied
         if change.group == META_GROUP or before is None or applied == before.applied:
@@ -118,11 +123,11 @@ class AppliedBeforeAnswered(ReplicaChecker):
         log = change.replica.log
         low = max(Index(before.applied + 1), log.first_index())
         for entry in log.entries(low, Index(applied + 1), _ALL_BYTES) if low <= applied else ():
-            place = change.group, entry.index
+            position = change.group, entry.index
             if entry.kind is not EntryKind.NORMAL or not entry.data or is_mark(entry):
                 continue
-            if place not in self._looked_at:
-                self._looked_at.add(place)
+            if position not in self._seen_entries:
+                self._seen_entries.add(position)
                 command = decode_command(entry.data)
                 parts = zip(command.kinds, command.keys, command.arguments, strict=True)
                 for kind, key, argument in parts:

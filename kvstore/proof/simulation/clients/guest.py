@@ -16,61 +16,63 @@ from typing import TYPE_CHECKING, Final
 from kvstore.errors import KVStoreError
 from kvstore.proof.judge.call import Feature
 from kvstore.proof.simulation.clients.journal import RunJournal
-from kvstore.proof.simulation.runtime.machine import Machine
+from kvstore.proof.simulation.runtime.machine import SimulatedMachine
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
-from kvstore.proof.simulation.shape import Guests, Profile
+from kvstore.proof.simulation.shape import FaultProfile, GuestWorkloads
 from kvstore.proof.workloads import WORKLOADS, Workload
-from kvstore.proof.workloads.mixed import Mixed
-from kvstore.proof.workloads.mixed.crowds import Crowds
-from kvstore.proof.workloads.session import Session
-from kvstore.proof.workloads.transfers import AuditedTransfers
-from kvstore.proof.workloads.watch import Watches
+from kvstore.proof.workloads.mixed import MixedWorkload
+from kvstore.proof.workloads.mixed.crowds import ContentionWorkload
+from kvstore.proof.workloads.session import WorkloadSession
+from kvstore.proof.workloads.transfers import AuditedTransferWorkload
+from kvstore.proof.workloads.watch import WatchWorkload
 
 if TYPE_CHECKING:
-    from kvstore.proof.simulation.cluster import Cluster
+    from kvstore.proof.simulation.cluster import SimulatedCluster
 
 _FIRST_CLIENT: Final = 100
 """The first client number that guests use in the history."""
 _WORKLOADS_MAX: Final = 4
 """The most workloads per seed, not counting watches."""
-_WATCHED: Final = 0.5
+_WATCH_SHARE: Final = 0.5
 """Share of seeds with watches. Seeds in which nodes join and leave always have them."""
 _STEPS_MAX: Final = 10
 """The most steps per session."""
-_GIVE_UP: Final = 0.05
+_CANCEL_SHARE: Final = 0.05
 """Share of steps that the caller cancels midway."""
 _NEAR_CACHE_BYTES: Final = 1 << 20
 """Half of all processes have a near cache. It never evicts, as eviction is not deterministic."""
-_VANISHES: Final = 0.25
+_KILL_SHARE: Final = 0.25
 """Share of processes that are killed without warning."""
 
 
 @dataclass(frozen=True, slots=True)
-class Visits:
+class GuestSettings:
     """The settings shared by all guests (short-lived workload clients). Times are in seconds."""
 
     workloads: list[Workload]
     sessions: int
     """Sessions per process, which is the number of steps that it may run concurrently."""
     think_s_mean: float
-    away_s_mean: float
+    downtime_s_mean: float
     """The mean time between two processes of a guest."""
-    numbers: count[int]
+    client_numbers: count[int]
     """The source of client numbers for the history."""
     is_steady: bool = False
     """When set, guest clients are never killed and never cancel their steps."""
 
 
-class Guest(Machine):
+class GuestClient(SimulatedMachine):
     """A client machine that runs workload operations in a series of short-lived processes."""
 
-    def __init__(self, cluster: Cluster, number: int, journal: RunJournal, visits: Visits) -> None:
+    def __init__(
+        self, cluster: SimulatedCluster, number: int, journal: RunJournal, settings: GuestSettings
+    ) -> None:
         super().__init__(cluster.kernel, f"g{number}")
         self._cluster = cluster
         self._journal = journal
-        self._visits = visits
+        self._settings = settings
         self._random: Random = cluster.kernel.random(f"guest {number}")
-        self.doing: Final[dict[int, str]] = {}
+        self.running_steps: Final[dict[int, str]] = {}
         """The workload of each step in progress, by client."""
         self.is_stopping = False
         """When set, the guest client starts no new work."""
@@ -80,92 +82,98 @@ class Guest(Machine):
         if self.is_stopping or self.loop is not None:
             return
         loop = self.new_process()
-        loop.spawn(self._live(loop))
-        if self._random.random() < _VANISHES and not self._visits.is_steady:
-            self.kernel.after(self._random.uniform(0.0, 5.0), partial(self._leave, loop))
+        loop.spawn(self._run_process(loop))
+        if self._random.random() < _KILL_SHARE and not self._settings.is_steady:
+            self.kernel.schedule_after(
+                self._random.uniform(0.0, 5.0), partial(self._exit_process, loop)
+            )
 
-    async def _live(self, loop: ProcessLoop) -> None:
+    async def _run_process(self, loop: ProcessLoop) -> None:
         """Runs several workload sessions on one new client, and then ends the process."""
         random = self._random
         open_client = partial(self.open_client, self._cluster, random)
         near_cache_bytes = random.choice((0, _NEAR_CACHE_BYTES))
         async with open_client(near_cache_bytes=near_cache_bytes) as client:
             sessions = [
-                Session(number, client, self._journal, open_client, self._hang)
-                for number in islice(self._visits.numbers, self._visits.sessions)
+                WorkloadSession(number, client, self._journal, open_client, self._pause_process)
+                for number in islice(self._settings.client_numbers, self._settings.sessions)
             ]
-            await asyncio.gather(*(self._work(session) for session in sessions))
-        self._leave(loop)
+            await asyncio.gather(*(self._run_session(session) for session in sessions))
+        self._exit_process(loop)
 
-    def _leave(self, loop: ProcessLoop) -> None:
+    def _exit_process(self, loop: ProcessLoop) -> None:
         """Kills the process in the middle of its work, and schedules the next one."""
         if self.loop is not loop:
             return
-        self.note("leave")
+        self.record("leave")
         self.end_process()
-        self._journal.abandon(self.doing.keys())
-        self.doing.clear()
-        self.kernel.after(self._random.expovariate(1 / self._visits.away_s_mean), self.start)
+        self._journal.abandon(self.running_steps.keys())
+        self.running_steps.clear()
+        self.kernel.schedule_after(
+            self._random.expovariate(1 / self._settings.downtime_s_mean), self.start
+        )
 
-    async def _hang(self, seconds: float) -> None:
+    async def _pause_process(self, seconds: float) -> None:
         loop = self.loop
         if loop is not None:
             loop.pause()
-            self.kernel.after(seconds, loop.resume)
+            self.kernel.schedule_after(seconds, loop.resume)
             await asyncio.sleep(0)
 
-    async def _work(self, session: Session) -> None:
+    async def _run_session(self, session: WorkloadSession) -> None:
         """Runs a few steps of random workloads, and cancels some of them midway."""
-        random, visits = self._random, self._visits
+        random, settings = self._random, self._settings
         for _ in range(random.randint(1, _STEPS_MAX)):
-            await asyncio.sleep(random.expovariate(1 / visits.think_s_mean))
+            await asyncio.sleep(random.expovariate(1 / settings.think_s_mean))
             if self.is_stopping:
                 return
-            workload = random.choice(visits.workloads)
-            gives_up = random.random() < _GIVE_UP and not visits.is_steady
-            timeout_s = random.expovariate(1 / 0.005) if gives_up else None
-            self.doing[session.number] = workload.name
+            workload = random.choice(settings.workloads)
+            cancels = random.random() < _CANCEL_SHARE and not settings.is_steady
+            timeout_s = random.expovariate(1 / 0.005) if cancels else None
+            self.running_steps[session.number] = workload.name
             with contextlib.suppress(KVStoreError, TimeoutError):
                 async with asyncio.timeout(timeout_s):
                     await workload.step(session, random)
-            del self.doing[session.number]
+            del self.running_steps[session.number]
 
 
 def draw_guests(
-    cluster: Cluster, journal: RunJournal, profile: Profile
-) -> tuple[list[Guest], list[Workload]]:
+    cluster: SimulatedCluster, journal: RunJournal, profile: FaultProfile
+) -> tuple[list[GuestClient], list[Workload]]:
     """Chooses the short-lived clients (guests) of a run, and the workloads that they run."""
     random = cluster.kernel.random("guests")
-    if profile.guests is Guests.MIXED:
+    if profile.guests is GuestWorkloads.MIXED:
         guests, sessions = random.choice(((2, 2), (3, 1), (4, 1)))
-        workloads: list[Workload] = [Mixed(b"")]
+        workloads: list[Workload] = [MixedWorkload(b"")]
         if profile.snapshots:
             always = (Feature.SNAPSHOT, Feature.CLUSTER_BACKUP)
-            workloads = [Mixed(b"", always), AuditedTransfers(b"")]
-        visits = Visits(workloads, sessions, 0.35, 0.1, count(_FIRST_CLIENT))
-    elif profile.guests is Guests.CROWDS:
+            workloads = [MixedWorkload(b"", always), AuditedTransferWorkload(b"")]
+        settings = GuestSettings(workloads, sessions, 0.35, 0.1, count(_FIRST_CLIENT))
+    elif profile.guests is GuestWorkloads.CONTENTION:
         guests = 1
-        visits = Visits([Crowds(b"")], 1, 1.5, 0.1, count(_FIRST_CLIENT), is_steady=True)
+        settings = GuestSettings(
+            [ContentionWorkload(b"")], 1, 1.5, 0.1, count(_FIRST_CLIENT), is_steady=True
+        )
     else:
-        guests, visits = _draw_visits(cluster, random)
-    every = [Guest(cluster, number, journal, visits) for number in range(1, guests + 1)]
-    return every, visits.workloads
+        guests, settings = _draw_guest_settings(cluster, random)
+    every = [GuestClient(cluster, number, journal, settings) for number in range(1, guests + 1)]
+    return every, settings.workloads
 
 
-def _draw_visits(cluster: Cluster, random: Random) -> tuple[int, Visits]:
+def _draw_guest_settings(cluster: SimulatedCluster, random: Random) -> tuple[int, GuestSettings]:
     """Draws the number of guests and their settings.
 
     A seed runs a few workloads often, rather than all of them once.
     """
     guests, sessions = random.randint(1, 4), random.randint(1, 3)
-    others = [name for name in WORKLOADS if name not in (Watches.name, Mixed.name)]
+    others = [name for name in WORKLOADS if name not in (WatchWorkload.name, MixedWorkload.name)]
     names = random.sample(others, random.randint(1, _WORKLOADS_MAX))
-    if cluster.shape.is_elastic or cluster.kernel.random("watches").random() < _WATCHED:
-        names.append(Watches.name)
-    return guests, Visits(
+    if cluster.config.is_elastic or cluster.kernel.random("watches").random() < _WATCH_SHARE:
+        names.append(WatchWorkload.name)
+    return guests, GuestSettings(
         workloads=[WORKLOADS[name](b"") for name in names],
         sessions=sessions,
         think_s_mean=guests * sessions / random.choice((2, 4, 8)),
-        away_s_mean=random.choice((0.1, 1.0, 4.0)),
-        numbers=count(_FIRST_CLIENT),
+        downtime_s_mean=random.choice((0.1, 1.0, 4.0)),
+        client_numbers=count(_FIRST_CLIENT),
     )

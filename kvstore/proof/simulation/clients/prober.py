@@ -10,19 +10,19 @@ from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.routing import partition_for
 from kvstore.errors import KVStoreError
-from kvstore.proof.judge.operation import Kind
+from kvstore.proof.judge.operation import OpKind
 from kvstore.proof.simulation.clients.client import SimulatedClient
 from kvstore.proof.simulation.clients.journal import RunJournal
 from kvstore.proof.workloads import Workload
 
 if TYPE_CHECKING:
-    from kvstore.proof.simulation.cluster import Cluster
+    from kvstore.proof.simulation.cluster import SimulatedCluster
 
 _PREFIX: Final = b"probe/"
-_MAP: Final = "the cluster's map"
+_MAP_STEP: Final = "the cluster's map"
 
 
-class Prober(SimulatedClient):
+class LivenessProber(SimulatedClient):
     """The client that checks liveness after the faults have ended.
 
     It writes and reads in every partition with a majority, and reads back the other clients' data.
@@ -30,7 +30,7 @@ class Prober(SimulatedClient):
 
     def __init__(
         self,
-        cluster: Cluster,
+        cluster: SimulatedCluster,
         number: int,
         journal: RunJournal,
         healthy: list[str],
@@ -39,13 +39,13 @@ class Prober(SimulatedClient):
         super().__init__(cluster, number, journal)
         self._healthy = healthy
         self._workloads = workloads
-        self.missing: Final[dict[str, None]] = {_MAP: None}
+        self.pending: Final[dict[str, None]] = {_MAP_STEP: None}
         """The names of steps that are not done yet."""
 
     def start(self) -> None:
         """Starts probing in a new process."""
         loop = self.new_process()
-        self._session = self._new_session(knows_all=True)
+        self._session = self._new_session(all_endpoints=True)
         loop.spawn(self._probe())
 
     async def _probe(self) -> None:
@@ -53,43 +53,47 @@ class Prober(SimulatedClient):
         partitions = len(cluster_map.partitions)
         # The map that clients receive omits leaving members.
         whole = self._cluster.newest_map() or cluster_map
-        served = frozenset(self._cluster.soundness.served_partitions(whole, self._healthy))
+        served = frozenset(self._cluster.quorums.served_partitions(whole, self._healthy))
 
         def is_served(key: bytes) -> bool:
             return partition_for(key, partitions) in served
 
         steps: dict[bytes, list[Callable[[], Awaitable[None]]]] = {
-            key: [partial(self.operate, Kind.GET, key)] for key in self.keys if is_served(key)
+            key: [partial(self.run_operation, OpKind.GET, key)]
+            for key in self.keys
+            if is_served(key)
         }
         for partition in sorted(served):
             key = _key_in(partition, partitions)
-            steps[key] = [partial(self.operate, op, key) for op in (Kind.PUT, Kind.GET)]
+            steps[key] = [partial(self.run_operation, op, key) for op in (OpKind.PUT, OpKind.GET)]
         for workload in self._workloads:
             for key in workload.all_objects():
-                if is_served(key) and (not workload.is_spread or len(served) == partitions):
+                if is_served(key) and (not workload.spans_partitions or len(served) == partitions):
                     steps[key] = [partial(workload.read_back, self.session, key)]
-        self.missing.update(dict.fromkeys(key.decode() for key in steps))
-        del self.missing[_MAP]
+        self.pending.update(dict.fromkeys(key.decode() for key in steps))
+        del self.pending[_MAP_STEP]
         if self.loop is not None:
             # Run concurrently, so that a slow key does not delay the others.
             for key, of_key in steps.items():
-                self.loop.spawn(self._insist(key, of_key))
+                self.loop.spawn(self._retry_until_done(key, of_key))
 
     async def _find_map(self) -> ClusterMap:
         while True:
             try:
                 return await self.session.client.cluster_map()
             except KVStoreError as problem:
-                self.say("probe", str(problem))
+                self.log("probe", str(problem))
 
-    async def _insist(self, key: bytes, steps: list[Callable[[], Awaitable[None]]]) -> None:
+    async def _retry_until_done(
+        self, key: bytes, steps: list[Callable[[], Awaitable[None]]]
+    ) -> None:
         while steps:
             try:
                 await steps[0]()
             except KVStoreError:
                 continue
             del steps[0]
-        del self.missing[key.decode()]
+        del self.pending[key.decode()]
 
 
 def _key_in(partition: PartitionId, partitions: int) -> bytes:

@@ -17,89 +17,105 @@ from kvstore.proof.simulation.faults import (  # noqa: F401 - for KINDS
     nodes,
     reshaping,
 )
-from kvstore.proof.simulation.faults.scene import KINDS
-from kvstore.proof.simulation.shape import Guests, Profile
+from kvstore.proof.simulation.faults.scene import FAULT_KINDS
+from kvstore.proof.simulation.shape import FaultProfile, GuestWorkloads
 
 
 def _kinds_of(*profiles: str) -> tuple[str, ...]:
     """Returns the names of the kinds of fault that are declared for any of `profiles`."""
-    names = [name for each in profiles for name, kind in KINDS.items() if each in kind.profiles]
+    names = [
+        name for each in profiles for name, kind in FAULT_KINDS.items() if each in kind.profiles
+    ]
     return tuple(dict.fromkeys(names))
 
 
-_ALL: Final = _kinds_of("network", "disk", "crashes", "pauses", "clocks")
+_BASIC_KINDS: Final = _kinds_of("network", "disk", "crashes", "pauses", "clocks")
 PROFILES: Final = {
     profile.name: profile
     for profile in (
-        Profile("calm", ()),
-        Profile("network", _kinds_of("network"), noisy_network=True),
-        Profile("disk", _kinds_of("disk")),
-        Profile("crashes", _kinds_of("crashes")),
-        Profile("pauses", _kinds_of("pauses")),
-        Profile("clocks", _kinds_of("clocks"), drifting_clocks=True),
-        Profile(
+        FaultProfile("calm", ()),
+        FaultProfile("network", _kinds_of("network"), noisy_network=True),
+        FaultProfile("disk", _kinds_of("disk")),
+        FaultProfile("crashes", _kinds_of("crashes")),
+        FaultProfile("pauses", _kinds_of("pauses")),
+        FaultProfile("clocks", _kinds_of("clocks"), drifting_clocks=True),
+        FaultProfile(
             "moves",
-            (*_ALL, *_kinds_of("moves")),
+            (*_BASIC_KINDS, *_kinds_of("moves")),
             noisy_network=True,
             drifting_clocks=True,
-            always=("move",),
+            required_kinds=("move",),
         ),
-        Profile(
+        FaultProfile(
             "transfers",
-            (*_ALL, *_kinds_of("moves")),
+            (*_BASIC_KINDS, *_kinds_of("moves")),
             noisy_network=True,
             drifting_clocks=True,
-            always=("move",),
-            cuts_snapshots=True,
+            required_kinds=("move",),
+            interrupts_snapshots=True,
         ),
-        Profile(
+        FaultProfile(
             "elastic",
-            _ALL,
+            _BASIC_KINDS,
             noisy_network=True,
             drifting_clocks=True,
-            elastic=1.0,
+            elastic_share=1.0,
             elastic_kinds=_kinds_of("elastic"),
         ),
-        Profile(
+        FaultProfile(
             "wide",
-            _ALL,
+            _BASIC_KINDS,
             noisy_network=True,
             drifting_clocks=True,
-            elastic=1.0,
+            elastic_share=1.0,
             elastic_kinds=_kinds_of("elastic"),
-            sizes=(8, 9, 10),
+            cluster_sizes=(8, 9, 10),
         ),
-        Profile("users", _ALL, noisy_network=True, guarded=1.0, always=("isolate", "one way")),
-        Profile("busy", _ALL, noisy_network=True, drifting_clocks=True, busy=1.0),
-        Profile(
+        FaultProfile(
+            "users",
+            _BASIC_KINDS,
+            noisy_network=True,
+            auth_share=1.0,
+            required_kinds=("isolate", "one way"),
+        ),
+        FaultProfile(
+            "busy", _BASIC_KINDS, noisy_network=True, drifting_clocks=True, busy_share=1.0
+        ),
+        FaultProfile(
             "mixed",
-            (*_ALL, *_kinds_of("moves")),
+            (*_BASIC_KINDS, *_kinds_of("moves")),
             noisy_network=True,
             drifting_clocks=True,
-            guests=Guests.MIXED,
-            upgrades=0.0,
+            guests=GuestWorkloads.MIXED,
+            upgrade_share=0.0,
         ),
-        Profile(
+        FaultProfile(
             "snapshots",
-            (*_ALL, *_kinds_of("moves")),
+            (*_BASIC_KINDS, *_kinds_of("moves")),
             noisy_network=True,
             drifting_clocks=True,
-            always=("move", "kill"),
-            guests=Guests.MIXED,
+            required_kinds=("move", "kill"),
+            guests=GuestWorkloads.MIXED,
             snapshots=True,
-            upgrades=0.0,
+            upgrade_share=0.0,
         ),
-        Profile("upgrade", _ALL, noisy_network=True, guests=Guests.MIXED, upgrades=1.0),
-        Profile("recovery", (), noisy_network=True, is_disaster=True),
-        Profile("progress", (), guests=Guests.CROWDS, upgrades=0.0),
-        Profile(
+        FaultProfile(
+            "upgrade",
+            _BASIC_KINDS,
+            noisy_network=True,
+            guests=GuestWorkloads.MIXED,
+            upgrade_share=1.0,
+        ),
+        FaultProfile("recovery", (), noisy_network=True, is_disaster=True),
+        FaultProfile("progress", (), guests=GuestWorkloads.CONTENTION, upgrade_share=0.0),
+        FaultProfile(
             "everything",
-            _ALL,
+            _BASIC_KINDS,
             noisy_network=True,
             drifting_clocks=True,
-            busy=0.15,
-            elastic=0.1,
-            guarded=0.1,
+            busy_share=0.15,
+            elastic_share=0.1,
+            auth_share=0.1,
             elastic_kinds=_kinds_of("elastic"),
         ),
     )
@@ -107,7 +123,7 @@ PROFILES: Final = {
 """All profiles, by name."""
 
 
-def profile_named(name: str) -> Profile:
+def profile_named(name: str) -> FaultProfile:
     """Returns the profile called `name`. Raises ConfigurationError if there is none."""
     profile = PROFILES.get(name)
     if profile is None:

@@ -5,42 +5,42 @@ from __future__ import annotations
 from typing import Final
 
 from kvstore.cluster.levels import ELASTIC
-from kvstore.proof.simulation.faults.scene import Scene, Undo, fault
+from kvstore.proof.simulation.faults.scene import FaultContext, Undo, fault
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.runtime.machine import State
+from kvstore.proof.simulation.runtime.machine import MachineState
 
-_CLONED: Final = 0.5
+_CLONE_SHARE: Final = 0.5
 """Share of copies that also have the original's settings."""
-_LOOK_S: Final = 0.05
+_POLL_S: Final = 0.05
 
 
-@fault("copied data", "crashes", lasts=2.0, weight=0.5)
-def copied_data(scene: Scene) -> Undo | None:
+@fault("copied data", "crashes", duration=2.0, weight=0.5)
+def copied_data(context: FaultContext) -> Undo | None:
     """Starts a copy of a node, which must exit or be refused while all peers hear the original.
 
     The copy is killed before it could take the place of an original that has gone silent.
     """
     originals = [
         node
-        for node in scene.nodes(State.RUNNING)
-        if _can_be_copied(node) and _is_heard_by_all(scene, node)
+        for node in context.nodes(MachineState.RUNNING)
+        if _can_be_copied(node) and _is_in_contact_with_all(context, node)
     ]
     if not originals:
         return None
-    original = scene.random.choice(originals)
-    copy = scene.cluster.copy_node(original, is_clone=scene.random.random() < _CLONED)
+    original = context.random.choice(originals)
+    copy = context.cluster.copy_node(original, is_clone=context.random.random() < _CLONE_SHARE)
     since_ns = original.changed_ns
     copy.start()
 
-    def look() -> None:
-        if copy.state is not State.RUNNING:
+    def poll() -> None:
+        if copy.state is not MachineState.RUNNING:
             return
-        if original.changed_ns == since_ns and _is_heard_by_all(scene, original):
-            scene.cluster.kernel.after(_LOOK_S, look)
+        if original.changed_ns == since_ns and _is_in_contact_with_all(context, original):
+            context.cluster.kernel.schedule_after(_POLL_S, poll)
         else:
             copy.kill()
 
-    look()
+    poll()
     return copy.kill
 
 
@@ -52,14 +52,14 @@ def _can_be_copied(node: SimulatedNode) -> bool:
     """
     return (
         node.is_up
-        and not node.is_rotten
+        and not node.has_bit_rot
         and node.damage is None
         and node.host.meta.map is not None
         and node.host.meta.map.level >= ELASTIC
     )
 
 
-def _is_heard_by_all(scene: Scene, original: SimulatedNode) -> bool:
+def _is_in_contact_with_all(context: FaultContext, original: SimulatedNode) -> bool:
     """Returns whether every node has heard from `original` within half an election timeout.
 
     After a longer silence, a peer may soon accept another process in its place.
@@ -68,6 +68,6 @@ def _is_heard_by_all(scene: Scene, original: SimulatedNode) -> bool:
     silence_ticks_max = settings.election_timeout_ms_min / settings.tick_ms / 2
     return all(
         node.host.admission.silence_ticks(original.replica_id) <= silence_ticks_max
-        for node in scene.nodes(State.RUNNING)
+        for node in context.nodes(MachineState.RUNNING)
         if node.is_up
     )

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvstore.proof.simulation.faults.scene import Scene, Undo, fault, no_end
+from kvstore.proof.simulation.faults.scene import FaultContext, Undo, fault, no_undo
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.engine import SilentDamage
-from kvstore.proof.simulation.runtime.machine import State
+from kvstore.proof.simulation.runtime.machine import MachineState
 
 _DISK_OPERATIONS: Final = ("write", "sync", "sync", "read", "create", "allocate", "sync_folder")
-_IN_ENGINE: Final = 0.5
-_ROOM_BYTES_MAX: Final = (512, 4096, 16_384)
+_ENGINE_ROT_SHARE: Final = 0.5
+_FREE_BYTES_MAX: Final = (512, 4096, 16_384)
 _STALL_S: Final = (0.7, 1.25)
 """The duration of a disk stall, which is shorter than the timeout for a stuck disk."""
 _VOTERS_MIN: Final = 3
@@ -21,110 +21,110 @@ _WALL_JUMP_MS_MAX: Final = 86_400_000
 
 
 @fault("clock jump", "clocks")
-def clock_jump(scene: Scene) -> Undo | None:
+def clock_jump(context: FaultContext) -> Undo | None:
     """Makes a node's monotonic clock jump ahead."""
-    node = scene.a_node(State.RUNNING, State.PAUSED)
+    node = context.random_node(MachineState.RUNNING, MachineState.PAUSED)
     if node is None or node.loop is None:
         return None
-    ahead_s = scene.random.uniform(0.0, _CLOCK_JUMP_S_MAX)
-    node.jump(ahead_s)
-    scene.cluster.jumps.append((scene.cluster.kernel.now_ns, ahead_s))
-    return no_end
+    ahead_s = context.random.uniform(0.0, _CLOCK_JUMP_S_MAX)
+    node.jump_clock(ahead_s)
+    context.cluster.clock_jumps.append((context.cluster.kernel.now_ns, ahead_s))
+    return no_undo
 
 
 @fault("wall clock jump", "clocks", weight=0.5)
-def wall_clock_jump(scene: Scene) -> Undo | None:
+def wall_clock_jump(context: FaultContext) -> Undo | None:
     """Sets a node's wall clock forward or back."""
-    node = scene.random.choice(list(scene.cluster.machines.values()))
-    node.wall_offset_ms += scene.random.randint(-_WALL_JUMP_MS_MAX, _WALL_JUMP_MS_MAX)
-    return no_end
+    node = context.random.choice(list(context.cluster.machines.values()))
+    node.wall_offset_ms += context.random.randint(-_WALL_JUMP_MS_MAX, _WALL_JUMP_MS_MAX)
+    return no_undo
 
 
 @fault("slow disk", "disk")
-def slow_disk(scene: Scene) -> Undo | None:
+def slow_disk(context: FaultContext) -> Undo | None:
     """Slows down a node's disk writes."""
-    slowness = scene.random.choice((10.0, 50.0, 1000.0))
-    node = scene.random.choice(list(scene.cluster.machines.values()))
-    node.speed.slowness *= slowness
+    slowness = context.random.choice((10.0, 50.0, 1000.0))
+    node = context.random.choice(list(context.cluster.machines.values()))
+    node.disk_speed.slowness *= slowness
 
-    def mend() -> None:
-        node.speed.slowness /= slowness
+    def repair() -> None:
+        node.disk_speed.slowness /= slowness
 
-    return mend
+    return repair
 
 
-@fault("stuck disk", "disk", lasts=3.0)
-def stuck_disk(scene: Scene) -> Undo | None:
+@fault("stuck disk", "disk", duration=3.0)
+def stuck_disk(context: FaultContext) -> Undo | None:
     """Makes a node's disk writes hang."""
-    node = scene.cluster.machines[scene.a_target()]
-    node.speed.hangs += 1
+    node = context.cluster.machines[context.random_target()]
+    node.disk_speed.hangs += 1
 
-    def mend() -> None:
-        node.speed.hangs -= 1
+    def repair() -> None:
+        node.disk_speed.hangs -= 1
 
-    return mend
+    return repair
 
 
 @fault("failing disk", "disk")
-def failing_disk(scene: Scene) -> Undo | None:
+def failing_disk(context: FaultContext) -> Undo | None:
     """Makes one of the next operations on a disk fail."""
-    node = scene.a_node(State.RUNNING)
+    node = context.random_node(MachineState.RUNNING)
     if node is None:
         return None
     node.may_fail = True
-    operation = scene.random.choice(_DISK_OPERATIONS)
-    node.files.fail(operation, after=scene.random.randrange(10))
-    return no_end
+    operation = context.random.choice(_DISK_OPERATIONS)
+    node.files.fail(operation, after=context.random.randrange(10))
+    return no_undo
 
 
-@fault("full disk", "disk", lasts=6.0, weight=2.0)
-def full_disk(scene: Scene) -> Undo | None:
+@fault("full disk", "disk", duration=6.0, weight=2.0)
+def full_disk(context: FaultContext) -> Undo | None:
     """Leaves a member's disk little or no free space; the node must keep running.
 
     Nodes that have not yet joined are spared, as they need space to record their membership.
     """
-    members = [node for node in scene.nodes(State.RUNNING) if _is_member(node)]
-    return _fill(scene, scene.random.choice(members)) if members else None
+    members = [node for node in context.nodes(MachineState.RUNNING) if _is_member(node)]
+    return _fill_disk(context, context.random.choice(members)) if members else None
 
 
 @fault("bit rot", "disk", weight=0.2)
-def bit_rot(scene: Scene) -> Undo | None:
+def bit_rot(context: FaultContext) -> Undo | None:
     """Corrupts a key in a node's engine, or flips a bit in its commit log.
 
     The last log segment is spared, because rot there cannot be told from a torn write.
     """
-    node = scene.a_node(State.RUNNING, State.PAUSED, State.DOWN)
-    if node is None or not scene.cluster.soundness.may_lose_another(node.name):
+    node = context.random_node(MachineState.RUNNING, MachineState.PAUSED, MachineState.DOWN)
+    if node is None or not context.cluster.quorums.may_lose_data(node.name):
         return None
-    if scene.random.random() < _IN_ENGINE:
-        if not node.engine.rot(scene.random.randrange(1 << 16)):
+    if context.random.random() < _ENGINE_ROT_SHARE:
+        if not node.engine.corrupt_key(context.random.randrange(1 << 16)):
             return None
-        scene.cluster.soundness.expect_rebuilding(node.name)
-        node.is_rotten = True
-        return no_end
+        context.cluster.quorums.expect_rebuilding(node.name)
+        node.has_bit_rot = True
+        return no_undo
     folder = f"{node.settings.data_dir}/log"
     if not node.files.exists(folder):
         return None
     segments = [name for name in node.files.list(folder) if name.endswith(".segment")]
     if len(segments) < 2:
         return None
-    path = f"{folder}/{scene.random.choice(segments[:-1])}"
-    offset = scene.random.randrange(len(node.files.contents(path)))
-    scene.cluster.soundness.expect_rebuilding(node.name)
-    node.files.rot(path, offset, 1 << scene.random.randrange(8))
-    node.is_rotten = True
-    return no_end
+    path = f"{folder}/{context.random.choice(segments[:-1])}"
+    offset = context.random.randrange(len(node.files.contents(path)))
+    context.cluster.quorums.expect_rebuilding(node.name)
+    node.files.flip_bits(path, offset, 1 << context.random.randrange(8))
+    node.has_bit_rot = True
+    return no_undo
 
 
 @fault("silent damage", "disk", weight=2.0)
-def silent_damage(scene: Scene) -> Undo | None:
+def silent_damage(context: FaultContext) -> Undo | None:
     """Changes a record in a follower's engine, for a scrub to find."""
-    node = scene.a_node(State.RUNNING)
+    node = context.random_node(MachineState.RUNNING)
     if (
         node is None
         or not node.is_up
         or not node.settings.scrub_bytes_per_s
-        or not scene.cluster.soundness.may_lose_another(node.name)
+        or not context.cluster.quorums.may_lose_data(node.name)
     ):
         return None
     groups = [
@@ -136,17 +136,17 @@ def silent_damage(scene: Scene) -> Undo | None:
     ]
     if not groups or node.host.is_stopped:
         return None
-    node.damage = SilentDamage.inflict(node.engine, scene.random.choice(groups), scene.random)
+    node.damage = SilentDamage.inflict(node.engine, context.random.choice(groups), context.random)
     if node.damage is None:
         return None
-    scene.cluster.soundness.expect_rebuilding(node.name)
-    return no_end
+    context.cluster.quorums.expect_rebuilding(node.name)
+    return no_undo
 
 
 @fault("crash", "disk", "crashes", weight=2.0)
-def crash(scene: Scene) -> Undo | None:
+def crash(context: FaultContext) -> Undo | None:
     """Cuts the power of a node."""
-    node = scene.a_node(State.RUNNING, State.PAUSED)
+    node = context.random_node(MachineState.RUNNING, MachineState.PAUSED)
     if node is None:
         return None
     node.crash()
@@ -154,74 +154,78 @@ def crash(scene: Scene) -> Undo | None:
 
 
 @fault("stalled followers", "disk", weight=2.0)
-def stalled_followers(scene: Scene) -> Undo | None:
+def stalled_followers(context: FaultContext) -> Undo | None:
     """Briefly stalls the disks of all nodes but one leader, as busy shared storage would.
 
     The leader must not step down because of this.
     """
-    followers = _followers(scene)
-    if any(node.speed.hangs for node in followers):
+    followers = _followers(context)
+    if any(node.disk_speed.hangs for node in followers):
         return None
     for node in followers:
-        node.speed.hangs += 1
+        node.disk_speed.hangs += 1
 
-    def go_on() -> None:
+    def end_stall() -> None:
         for node in followers:
-            node.speed.hangs -= 1
+            node.disk_speed.hangs -= 1
 
-    scene.cluster.kernel.after(scene.random.uniform(*_STALL_S), go_on)
-    return no_end if followers else None
+    context.cluster.kernel.schedule_after(context.random.uniform(*_STALL_S), end_stall)
+    return no_undo if followers else None
 
 
-@fault("full followers", "disk", lasts=6.0)
-def full_followers(scene: Scene) -> Undo | None:
+@fault("full followers", "disk", duration=6.0)
+def full_followers(context: FaultContext) -> Undo | None:
     """Fills the disks of all nodes but one leader."""
-    undo = [_fill(scene, node) for node in _followers(scene) if _is_member(node)]
+    undo = [_fill_disk(context, node) for node in _followers(context) if _is_member(node)]
 
-    def make_room() -> None:
+    def free_space() -> None:
         for each in undo:
             each()
 
-    return make_room if undo else None
+    return free_space if undo else None
 
 
-@fault("stalled engine", "disk", lasts=0.5, weight=2.0)
-def stalled_engine(scene: Scene) -> Undo | None:
+@fault("stalled engine", "disk", duration=0.5, weight=2.0)
+def stalled_engine(context: FaultContext) -> Undo | None:
     """Makes a node's engine refuse writes, as in a RocksDB write stall."""
-    engine = scene.cluster.machines[scene.a_target()].engine
+    engine = context.cluster.machines[context.random_target()].engine
     engine.stalls += 1
 
-    def go_on() -> None:
+    def end_stall() -> None:
         engine.stalls -= 1
 
-    return go_on
+    return end_stall
 
 
 @fault("crash after flush", "disk")
-def crash_after_flush(scene: Scene) -> Undo | None:
+def crash_after_flush(context: FaultContext) -> Undo | None:
     """Cuts a node's power after its next engine flush, before the node learns of the flush."""
-    node = scene.a_node(State.RUNNING)
+    node = context.random_node(MachineState.RUNNING)
     if node is not None:
         node.crashes_after_flush = True
-    return None if node is None else no_end
+    return None if node is None else no_undo
 
 
-def _followers(scene: Scene) -> list[SimulatedNode]:
-    leader = scene.a_leader()
-    return [node for node in scene.nodes(State.RUNNING) if leader is not None and node != leader]
+def _followers(context: FaultContext) -> list[SimulatedNode]:
+    leader = context.random_leader()
+    return [
+        node
+        for node in context.nodes(MachineState.RUNNING)
+        if leader is not None and node != leader
+    ]
 
 
 def _is_member(node: SimulatedNode) -> bool:
     return node.is_up and node.host.meta.map is not None
 
 
-def _fill(scene: Scene, node: SimulatedNode) -> Undo:
+def _fill_disk(context: FaultContext, node: SimulatedNode) -> Undo:
     files = node.files
-    files.capacity_bytes = files.used_bytes + scene.random.randrange(
-        scene.random.choice(_ROOM_BYTES_MAX)
+    files.capacity_bytes = files.used_bytes + context.random.randrange(
+        context.random.choice(_FREE_BYTES_MAX)
     )
 
-    def make_room() -> None:
+    def free_space() -> None:
         files.capacity_bytes = None
 
-    return make_room
+    return free_space

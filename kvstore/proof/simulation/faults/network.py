@@ -2,97 +2,104 @@
 
 from __future__ import annotations
 
-from kvstore.proof.simulation.faults.scene import Scene, Undo, both_ways, cut, fault, no_end
+from kvstore.proof.simulation.faults.scene import (
+    FaultContext,
+    Undo,
+    cut_links,
+    fault,
+    links_between,
+    no_undo,
+)
 
 
-@fault("isolate", "network", "clocks", lasts=2.0, weight=2.0)
-def isolate(scene: Scene) -> Undo | None:
+@fault("isolate", "network", "clocks", duration=2.0, weight=2.0)
+def isolate(context: FaultContext) -> Undo | None:
     """Cuts a node off from its peers, and sometimes from the clients too."""
-    node = scene.a_target()
-    others = [name for name in scene.machine_names() if name != node]
-    if scene.random.random() < 0.5:
+    node = context.random_target()
+    others = [name for name in context.machine_names() if name != node]
+    if context.random.random() < 0.5:
         # Clients still reach the node: a deposed leader must not serve them stale data.
-        others = [name for name in scene.cluster.machines if name != node]
-    return cut(scene, both_ways([node], others))
+        others = [name for name in context.cluster.machines if name != node]
+    return cut_links(context, links_between([node], others))
 
 
-@fault("split", "network", lasts=2.0, weight=2.0)
-def split(scene: Scene) -> Undo | None:
+@fault("split", "network", duration=2.0, weight=2.0)
+def split(context: FaultContext) -> Undo | None:
     """Splits all machines, including clients, into two sides."""
-    names = scene.machine_names()
-    scene.random.shuffle(names)
-    middle = scene.random.randint(1, max(1, len(names) - 1))
-    return cut(scene, both_ways(names[:middle], names[middle:]))
+    names = context.machine_names()
+    context.random.shuffle(names)
+    middle = context.random.randint(1, max(1, len(names) - 1))
+    return cut_links(context, links_between(names[:middle], names[middle:]))
 
 
-@fault("one way", "network", lasts=2.0, weight=2.0)
-def one_way(scene: Scene) -> Undo | None:
+@fault("one way", "network", duration=2.0, weight=2.0)
+def one_way(context: FaultContext) -> Undo | None:
     """Cuts some of a node's links in one direction only."""
-    node = scene.a_target()
-    others = [name for name in scene.cluster.machines if name != node]
-    chosen = scene.random.sample(others, scene.random.randint(1, len(others))) if others else []
-    outgoing = scene.random.random() < 0.5
-    return cut(scene, [(node, each) if outgoing else (each, node) for each in chosen])
+    node = context.random_target()
+    others = [name for name in context.cluster.machines if name != node]
+    chosen = context.random.sample(others, context.random.randint(1, len(others))) if others else []
+    outgoing = context.random.random() < 0.5
+    return cut_links(context, [(node, each) if outgoing else (each, node) for each in chosen])
 
 
 @fault("slow link", "network")
-def slow_link(scene: Scene) -> Undo | None:
+def slow_link(context: FaultContext) -> Undo | None:
     """Slows down some of a node's links."""
-    return _worsen(scene, slowness=scene.random.choice((10.0, 100.0, 1000.0)), loss=0.0)
+    return _degrade_links(context, slowness=context.random.choice((10.0, 100.0, 1000.0)), loss=0.0)
 
 
-@fault("lossy link", "network", lasts=2.0)
-def lossy_link(scene: Scene) -> Undo | None:
+@fault("lossy link", "network", duration=2.0)
+def lossy_link(context: FaultContext) -> Undo | None:
     """Makes some of a node's links lose many packets."""
-    return _worsen(scene, slowness=1.0, loss=scene.random.choice((0.2, 0.5, 0.9)))
+    return _degrade_links(context, slowness=1.0, loss=context.random.choice((0.2, 0.5, 0.9)))
 
 
-def _worsen(scene: Scene, *, slowness: float, loss: float) -> Undo | None:
-    names = scene.machine_names()
-    node = scene.random.choice(list(scene.cluster.machines))
-    chosen = scene.random.sample(names, scene.random.randint(1, len(names)))
-    links = both_ways([node], [other for other in chosen if other != node])
-    network = scene.cluster.network
+def _degrade_links(context: FaultContext, *, slowness: float, loss: float) -> Undo | None:
+    names = context.machine_names()
+    node = context.random.choice(list(context.cluster.machines))
+    chosen = context.random.sample(names, context.random.randint(1, len(names)))
+    links = links_between([node], [other for other in chosen if other != node])
+    network = context.cluster.network
     for link in links:
-        network.worsen(link, slowness, loss)
+        network.degrade(link, slowness, loss)
 
-    def mend() -> None:
+    def restore() -> None:
         for link in links:
-            network.mend(link, slowness, loss)
+            network.restore(link, slowness, loss)
 
-    return mend
+    return restore
 
 
 @fault("reset", "network")
-def reset(scene: Scene) -> Undo | None:
+def reset(context: FaultContext) -> Undo | None:
     """Resets a random connection of a client or a node."""
-    machines = [*scene.clients, *scene.cluster.machines.values()]
+    machines = [*context.clients, *context.cluster.machines.values()]
     channels = [channel for machine in machines for channel in machine.channels]
     if not channels:
         return None
-    scene.random.choice(channels).reset("connection reset by a fault")
-    return no_end
+    context.random.choice(channels).reset("connection reset by a fault")
+    return no_undo
 
 
 @fault("client cut off", "network")
-def client_cut_off(scene: Scene) -> Undo | None:
+def client_cut_off(context: FaultContext) -> Undo | None:
     """Cuts a client off from some nodes."""
-    client = scene.random.choice(scene.clients).name
-    nodes = list(scene.cluster.machines)
-    chosen = scene.random.sample(nodes, scene.random.randint(1, len(nodes)))
-    return cut(scene, both_ways([client], chosen))
+    client = context.random.choice(context.clients).name
+    nodes = list(context.cluster.machines)
+    chosen = context.random.sample(nodes, context.random.randint(1, len(nodes)))
+    return cut_links(context, links_between([client], chosen))
 
 
 @fault("client vanishes", "network")
-def client_vanishes(scene: Scene) -> Undo | None:
+def kill_client(context: FaultContext) -> Undo | None:
     """Kills a client's process in the middle of its operations."""
-    client = scene.random.choice(scene.clients)
+    client = context.random.choice(context.clients)
     if client.loop is None:
         return None
-    client.vanish()
+    client.kill()
 
-    def come_back() -> None:
+    def restart() -> None:
         if not client.is_stopping:
             client.start()
 
-    return come_back
+    return restart

@@ -4,107 +4,107 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvstore.proof.simulation.faults.scene import Scene, Undo, fault, no_end
+from kvstore.proof.simulation.faults.scene import FaultContext, Undo, fault, no_undo
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.runtime.machine import State
+from kvstore.proof.simulation.runtime.machine import MachineState
 
 _NODES_MAX: Final = 8
-_FOR_GOOD: Final = 0.5
+_PERMANENT_DRAIN_SHARE: Final = 0.5
 """Share of drains that are never undone."""
-_STRUCK: Final = 0.4
-_AT_LEADER: Final = 0.5
-_STRIKE_S: Final = (0.0, 5.0)
+_CRASH_SHARE: Final = 0.4
+_LEADER_TARGET_SHARE: Final = 0.5
+_CRASH_DELAY_S: Final = (0.0, 5.0)
 _DOWN_S: Final = (0.1, 2.0)
 
 
 @fault("join", "elastic", weight=3.0)
-def join(scene: Scene) -> Undo | None:
+def join(context: FaultContext) -> Undo | None:
     """Starts a new node that joins the cluster, unless the cluster is already large."""
-    cluster = scene.cluster
-    count = sum(node.state is not State.LOST for node in cluster.machines.values())
-    is_full = count >= max(_NODES_MAX, cluster.shape.nodes + 1)
+    cluster = context.cluster
+    count = sum(node.state is not MachineState.LOST for node in cluster.machines.values())
+    is_full = count >= max(_NODES_MAX, cluster.config.nodes + 1)
     if cluster.map is None or not cluster.map.level or is_full:
         return None
     node = cluster.add_node()
     node.start()
-    _strike_soon(scene, node)
-    return no_end
+    _maybe_schedule_crash(context, node)
+    return no_undo
 
 
 @fault("die", "elastic")
-def die(scene: Scene) -> Undo | None:
+def destroy(context: FaultContext) -> Undo | None:
     """Destroys a machine permanently, so that other nodes take over its replicas."""
-    node = _a_member(scene, State.RUNNING, State.PAUSED, State.DOWN)
-    if node is None or not scene.cluster.soundness.may_lose_another(node.name):
+    node = _random_member(context, MachineState.RUNNING, MachineState.PAUSED, MachineState.DOWN)
+    if node is None or not context.cluster.quorums.may_lose_data(node.name):
         return None
-    if not scene.cluster.soundness.can_do_without(node.name):
+    if not context.cluster.quorums.has_quorums_without(node.name):
         return None
-    node.lose("died")
-    return no_end
+    node.destroy("died")
+    return no_undo
 
 
-@fault("drain", "elastic", lasts=6.0, weight=2.0)
-def drain(scene: Scene) -> Undo | None:
+@fault("drain", "elastic", duration=6.0, weight=2.0)
+def drain(context: FaultContext) -> Undo | None:
     """Drains a node, and sometimes undrains it later."""
-    node = _a_member(scene)
-    if node is None or not scene.cluster.soundness.may_drain(node.name):
+    node = _random_member(context)
+    if node is None or not context.cluster.quorums.may_drain(node.name):
         return None
-    operator = scene.cluster.operator
+    operator = context.cluster.operator
     operator.drain(node)
-    _strike_soon(scene, node)
-    if scene.random.random() < _FOR_GOOD:
-        return no_end
+    _maybe_schedule_crash(context, node)
+    if context.random.random() < _PERMANENT_DRAIN_SHARE:
+        return no_undo
     return lambda: operator.undrain(node)
 
 
 @fault("remove", "elastic", weight=2.0)
-def remove(scene: Scene) -> Undo | None:
+def remove(context: FaultContext) -> Undo | None:
     """Drains and removes a node, which must be refused when it restarts."""
-    node = _a_member(scene)
-    if node is None or not scene.cluster.soundness.may_drain(node.name):
+    node = _random_member(context)
+    if node is None or not context.cluster.quorums.may_drain(node.name):
         return None
-    scene.cluster.operator.remove(node, is_dead=False)
-    _strike_soon(scene, node)
-    return no_end
+    context.cluster.operator.remove(node, is_dead=False)
+    _maybe_schedule_crash(context, node)
+    return no_undo
 
 
 @fault("remove dead", "elastic", weight=2.0)
-def remove_dead(scene: Scene) -> Undo | None:
+def remove_dead(context: FaultContext) -> Undo | None:
     """Removes a node that is not running. The node may still come back."""
-    node = _a_member(scene, State.DOWN, State.PAUSED, State.LOST)
+    node = _random_member(context, MachineState.DOWN, MachineState.PAUSED, MachineState.LOST)
     if node is None:
         return None
-    scene.cluster.operator.remove(node, is_dead=True)
-    return no_end
+    context.cluster.operator.remove(node, is_dead=True)
+    return no_undo
 
 
-@fault("pause balance", "elastic", lasts=4.0)
-def pause_balance(scene: Scene) -> Undo | None:
+@fault("pause balance", "elastic", duration=4.0)
+def pause_balance(context: FaultContext) -> Undo | None:
     """Pauses rebalancing for a while."""
-    operator = scene.cluster.operator
+    operator = context.cluster.operator
     operator.pause_balance()
     return operator.resume_balance
 
 
-def _strike_soon(scene: Scene, node: SimulatedNode) -> None:
+def _maybe_schedule_crash(context: FaultContext, node: SimulatedNode) -> None:
     """Sometimes schedules a power cut of `node` or a leader, to hit a membership change."""
-    random, kernel = scene.random, scene.cluster.kernel
-    if random.random() > _STRUCK:
+    random, kernel = context.random, context.cluster.kernel
+    if random.random() > _CRASH_SHARE:
         return
 
-    def strike() -> None:
-        if scene.cluster.now_s > scene.cluster.shape.safety_s:
+    def crash() -> None:
+        if context.cluster.now_s > context.cluster.config.fault_phase_s:
             return
-        target = scene.a_leader() if random.random() < _AT_LEADER else node
-        if target is not None and target.state in (State.RUNNING, State.PAUSED):
+        target = context.random_leader() if random.random() < _LEADER_TARGET_SHARE else node
+        if target is not None and target.state in (MachineState.RUNNING, MachineState.PAUSED):
             target.crash()
-            kernel.after(random.uniform(*_DOWN_S), target.start)
+            kernel.schedule_after(random.uniform(*_DOWN_S), target.start)
 
-    kernel.after(random.uniform(*_STRIKE_S), strike)
+    kernel.schedule_after(random.uniform(*_CRASH_DELAY_S), crash)
 
 
-def _a_member(scene: Scene, *states: State) -> SimulatedNode | None:
-    cluster = scene.cluster
+def _random_member(context: FaultContext, *states: MachineState) -> SimulatedNode | None:
+    cluster = context.cluster
     if cluster.map is None or not cluster.map.level:
         return None
     members = [
@@ -112,4 +112,4 @@ def _a_member(scene: Scene, *states: State) -> SimulatedNode | None:
         for node in cluster.machines.values()
         if node.is_member and (not states or node.state in states)
     ]
-    return scene.random.choice(members) if members else None
+    return context.random.choice(members) if members else None

@@ -12,24 +12,24 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId
 from kvstore.errors import KVStoreError
-from kvstore.proof.simulation.cluster import Cluster
+from kvstore.proof.simulation.cluster import SimulatedCluster
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.runtime.machine import State
+from kvstore.proof.simulation.runtime.machine import MachineState
 from kvstore.replica.snapshot.receiver import SnapshotReceiver
 
-CUTS: Final = ("kill receiver", "kill sender", "change sender")
+INTERRUPTION_KINDS: Final = ("kill receiver", "kill sender", "change sender")
 _POLL_S: Final = 0.02
-_CUT: Final = 0.2
+_INTERRUPT_SHARE: Final = 0.2
 """The probability that a poll cuts a transfer that it finds."""
-_FLUSHED: Final = 0.8
+_FLUSH_SHARE: Final = 0.8
 """The probability that the engine of a killed receiver has just flushed."""
 _DOWN_S_MAX: Final = 1.0
 
 
-class SnapshotCuts:
+class SnapshotInterrupter:
     """Kills receivers and senders of snapshots, and makes senders give up their leadership."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimulatedCluster) -> None:
         self.counts: Final[Counter[str]] = Counter()
         """The cuts by kind, and under "resumed after KIND" those that a resumed stream followed."""
         self._cluster = cluster
@@ -40,14 +40,14 @@ class SnapshotCuts:
 
     def start(self) -> None:
         """Starts looking for transfers, until the phase with faults ends."""
-        self._after(_POLL_S, self._poll)
+        self._schedule(_POLL_S, self._poll)
 
-    def _after(self, delay_s: float, action: Callable[[], None]) -> None:
-        if self._cluster.now_s + delay_s < self._cluster.shape.safety_s:
-            self._cluster.kernel.after(delay_s, action)
+    def _schedule(self, delay_s: float, action: Callable[[], None]) -> None:
+        if self._cluster.now_s + delay_s < self._cluster.config.fault_phase_s:
+            self._cluster.kernel.schedule_after(delay_s, action)
 
     def _poll(self) -> None:
-        self._after(_POLL_S, self._poll)
+        self._schedule(_POLL_S, self._poll)
         for node in list(self._cluster.machines.values()):
             if not _is_running(node):
                 continue
@@ -55,8 +55,8 @@ class SnapshotCuts:
             # The first chunk of a resumable stream is empty.
             streams = node.host.receiver.streams
             groups = [group for group, stream in streams.items() if stream.expected > 1]
-            if groups and node.name not in self._last and self._random.random() < _CUT:
-                self._cut(node, self._random.choice(groups))
+            if groups and node.name not in self._last and self._random.random() < _INTERRUPT_SHARE:
+                self._interrupt(node, self._random.choice(groups))
 
     def _count_resumed(self, node: SimulatedNode) -> None:
         if node.name not in self._last:
@@ -69,23 +69,23 @@ class SnapshotCuts:
         elif not receiver.streams and not receiver.partials:
             del self._last[node.name]
 
-    def _cut(self, node: SimulatedNode, group: GroupId) -> None:
-        kind, receiver = self._random.choice(CUTS), node.host.receiver
+    def _interrupt(self, node: SimulatedNode, group: GroupId) -> None:
+        kind, receiver = self._random.choice(INTERRUPTION_KINDS), node.host.receiver
         sender = self._leader_of(group)
         if sender is None:
             return
         self.counts[kind] += 1
         self._last[node.name] = kind, receiver, receiver.resumed
-        self._cluster.kernel.note("snapshot cut", kind, node.name, group)
+        self._cluster.kernel.record("snapshot cut", kind, node.name, group)
         if kind == "change sender":
             sender.host.step_down(group)
             return
         victim = node if kind == "kill receiver" else sender
-        if victim is node and self._random.random() < _FLUSHED:
+        if victim is node and self._random.random() < _FLUSH_SHARE:
             with contextlib.suppress(KVStoreError, OSError):
                 node.engine.flush()
         victim.kill()
-        self._after(self._random.uniform(0, _DOWN_S_MAX), victim.start)
+        self._schedule(self._random.uniform(0, _DOWN_S_MAX), victim.start)
 
     def _leader_of(self, group: GroupId) -> SimulatedNode | None:
         for node in self._cluster.machines.values():
@@ -96,4 +96,4 @@ class SnapshotCuts:
 
 
 def _is_running(node: SimulatedNode) -> bool:
-    return node.state is State.RUNNING and node.is_up and not node.host.is_stopped
+    return node.state is MachineState.RUNNING and node.is_up and not node.host.is_stopped

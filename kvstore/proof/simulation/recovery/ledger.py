@@ -24,27 +24,27 @@ _THINK_S_MEAN: Final = 0.15
 
 
 @dataclass(slots=True)
-class Write:
+class LedgerWrite:
     """One put or transaction of a recovery run, and what is known about its outcome."""
 
     keys: list[bytes]
-    era: int
+    disasters: int
     """How many disasters had occurred when the write began."""
     is_acknowledged: bool = False
     receipts: list[Receipt] = field(default_factory=list)
     """The receipts that give an acknowledged put's position in its log."""
-    must_stay: bool = False
+    must_survive: bool = False
     """Whether a surviving node had the write, so that the recovery must keep it."""
 
 
-class Ledger:
+class WriteLedger:
     """Writes unique keys during a recovery run, and checks which of them must have survived."""
 
     def __init__(self, partitions: int, random: Random) -> None:
         self._partitions = partitions
         self._random = random
-        self.writes: Final[list[Write]] = []
-        self.era = 0
+        self.writes: Final[list[LedgerWrite]] = []
+        self.disasters = 0
         self.is_paused = False
         self.highest_revision = 0
         """The highest revision that a put has returned."""
@@ -58,7 +58,7 @@ class Ledger:
 
     async def _write(self, client: AsyncClient[bytes], count: int) -> None:
         keys = [b"%s%d/%d" % (PREFIX, len(self.writes), part) for part in range(count)]
-        write = Write(keys, self.era)
+        write = LedgerWrite(keys, self.disasters)
         self.writes.append(write)
         try:
             if count == 1:
@@ -70,14 +70,14 @@ class Ledger:
             return
         write.is_acknowledged = True
 
-    def note_survivors(self, survivors: Iterable[SimulatedNode]) -> None:
+    def mark_surviving_writes(self, survivors: Iterable[SimulatedNode]) -> None:
         """Sets `must_survive` on the acknowledged puts that a survivor has logged or applied."""
         for node in survivors:
             for write in self.writes:
                 if write.is_acknowledged and write.receipts:
-                    write.must_stay = write.must_stay or _has(node, write.receipts[0])
+                    write.must_survive = write.must_survive or _has_write(node, write.receipts[0])
 
-    def judge(self, found: Collection[bytes], at_risk: Collection[PartitionId]) -> None:
+    def check_losses(self, found: Collection[bytes], at_risk: Collection[PartitionId]) -> None:
         """Checks that a recovery has lost only writes that it was allowed to lose.
 
         `found` has the keys that exist afterwards, and `at_risk` the partitions for which the
@@ -85,10 +85,10 @@ class Ledger:
         """
         for write in self.writes:
             missing = [key for key in write.keys if key not in found]
-            may_be_lost = write.era < self.era and any(
+            may_be_lost = write.disasters < self.disasters and any(
                 self._partition(key) in at_risk for key in write.keys
             )
-            if missing and write.must_stay:
+            if missing and write.must_survive:
                 raise Violation("a survivor's writes are kept", f"{missing[0]!r} is gone")
             if missing and write.is_acknowledged and not may_be_lost:
                 raise Violation("losses are announced", f"{missing[0]!r} is gone, of {write}")
@@ -103,7 +103,7 @@ class Ledger:
         return partition_of_hash(key_hash(key), self._partitions)
 
 
-def _has(node: SimulatedNode, receipt: Receipt) -> bool:
+def _has_write(node: SimulatedNode, receipt: Receipt) -> bool:
     replica = node.host.replicas.get(group_of(PartitionId(receipt.partition)))
     if replica is None or replica.is_installing:
         return False

@@ -16,22 +16,24 @@ from kvstore.cluster.partition.meta import Move
 from kvstore.errors import HistoryGone, InvalidArgument, KVStoreError, Unavailable
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.recovery.ledger import PREFIX, Ledger
-from kvstore.proof.simulation.recovery.stage import TIMEOUT_S, Stage
-from kvstore.proof.simulation.run import collected, logs_into
+from kvstore.proof.simulation.recovery.ledger import PREFIX, WriteLedger
+from kvstore.proof.simulation.recovery.stage import TIMEOUT_S, ClusterDriver
+from kvstore.proof.simulation.run import deferred_gc, logs_to_trace
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.runtime.machine import State
-from kvstore.proof.simulation.runtime.trace import Failure, Report, Trace
-from kvstore.proof.simulation.shape import Profile, Shape, draw_shape_of
+from kvstore.proof.simulation.runtime.machine import MachineState
+from kvstore.proof.simulation.runtime.trace import RunFailure, RunTrace, SeedReport
+from kvstore.proof.simulation.shape import FaultProfile, RunConfig, draw_base_config
 
 _WRITERS: Final = 3
-_ROLLED_BACK: Final = 0.2
+_ROLLBACK_SHARE: Final = 0.2
 """Share of seeds in which all volumes are rolled back."""
 _INTERRUPTIONS_MAX: Final = 4
-_CACHED: Final = b"cached"
+_CACHED_KEY: Final = b"cached"
 
 
-def disaster_shape(random: Random, profile: Profile, nodes: int, **changes: float) -> Shape:
+def draw_disaster_config(
+    random: Random, profile: FaultProfile, nodes: int, **changes: float
+) -> RunConfig:
     """Draws a small cluster with quick elections. `changes` override the nodes' settings."""
     settings = {
         "partitions": random.choice((1, 2, 3, 4)),
@@ -42,110 +44,112 @@ def disaster_shape(random: Random, profile: Profile, nodes: int, **changes: floa
         "election_timeout_ms_max": 2000,
         "pending_requests_max": 4096,
     }
-    shape = draw_shape_of(random, profile, nodes, settings | changes)
-    conditions = replace(shape.conditions, loss=min(shape.conditions.loss, 0.01))
-    return replace(shape, conditions=conditions, load=replace(shape.load, timeout_s=3.0))
+    config = draw_base_config(random, profile, nodes, settings | changes)
+    conditions = replace(config.network, loss=min(config.network.loss, 0.01))
+    return replace(config, network=conditions, load=replace(config.load, timeout_s=3.0))
 
 
-def play(kernel: Kernel, script: Callable[[], object]) -> Exception | None:
+def run_script(kernel: Kernel, script: Callable[[], object]) -> Exception | None:
     """Runs a script that drives `kernel`, and returns the first violation, if any."""
     violation: Exception | None = None
-    with logs_into(kernel):
+    with logs_to_trace(kernel):
         try:
             script()
         except Exception as problem:  # a part of the simulation may fail, too
             violation = problem
         finally:
-            kernel.end()
+            kernel.shut_down()
     return violation or kernel.violation
 
 
-def run_recovery(seed: int, profile: Profile, trace_file: TextIO | None = None) -> Report:
+def run_recovery(seed: int, profile: FaultProfile, trace_file: TextIO | None = None) -> SeedReport:
     """Simulates a disaster and its recovery for one seed, to the end or the first violation.
 
     A process can run only one seed at a time.
     """
-    with collected():
-        return RecoveryRun(seed, profile, Trace(trace_file)).report()
+    with deferred_gc():
+        return RecoveryRun(seed, profile, RunTrace(trace_file)).report()
 
 
 class RecoveryRun:
     """One simulated disaster and its recovery, entirely determined by `seed` and `profile`."""
 
-    def __init__(self, seed: int, profile: Profile, trace: Trace) -> None:
+    def __init__(self, seed: int, profile: FaultProfile, trace: RunTrace) -> None:
         self._seed, self._profile = seed, profile
         kernel = self._kernel = Kernel(seed, trace)
         random = self._random = kernel.random("disaster")
-        self._shape = disaster_shape(random, profile, random.choice((3, 3, 4, 5, 5)))
-        self._stage = Stage(kernel, self._shape)
-        self._ledger = Ledger(self._shape.any_settings.partitions, kernel.random("ledger"))
+        self._config = draw_disaster_config(random, profile, random.choice((3, 3, 4, 5, 5)))
+        self._driver = ClusterDriver(kernel, self._config)
+        self._ledger = WriteLedger(self._config.any_settings.partitions, kernel.random("ledger"))
         self._faults: Counter[str] = Counter()
         self._lost: list[str] = []
 
-    def report(self) -> Report:
+    def report(self) -> SeedReport:
         """Runs the seed, and returns its report."""
-        violation, trace = play(self._kernel, self._run), self._kernel.trace
-        settings = self._shape.any_settings
-        return Report(
+        violation, trace = run_script(self._kernel, self._run), self._kernel.trace
+        settings = self._config.any_settings
+        return SeedReport(
             seed=self._seed,
             profile=self._profile.name,
-            shape=f"{self._shape.nodes} nodes, {settings.partitions} partitions of"
+            shape=f"{self._config.nodes} nodes, {settings.partitions} partitions of"
             f" {settings.replicas} replicas, lost: {', '.join(self._lost) or 'none'}",
             hash=trace.hash,
             events=trace.events,
-            virtual_s=self._stage.cluster.now_s,
+            virtual_s=self._driver.cluster.now_s,
             operations=dict(self._ledger.outcomes()),
             faults=dict(self._faults),
             undecided=0,
-            failure=None if violation is None else Failure.of(violation, trace.recent),
+            failure=None
+            if violation is None
+            else RunFailure.from_exception(violation, trace.recent),
         )
 
     def _run(self) -> None:
-        stage, ledger = self._stage, self._ledger
-        stage.start()
-        client, witness = stage.client(), _Witness(stage)
+        driver, ledger = self._driver, self._ledger
+        driver.start()
+        client, stale_client = driver.open_client(), _StaleClient(driver)
         for _ in range(_WRITERS):
-            stage.spawn(lambda: ledger.keep_writing(client))
-        stage.pass_time(self._random.uniform(0.5, 2.0))
-        if self._random.random() < _ROLLED_BACK:
-            self._roll_back(witness)
+            driver.spawn(lambda: ledger.keep_writing(client))
+        driver.pass_time(self._random.uniform(0.5, 2.0))
+        if self._random.random() < _ROLLBACK_SHARE:
+            self._roll_back(stale_client)
         else:
-            self._lose_nodes(witness)
+            self._lose_nodes(stale_client)
         highest = ledger.highest_revision
         self._recover()
         ledger.is_paused = False
-        witness.check(highest)
-        stage.pass_time(1.0)
+        stale_client.check(highest)
+        driver.pass_time(1.0)
         ledger.is_paused = True
         self._replace_lost_nodes()
-        self._judge(client)
+        self._check_data(client)
 
     # Disasters
 
-    def _roll_back(self, witness: _Witness) -> None:
+    def _roll_back(self, stale_client: _StaleClient) -> None:
         """Copies all volumes, lets writes continue, and restarts all nodes from the copies."""
-        stage, ledger = self._stage, self._ledger
+        driver, ledger = self._driver, self._ledger
         self._faults["rolled back"] += 1
         for write in ledger.writes:
-            write.must_stay = write.is_acknowledged
-        roll_back = stage.copy_volumes()
-        stage.pass_time(self._random.uniform(0.2, 1.0))
+            write.must_survive = write.is_acknowledged
+        roll_back = driver.copy_volumes()
+        driver.pass_time(self._random.uniform(0.2, 1.0))
         if self._random.random() < 0.5:  # the rollback may also undo a recovery
             self._faults["recovery rolled back"] += 1
-            stage.recover(())
-            stage.pass_time(1.0)
-        witness.look()
+            driver.recover(())
+            driver.pass_time(1.0)
+        stale_client.save_state()
         ledger.is_paused = True
         roll_back()
-        ledger.era += 1
+        ledger.disasters += 1
 
-    def _lose_nodes(self, witness: _Witness) -> None:
+    def _lose_nodes(self, stale_client: _StaleClient) -> None:
         """Destroys enough nodes to stop a group.
 
         They may first commit writes that the others lack.
         """
-        stage, random, names = self._stage, self._random, list(self._shape.settings)
-        cluster_map = stage.cluster.newest_map()
+        driver, random, names = self._driver, self._random, list(self._config.settings)
+        cluster_map = driver.cluster.newest_map()
         if cluster_map is None:
             raise Violation("liveness", "the cluster has no map")
         holders = [names[each - 1] for each in random.choice(cluster_map.partitions).replicas]
@@ -153,22 +157,22 @@ class RecoveryRun:
         self._lost = sorted({*random.sample(holders, 2), *more})[: len(names) - 1]
         survivors = [name for name in names if name not in self._lost]
         self._faults[f"{len(self._lost)} of {len(names)} lost"] += 1
-        witness.look()
+        stale_client.save_state()
         self._begin_move()
-        stage.pass_time(random.choice((0.0, 0.1, 0.5, 1.0)))
-        heal = stage.split(self._lost, random.sample(survivors, random.randint(0, len(survivors))))
-        stage.pass_time(random.choice((0.05, 0.5, 3.0)))
+        driver.pass_time(random.choice((0.0, 0.1, 0.5, 1.0)))
+        heal = driver.split(self._lost, random.sample(survivors, random.randint(0, len(survivors))))
+        driver.pass_time(random.choice((0.05, 0.5, 3.0)))
         with suppress(KVStoreError):
-            witness.change()
-        stage.lose(self._lost)
-        self._ledger.era += 1
+            stale_client.cache_doomed_write()
+        driver.lose(self._lost)
+        self._ledger.disasters += 1
         heal()
-        stage.pass_time(0.5)  # until the survivors' logs are on disk
-        self._ledger.note_survivors(stage.nodes(survivors))
+        driver.pass_time(0.5)  # until the survivors' logs are on disk
+        self._ledger.mark_surviving_writes(driver.nodes(survivors))
 
     def _begin_move(self) -> None:
         """Often starts a partition move, so that the disaster hits during a membership change."""
-        for node in self._stage.cluster.up:
+        for node in self._driver.cluster.up_nodes:
             cluster_map = node.host.meta.map
             if cluster_map is not None and node.host.replicas[META_GROUP].is_leader:
                 info = self._random.choice(cluster_map.partitions)
@@ -183,37 +187,39 @@ class RecoveryRun:
 
     def _recover(self) -> None:
         """Kills the command and the survivors a few times, and then lets the command finish."""
-        stage, random = self._stage, self._random
-        survivors = stage.nodes(name for name in self._shape.settings if name not in self._lost)
+        driver, random = self._driver, self._random
+        survivors = driver.nodes(name for name in self._config.settings if name not in self._lost)
         for _ in range(random.randint(0, _INTERRUPTIONS_MAX)):
-            command, victim = stage.begin_recovery(self._lost), random.choice(survivors)
+            command, victim = driver.begin_recovery(self._lost), random.choice(survivors)
             if random.random() < 0.5:
                 self._cut_power_while_writing(victim, command.done)
             # Count events, not time: the steps that matter take microseconds.
             events = self._kernel.trace.events + int(random.expovariate(1 / 60) * len(survivors))
             self._run_until(lambda: self._kernel.trace.events >= events or command.done())  # noqa: B023
             self._faults["command killed"] += not command.done()
-            stage.operator.end_process(power_is_on=random.random() < 0.5)
+            driver.operator.end_process(power_is_on=random.random() < 0.5)
             if random.random() < 0.3:
                 self._faults["survivor crashed"] += 1
                 victim.crash()
                 victim.start()
-            stage.pass_time(random.choice((0.0, 0.0, 0.3, 2.0)))
+            driver.pass_time(random.choice((0.0, 0.0, 0.3, 2.0)))
         for _ in range(2):  # a node that is just starting may count as missing
             with suppress(Unavailable):
-                return stage.recover(self._lost)
-        return stage.recover(self._lost)
+                return driver.recover(self._lost)
+        return driver.recover(self._lost)
 
     def _cut_power_while_writing(self, node: SimulatedNode, is_over: Callable[[], bool]) -> None:
         """Cuts the power of `node` between two of its next disk operations, and restarts it."""
         node.start()
         node.may_fail = True
         node.files.fail_all_after(self._random.randrange(60))
-        until_s = self._stage.cluster.now_s + 3.0
+        until_s = self._driver.cluster.now_s + 3.0
         self._run_until(
-            lambda: node.state is State.DOWN or is_over() or self._stage.cluster.now_s > until_s
+            lambda: (
+                node.state is MachineState.DOWN or is_over() or self._driver.cluster.now_s > until_s
+            )
         )
-        self._faults["power cut while writing"] += node.state is State.DOWN
+        self._faults["power cut while writing"] += node.state is MachineState.DOWN
         node.crash()
         node.files.crash(self._random)
         node.start()
@@ -225,76 +231,78 @@ class RecoveryRun:
 
     def _replace_lost_nodes(self) -> None:
         """Starts the lost nodes, which must be refused, and adds nodes to restore the replicas."""
-        stage = self._stage
-        if stage.plans:
-            lost = stage.nodes(self._lost)
+        driver = self._driver
+        if driver.plans:
+            lost = driver.nodes(self._lost)
             for node in lost:
                 node.start()
-            stage.wait("lost nodes are refused", lambda: all(node.refusals for node in lost))
+            driver.wait_until("lost nodes are refused", lambda: all(node.refusals for node in lost))
             for node in lost:
-                node.lose("removed")
-            for _ in range(len(self._shape.settings) - len(lost), 3):
-                stage.cluster.add_node().start()
-            stage.wait("new nodes join", lambda: len(stage.cluster.endpoints) >= 3)
-            stage.wait_until_whole()
+                node.destroy("removed")
+            for _ in range(len(self._config.settings) - len(lost), 3):
+                driver.cluster.add_node().start()
+            driver.wait_until("new nodes join", lambda: len(driver.cluster.endpoints) >= 3)
+            driver.wait_until_replicated()
 
-    def _judge(self, client: AsyncClient[bytes]) -> None:
+    def _check_data(self, client: AsyncClient[bytes]) -> None:
         """Checks that only announced losses occurred, and that all replicas are equal."""
-        stage = self._stage
-        stage.pass_time(self._shape.load.timeout_s)  # until the last writes have ended
+        driver = self._driver
+        driver.pass_time(self._config.load.timeout_s)  # until the last writes have ended
 
         async def keys() -> set[bytes]:
             return {key async for key in client.scan_keys(prefix=PREFIX, timeout_s=TIMEOUT_S)}
 
-        at_risk = {each for plan in stage.plans for each in (*plan.at_risk, *plan.empty)}
-        self._ledger.judge(stage.do(keys), at_risk)
-        if stage.plans:
-            for scrub in stage.do(lambda: client.scrub(timeout_s=TIMEOUT_S)):
+        at_risk = {each for plan in driver.plans for each in (*plan.at_risk, *plan.empty)}
+        self._ledger.check_losses(driver.run_in_app(keys), at_risk)
+        if driver.plans:
+            for scrub in driver.run_in_app(lambda: client.scrub(timeout_s=TIMEOUT_S)):
                 if scrub.verdict not in ("agreed", "partial"):
                     raise Violation("replicas are equal", str(scrub))
 
 
-class _Witness:
+class _StaleClient:
     """A client with a watch cursor, a session token and a near cache from before the disaster."""
 
-    def __init__(self, stage: Stage) -> None:
-        self._stage = stage
-        self._client = stage.client(near_cache_bytes=1 << 16)
+    def __init__(self, driver: ClusterDriver) -> None:
+        self._driver = driver
+        self._client = driver.open_client(near_cache_bytes=1 << 16)
         self._cursor = self._token = ""
 
-    def look(self) -> None:
+    def save_state(self) -> None:
         """Saves a watch cursor and a session token."""
 
-        async def look() -> None:
+        async def save() -> None:
             async with self._client.watch(prefix=PREFIX, timeout_s=TIMEOUT_S) as changes:
                 self._cursor = changes.cursor
-            await self._cache(b"old", TIMEOUT_S)
+            await self._put_and_cache(b"old", TIMEOUT_S)
 
-        self._stage.do(look)
+        self._driver.run_in_app(save)
 
-    def change(self) -> None:
+    def cache_doomed_write(self) -> None:
         """Caches a write that may reach only the nodes that are about to be lost."""
-        self._stage.do(lambda: self._cache(b"new", 0.5))
+        self._driver.run_in_app(lambda: self._put_and_cache(b"new", 0.5))
 
-    async def _cache(self, value: bytes, timeout_s: float) -> None:
-        await self._client.put(_CACHED, value, timeout_s=timeout_s)
+    async def _put_and_cache(self, value: bytes, timeout_s: float) -> None:
+        await self._client.put(_CACHED_KEY, value, timeout_s=timeout_s)
         self._token = self._client.token()
         await self._read_cached(timeout_s)
 
     def _read_cached(self, timeout_s: float) -> Awaitable[bytes | None]:
-        return self._client.get(_CACHED, consistency=Stale(2.0), timeout_s=timeout_s)
+        return self._client.get(_CACHED_KEY, consistency=Stale(2.0), timeout_s=timeout_s)
 
     def check(self, highest_revision: int) -> None:
         """Checks that no state from before the recovery silently gives a wrong result."""
-        if self._stage.plans:
-            self._stage.pass_time(2.0)
-            self._stage.do(lambda: self._check(self._stage.client(), highest_revision))
+        if self._driver.plans:
+            self._driver.pass_time(2.0)
+            self._driver.run_in_app(
+                lambda: self._check(self._driver.open_client(), highest_revision)
+            )
 
     async def _check(self, fresh: AsyncClient[bytes], highest_revision: int) -> None:
         cached = await self._read_cached(TIMEOUT_S)
-        if cached != (stored := await fresh.get(_CACHED, timeout_s=TIMEOUT_S)):
+        if cached != (stored := await fresh.get(_CACHED_KEY, timeout_s=TIMEOUT_S)):
             raise Violation("caches follow", f"the cache has {cached!r}, the cluster {stored!r}")
-        revision = await fresh.put(_CACHED, b"later", timeout_s=TIMEOUT_S)
+        revision = await fresh.put(_CACHED_KEY, b"later", timeout_s=TIMEOUT_S)
         if revision <= highest_revision:
             raise Violation("revisions grow", f"{revision} follows {highest_revision}")
         with suppress(InvalidArgument):

@@ -9,17 +9,17 @@ from itertools import product
 from typing import Final, TypeVar
 
 from kvstore.client import AsyncClient
-from kvstore.client.admin.recovery import Recovery
+from kvstore.client.admin.recovery import ClusterRecovery
 from kvstore.cluster.ids import META_GROUP, group_of, replica_of
 from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.recovery import RecoveryPlan
 from kvstore.errors import KVStoreError
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.cluster import Cluster
+from kvstore.proof.simulation.cluster import SimulatedCluster
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.runtime.machine import Machine
-from kvstore.proof.simulation.shape import Shape
+from kvstore.proof.simulation.runtime.machine import SimulatedMachine
+from kvstore.proof.simulation.shape import RunConfig
 
 T = TypeVar("T")
 
@@ -28,19 +28,19 @@ TIMEOUT_S: Final = 60.0
 _POLL_S: Final = 0.1
 
 
-class Stage:
+class ClusterDriver:
     """Lets a script control a simulated cluster, an application and `kvstore recover`.
 
     Each method lets virtual time pass until its action is done.
     """
 
-    def __init__(self, kernel: Kernel, shape: Shape) -> None:
+    def __init__(self, kernel: Kernel, config: RunConfig) -> None:
         self.kernel: Final = kernel
-        self.cluster: Final = Cluster(kernel, shape, ())
-        self.operator: Final = Machine(kernel, "recover")
+        self.cluster: Final = SimulatedCluster(kernel, config, ())
+        self.operator: Final = SimulatedMachine(kernel, "recover")
         self.plans: Final[list[RecoveryPlan]] = []
         """The recovery plans shown to the operator, over all runs of `kvstore recover`."""
-        self.app: Final = Machine(kernel, "app")
+        self.app: Final = SimulatedMachine(kernel, "app")
         self._app_loop = self.app.new_process()
         self._random = kernel.random("stage")
 
@@ -48,7 +48,7 @@ class Stage:
         """Starts all nodes, and waits until the cluster serves at the newest feature level."""
         for node in self.cluster.machines.values():
             node.start()
-        self.wait_until_whole()
+        self.wait_until_replicated()
 
     # Time
 
@@ -56,25 +56,25 @@ class Stage:
         """Lets the cluster and the application run."""
         self.kernel.run_until(self.kernel.now_ns + int(seconds * NS_PER_S))
 
-    def wait(self, what: str, holds: Callable[[], bool]) -> None:
+    def wait_until(self, what: str, condition: Callable[[], bool]) -> None:
         """Runs until `condition` holds. After TIMEOUT_S, raises a Violation that names `what`."""
         deadline_s = self.cluster.now_s + TIMEOUT_S
-        while not holds():
+        while not condition():
             if self.cluster.now_s > deadline_s:
                 raise Violation("liveness", f"not within {TIMEOUT_S:g} s: {what}")
             self.pass_time(_POLL_S)
 
-    def wait_until_whole(self) -> None:
+    def wait_until_replicated(self) -> None:
         """Waits until every group has a leader and as many voters as the cluster can provide."""
-        self.wait("all groups have their replicas and a leader", self._is_whole)
+        self.wait_until("all groups have their replicas and a leader", self._is_fully_replicated)
 
-    def _is_whole(self) -> bool:
+    def _is_fully_replicated(self) -> bool:
         cluster_map = self.cluster.newest_map()
         if cluster_map is None or cluster_map.level < LEVEL:
             return False
         voters = {
             group: {replica_of(voter) for voter in replica.voters}
-            for node in self.cluster.up
+            for node in self.cluster.up_nodes
             if cluster_map.replica(node.replica_id)
             for group, replica in node.host.replicas.items()
             if replica.is_leader
@@ -89,10 +89,10 @@ class Stage:
 
     # The application
 
-    def client(self, *, near_cache_bytes: int = 0) -> AsyncClient[bytes]:
+    def open_client(self, *, near_cache_bytes: int = 0) -> AsyncClient[bytes]:
         """Returns a new client of the application, which knows all nodes."""
         return self.app.open_client(
-            self.cluster, self._random, knows_all=True, near_cache_bytes=near_cache_bytes
+            self.cluster, self._random, all_endpoints=True, near_cache_bytes=near_cache_bytes
         )
 
     def spawn(self, work: Callable[[], Awaitable[object]]) -> None:
@@ -103,7 +103,7 @@ class Stage:
 
         self._app_loop.spawn(run())
 
-    def do(self, work: Callable[[], Awaitable[T]]) -> T:
+    def run_in_app(self, work: Callable[[], Awaitable[T]]) -> T:
         """Runs `work` in the application, and returns its result or raises its exception."""
 
         async def run() -> T:
@@ -122,7 +122,7 @@ class Stage:
 
     def split(self, some: Iterable[str], others: Iterable[str]) -> Callable[[], None]:
         """Cuts the network between two sets of machines, and returns a function that heals it."""
-        links = [way for pair in product(some, others) for way in (pair, pair[::-1])]
+        links = [direction for pair in product(some, others) for direction in (pair, pair[::-1])]
         for link in links:
             self.cluster.network.cut(*link)
 
@@ -135,12 +135,14 @@ class Stage:
     def lose(self, names: Iterable[str]) -> None:
         """Powers off the nodes that will be declared lost. Their disks stay, so they can return."""
         for node in self.nodes(names):
-            node.is_to_go = True
+            node.is_removal_requested = True
             node.crash()
 
     def copy_volumes(self) -> Callable[[], None]:
         """Copies all volumes, and returns a function that restarts all nodes on the copies."""
-        copies = [(each, each.files.copy(), each.engine.after_crash()) for each in self.cluster.up]
+        copies = [
+            (each, each.files.copy(), each.engine.after_crash()) for each in self.cluster.up_nodes
+        ]
 
         def roll_back() -> None:
             for node, _files, _engine in copies:
@@ -161,22 +163,22 @@ class Stage:
         """
         self.operator.end_process()
         loop = self.operator.new_process()
-        client = self.operator.open_client(self.cluster, self._random, knows_all=True)
-        recovery = Recovery(
+        client = self.operator.open_client(self.cluster, self._random, all_endpoints=True)
+        recovery = ClusterRecovery(
             client._core, lost, lambda: self.operator.wall_ms() * 1000, is_rolled_back=not lost
         )
 
-        tell = partial(self.operator.say, "progress")
+        report = partial(self.operator.log, "progress")
 
         async def run() -> KVStoreError | None:
             try:
                 survey = await recovery.survey()
                 if recovery.is_needed(survey):
-                    frozen = await recovery.freeze(survey, tell)
+                    frozen = await recovery.freeze(survey, report)
                     self.plans.append(plan := recovery.plan(frozen))
-                    await recovery.thaw(frozen, plan, tell, keep_tokens=False)
+                    await recovery.thaw(frozen, plan, report, keep_tokens=False)
             except KVStoreError as problem:
-                self.operator.say("failed", str(problem))
+                self.operator.log("failed", str(problem))
                 return problem
             return None
 
@@ -185,6 +187,6 @@ class Stage:
     def recover(self, lost: Collection[str]) -> None:
         """Runs `kvstore recover` to completion, and raises its error, if any."""
         command = self.begin_recovery(lost)
-        self.wait("the command ends", command.done)
+        self.wait_until("the command ends", command.done)
         if problem := command.result():
             raise problem

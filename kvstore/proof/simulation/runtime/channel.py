@@ -12,17 +12,17 @@ from kvstore.client.transport.channel import CONNECT_TIMEOUT_S
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed, Code
 from kvstore.proof.simulation.runtime.kernel import Callback
-from kvstore.proof.simulation.runtime.network import STREAM_TIMEOUT_S, Network
-from kvstore.proof.simulation.runtime.peers import Directory
+from kvstore.proof.simulation.runtime.network import STREAM_TIMEOUT_S, SimulatedNetwork
+from kvstore.proof.simulation.runtime.peers import MachineDirectory
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
-from kvstore.proof.simulation.runtime.rpc import Answered, Shown, SimulatedServer
+from kvstore.proof.simulation.runtime.rpc import CallerCredentials, CallOutcome, SimulatedServer
 
 _BACKOFF_S_MIN: Final = 0.1
 _BACKOFF_S_MAX: Final = 1.0
 
 
 @unique
-class _State(Enum):
+class _ChannelState(Enum):
     IDLE = auto()
     CONNECTING = auto()
     READY = auto()
@@ -34,16 +34,16 @@ class _State(Enum):
     CLOSED = auto()
 
 
-class Connection:
+class SimulatedConnection:
     """A connection from a channel to one server process."""
 
     __slots__ = ("callers", "calls", "is_broken", "server")
 
     def __init__(self, server: SimulatedServer) -> None:
         self.server = server
-        self.calls: dict[int, asyncio.Future[Answered]] = {}
+        self.calls: dict[int, asyncio.Future[CallOutcome]] = {}
         """The calls in flight, by number."""
-        self.callers: dict[Any, Any] = {}
+        self.caller_cache: dict[Any, Any] = {}
         """The server's cache of the caller's identity on this connection."""
         self.is_broken = False
 
@@ -56,22 +56,22 @@ class SimulatedChannel:
         address: str,
         *,
         loop: ProcessLoop,
-        network: Network,
-        directory: Directory,
+        network: SimulatedNetwork,
+        directory: MachineDirectory,
         machine: str,
-        shown: Shown,
+        credentials: CallerCredentials,
         random: Random,
     ) -> None:
         self._loop = loop
         self._network = network
         self._directory = directory
         self._machine = machine
-        self._shown = shown
+        self._credentials = credentials
         self._address = address
         self._target = directory.machine_at(address)
         self._random = random
-        self._state = _State.IDLE
-        self._connection: Connection | None = None
+        self._state = _ChannelState.IDLE
+        self._connection: SimulatedConnection | None = None
         self._changed: asyncio.Future[None] | None = None
         self._attempt = 0
         self._backoff_s = _BACKOFF_S_MIN
@@ -81,33 +81,33 @@ class SimulatedChannel:
 
     def is_ready(self) -> bool:
         """Returns whether the channel is connected, and starts connecting if it is idle."""
-        if self._state is _State.IDLE:
+        if self._state is _ChannelState.IDLE:
             self._connect()
-        return self._state is _State.READY
+        return self._state is _ChannelState.READY
 
     def is_down(self) -> bool:
         """Returns whether the last connection attempt failed."""
-        return self._state is _State.FAILED
+        return self._state is _ChannelState.FAILED
 
     async def connected(self, timeout_s: float) -> bool:
         """Waits up to `timeout_s` for a connection, and returns whether there is one."""
         try:
             async with asyncio.timeout(timeout_s):
                 while not self.is_ready():
-                    if self._state in (_State.FAILED, _State.CLOSED):
+                    if self._state in (_ChannelState.FAILED, _ChannelState.CLOSED):
                         return False
-                    await self._change()
+                    await self._wait_for_state_change()
         except TimeoutError:
             return False
         return True
 
     async def close(self) -> None:
         """Closes the channel and cancels its calls."""
-        self.end()
+        self.close_now()
 
-    def end(self) -> None:
+    def close_now(self) -> None:
         """Closes the channel and cancels its calls, synchronously."""
-        self._move(_State.CLOSED)
+        self._set_state(_ChannelState.CLOSED)
         connection, self._connection = self._connection, None
         if connection is not None:
             for call in list(connection.calls):
@@ -123,40 +123,44 @@ class SimulatedChannel:
         self._attempt += 1
         attempt = self._attempt
         self._target = self._directory.machine_at(self._address)
-        self._move(_State.CONNECTING)
-        self._network.send_on_stream(self._machine, self._target, lambda: self._knock(attempt))
-        self._loop.call_later(CONNECT_TIMEOUT_S, self._fail, attempt)
+        self._set_state(_ChannelState.CONNECTING)
+        self._network.send_on_stream(
+            self._machine, self._target, lambda: self._on_connect_request(attempt)
+        )
+        self._loop.call_later(CONNECT_TIMEOUT_S, self._on_connect_failed, attempt)
 
-    def _knock(self, attempt: int) -> None:
+    def _on_connect_request(self, attempt: int) -> None:
         """Accepts or refuses a connection at the target, whose OS accepts even during a pause."""
-        if not self._directory.is_on(self._target):
+        if not self._directory.has_power(self._target):
             return  # A machine without power does not reply.
         server = self._directory.server_on(self._target)
-        answer: Callback = partial(self._fail, attempt)
+        reply: Callback = partial(self._on_connect_failed, attempt)
         # Two nodes may have swapped addresses while the request was in flight.
         if server is not None and self._directory.machine_at(self._address) == self._target:
-            answer = partial(self._establish, attempt, server)
-        self._send_back(answer)
+            reply = partial(self._establish, attempt, server)
+        self._send_back(reply)
 
     def _establish(self, attempt: int, server: SimulatedServer) -> None:
-        if self._attempt == attempt and self._state is _State.CONNECTING:
-            connection = self._connection = Connection(server)
-            server.attach(lambda: self._send_back(partial(self._lose, connection, "reset")))
+        if self._attempt == attempt and self._state is _ChannelState.CONNECTING:
+            connection = self._connection = SimulatedConnection(server)
+            server.attach(
+                lambda: self._send_back(partial(self._break_connection, connection, "reset"))
+            )
             self._backoff_s = _BACKOFF_S_MIN
-            self._move(_State.READY)
+            self._set_state(_ChannelState.READY)
 
-    def _fail(self, attempt: int) -> None:
-        if self._attempt == attempt and self._state is _State.CONNECTING:
-            self._move(_State.FAILED)
+    def _on_connect_failed(self, attempt: int) -> None:
+        if self._attempt == attempt and self._state is _ChannelState.CONNECTING:
+            self._set_state(_ChannelState.FAILED)
             delay_s = self._backoff_s * self._random.uniform(0.8, 1.2)
             self._backoff_s = min(2 * self._backoff_s, _BACKOFF_S_MAX)
             self._loop.call_later(delay_s, self._retry)
 
     def _retry(self) -> None:
-        if self._state is _State.FAILED:
+        if self._state is _ChannelState.FAILED:
             self._connect()
 
-    def _lose(self, connection: Connection, reason: str) -> None:
+    def _break_connection(self, connection: SimulatedConnection, reason: str) -> None:
         """Marks the connection as broken. The calls in flight fail with an unknown outcome."""
         if connection.is_broken:
             return
@@ -166,16 +170,16 @@ class SimulatedChannel:
                 future.set_exception(CallFailed(Code.UNAVAILABLE, reason))
         if self._connection is connection:
             self._connection = None
-            self._move(_State.IDLE)
+            self._set_state(_ChannelState.IDLE)
 
-    def _move(self, state: _State) -> None:
-        if self._state is not _State.CLOSED:
+    def _set_state(self, state: _ChannelState) -> None:
+        if self._state is not _ChannelState.CLOSED:
             self._state = state
         changed, self._changed = self._changed, None
         if changed is not None and not changed.done():
             changed.set_result(None)
 
-    async def _change(self) -> None:
+    async def _wait_for_state_change(self) -> None:
         if self._changed is None or self._changed.done():
             self._changed = self._loop.create_future()
         await asyncio.shield(self._changed)
@@ -184,8 +188,8 @@ class SimulatedChannel:
 
     async def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
         """Makes a unary call and returns its response. Raises CallFailed if it fails."""
-        answer = await self.call_path(method.path, request.SerializeToString(), timeout_s)
-        return method.response.FromString(answer)
+        response = await self.call_path(method.path, request.SerializeToString(), timeout_s)
+        return method.response.FromString(response)
 
     async def call_path(self, path: str, data: bytes, timeout_s: float) -> bytes:
         """Makes a call with an encoded request. A stream of responses comes as one encoded list."""
@@ -199,33 +203,33 @@ class SimulatedChannel:
             raise CallFailed(Code.UNAVAILABLE, f"lost the connection to {self._target}")
         self._next_call += 1
         call = self._next_call
-        future: asyncio.Future[Answered] = self._loop.create_future()
+        future: asyncio.Future[CallOutcome] = self._loop.create_future()
         connection.calls[call] = future
         left_s = timeout_s - (self._loop.time() - begun_s)
-        self._send(connection, partial(self._arrive, connection, call, path, data, left_s))
+        self._send(connection, partial(self._on_call_arrived, connection, call, path, data, left_s))
         deadline = self._loop.call_later(left_s, _expire, future)
         try:
-            answered = await future
+            result = await future
         except BaseException:
             self._cancel(connection, call)
             raise
         finally:
             deadline.cancel()
             connection.calls.pop(call, None)
-        if isinstance(answered, CallFailed):
-            raise answered
-        return answered
+        if isinstance(result, CallFailed):
+            raise result
+        return result
 
-    def _send(self, connection: Connection, deliver: Callback) -> None:
+    def _send(self, connection: SimulatedConnection, deliver: Callback) -> None:
         """Sends `deliver` to the connection's server, to run on the server's loop."""
-        lose = partial(self._lose, connection, "connection timed out")
+        lose = partial(self._break_connection, connection, "connection timed out")
 
         def arrive() -> None:
             if self._directory.server_on(self._target) is connection.server:
                 connection.server.loop.deliver(deliver)
-            elif self._directory.is_on(self._target):
+            elif self._directory.has_power(self._target):
                 # The node has restarted, and its OS does not know the connection.
-                self._send_back(partial(self._lose, connection, "connection reset"))
+                self._send_back(partial(self._break_connection, connection, "connection reset"))
             else:
                 self._loop.call_later(STREAM_TIMEOUT_S, lose)
 
@@ -239,23 +243,27 @@ class SimulatedChannel:
             self._target, self._machine, lambda: self._loop.deliver(deliver)
         )
 
-    def _arrive(
-        self, connection: Connection, call: int, method: str, data: bytes, timeout_s: float
+    def _on_call_arrived(
+        self, connection: SimulatedConnection, call: int, method: str, data: bytes, timeout_s: float
     ) -> None:
-        self._loop.kernel.note("call", self._machine, self._target, method, call, len(data))
+        self._loop.kernel.record("call", self._machine, self._target, method, call, len(data))
 
-        def answer(answered: Answered) -> None:
-            self._send_back(partial(self._settle, connection, call, answered))
+        def respond(result: CallOutcome) -> None:
+            self._send_back(partial(self._complete_call, connection, call, result))
 
-        shown = self._shown, connection.callers
-        connection.server.call((self._machine, self, call), method, data, timeout_s, answer, *shown)
+        credentials = self._credentials, connection.caller_cache
+        connection.server.call(
+            (self._machine, self, call), method, data, timeout_s, respond, *credentials
+        )
 
-    def _settle(self, connection: Connection, call: int, answered: Answered) -> None:
+    def _complete_call(
+        self, connection: SimulatedConnection, call: int, result: CallOutcome
+    ) -> None:
         future = connection.calls.get(call)
         if future is not None and not future.done() and not connection.is_broken:
-            future.set_result(answered)
+            future.set_result(result)
 
-    def _cancel(self, connection: Connection, call: int) -> None:
+    def _cancel(self, connection: SimulatedConnection, call: int) -> None:
         """Sends the cancellation of a call to the server. The cancellation may be lost."""
 
         def arrive() -> None:
@@ -272,7 +280,7 @@ class SimulatedChannel:
         if connection is not None:
             for call in connection.calls:
                 self._cancel(connection, call)
-            self._loop.call_soon(self._lose, connection, reason)
+            self._loop.call_soon(self._break_connection, connection, reason)
 
     @property
     def target(self) -> str:
@@ -280,6 +288,6 @@ class SimulatedChannel:
         return self._target
 
 
-def _expire(future: asyncio.Future[Answered]) -> None:
+def _expire(future: asyncio.Future[CallOutcome]) -> None:
     if not future.done():
         future.set_exception(CallFailed(Code.DEADLINE_EXCEEDED, "the call's deadline passed"))

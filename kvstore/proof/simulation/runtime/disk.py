@@ -22,13 +22,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from random import Random
 
-_PIECE_BYTES = 64
+_TEAR_UNIT_BYTES = 64
 """The unit in which writes are torn. It is smaller than a sector, so harsher than a real disk."""
 _UNBOUNDED_BYTES = 1 << 62
 
 
 @dataclass(slots=True)
-class _Change:
+class _FileChange:
     """An unsynced change to a file: bytes at an offset, or a new size."""
 
     offset: int
@@ -46,21 +46,21 @@ class _Change:
 
 
 @dataclass(slots=True)
-class _Node:
+class _Inode:
     """A file, independent of its names (an inode)."""
 
     content: bytearray = field(default_factory=bytearray)
     durable: bytearray = field(default_factory=bytearray)
-    waiting: list[_Change] = field(default_factory=list)
-    rot: dict[int, int] = field(default_factory=dict)
+    unsynced: list[_FileChange] = field(default_factory=list)
+    flipped_bits: dict[int, int] = field(default_factory=dict)
     """By offset: the bits that reads return flipped, until that byte is written again."""
 
-    def read_rotten(self, offset: int, length: int) -> bytes:
+    def read_corrupted(self, offset: int, length: int) -> bytes:
         """Returns the bytes with the bit rot applied."""
         data = self.content[offset : offset + length]
-        for place, bits in self.rot.items():
-            if offset <= place < offset + len(data):
-                data[place - offset] ^= bits
+        for position, bits in self.flipped_bits.items():
+            if offset <= position < offset + len(data):
+                data[position - offset] ^= bits
         return bytes(data)
 
 
@@ -68,13 +68,13 @@ class _Node:
 class _NameChange:
     """The atomic change that one create, rename or remove makes to the names in a folder."""
 
-    gone: str | None
+    removed_name: str | None
     name: str | None
-    node: _Node | None
+    node: _Inode | None
 
-    def apply(self, names: dict[str, _Node]) -> None:
-        if self.gone is not None:
-            names.pop(self.gone, None)
+    def apply(self, names: dict[str, _Inode]) -> None:
+        if self.removed_name is not None:
+            names.pop(self.removed_name, None)
         if self.name is not None and self.node is not None:
             names[self.name] = self.node
 
@@ -83,17 +83,17 @@ class _NameChange:
 class _Folder:
     """A directory: its visible entries, its durable entries, and the unsynced changes."""
 
-    names: dict[str, _Node] = field(default_factory=dict)
-    durable: dict[str, _Node] = field(default_factory=dict)
-    waiting: list[_NameChange] = field(default_factory=list)
+    names: dict[str, _Inode] = field(default_factory=dict)
+    durable: dict[str, _Inode] = field(default_factory=dict)
+    unsynced: list[_NameChange] = field(default_factory=list)
 
     def change(self, change: _NameChange) -> None:
         change.apply(self.names)
-        self.waiting.append(change)
+        self.unsynced.append(change)
 
 
 @dataclass(slots=True)
-class _Fault:
+class _ScheduledError:
     """An I/O error that hits `operation` after `after` more successful calls."""
 
     operation: str
@@ -111,27 +111,27 @@ class MemoryFileSystem:
         self.capacity_bytes = capacity_bytes
         self.operations = 0
         """The number of modifying or syncing calls so far. A fault can be injected at each call."""
-        self.boot = 0
-        self.is_watched = False
+        self.restarts = 0
+        self.is_inspected = False
         """Set while a checker reads. Failures, call counting and bit rot are then suspended."""
         self._folders: dict[str, _Folder] = {"/": _Folder(), "": _Folder()}
         self._locks: set[str] = set()
-        self._faults: list[_Fault] = []
+        self._faults: list[_ScheduledError] = []
         self._fail_all_after: int | None = None
 
     # FileSystem
 
     def open(self, path: str, *, create: bool = False) -> MemoryFile:
         """Opens a file or, with `create`, creates a file that must not exist yet."""
-        folder, name = self._place(path)
+        folder, name = self._split_path(path)
         if path in self._folders:
             raise _error(errno.EISDIR, path)
         node = folder.names.get(name)
         if create:
             if node is not None:
                 raise _error(errno.EEXIST, path)
-            self.check("create", path)
-            node = _Node()
+            self.begin_operation("create", path)
+            node = _Inode()
             folder.change(_NameChange(None, name, node))
         if node is None:
             raise _error(errno.ENOENT, path)
@@ -151,7 +151,7 @@ class MemoryFileSystem:
         if path in self._folders:
             return True
         try:
-            folder, name = self._place(path)
+            folder, name = self._split_path(path)
         except FileNotFoundError:
             return False
         return name in folder.names
@@ -164,7 +164,7 @@ class MemoryFileSystem:
         self.make_folder(parent)
         if posixpath.basename(path) in self._folders[parent].names:
             raise _error(errno.ENOTDIR, path)
-        self.check("make_folder", path)
+        self.begin_operation("make_folder", path)
         self._folders[path] = _Folder()
 
     def rename(self, source: str, target: str) -> None:
@@ -172,12 +172,12 @@ class MemoryFileSystem:
         if source in self._folders:
             self._rename_folder(source, target)
             return
-        source_folder, source_name = self._place(source)
-        target_folder, target_name = self._place(target)
+        source_folder, source_name = self._split_path(source)
+        target_folder, target_name = self._split_path(target)
         node = source_folder.names.get(source_name)
         if node is None:
             raise _error(errno.ENOENT, source)
-        self.check("rename", source)
+        self.begin_operation("rename", source)
         if source_folder is target_folder:
             source_folder.change(_NameChange(source_name, target_name, node))
         else:
@@ -188,36 +188,36 @@ class MemoryFileSystem:
         self._folder(posixpath.dirname(target))
         if target in self._folders:
             raise _error(errno.ENOTEMPTY, target)
-        self.check("rename", source)
-        for path in self._below(source):
+        self.begin_operation("rename", source)
+        for path in self._subtree(source):
             self._folders[target + path[len(source) :]] = self._folders.pop(path)
 
     def remove_folder(self, path: str) -> None:
         """Removes a folder with its contents. The removal is durable at once."""
         self._folder(path)
-        self.check("remove", path)
-        for each in self._below(path):
+        self.begin_operation("remove", path)
+        for each in self._subtree(path):
             del self._folders[each]
 
-    def _below(self, path: str) -> Sequence[str]:
+    def _subtree(self, path: str) -> Sequence[str]:
         """Returns the folder at `path` and all folders below it."""
         return [each for each in self._folders if each == path or each.startswith(path + "/")]
 
     def remove(self, path: str) -> None:
         """Removes a file. The removal is durable once the folder is synced."""
-        folder, name = self._place(path)
+        folder, name = self._split_path(path)
         if name not in folder.names:
             raise _error(errno.ENOENT, path)
-        self.check("remove", path)
+        self.begin_operation("remove", path)
         folder.change(_NameChange(name, None, None))
 
     def sync_folder(self, path: str) -> None:
         """Makes the names in a folder durable."""
         folder = self._folder(path)
-        self.check("sync_folder", path)
-        for change in folder.waiting:
+        self.begin_operation("sync_folder", path)
+        for change in folder.unsynced:
             change.apply(folder.durable)
-        folder.waiting.clear()
+        folder.unsynced.clear()
 
     def free_bytes(self, path: str) -> int:
         """Returns the space that is left under `capacity_bytes`."""
@@ -251,7 +251,7 @@ class MemoryFileSystem:
         The operations are create, write, sync, allocate, truncate, read, rename, remove,
         make_folder and sync_folder. A failing write still writes its first half.
         """
-        self._faults.append(_Fault(operation, after, error))
+        self._faults.append(_ScheduledError(operation, after, error))
 
     def fail_all_after(self, operations: int) -> None:
         """Allows `operations` more modifying or syncing calls, then fails all until `crash`."""
@@ -259,25 +259,25 @@ class MemoryFileSystem:
 
     def crash(self, random: Random | None = None) -> None:
         """Cuts the power and restarts. With `random`, part of the unsynced changes survives."""
-        nodes: dict[int, _Node] = {}
+        nodes: dict[int, _Inode] = {}
         for folder in self._folders.values():
-            kept = 0 if random is None else random.randint(0, len(folder.waiting))
-            for name_change in folder.waiting[:kept]:
+            kept = 0 if random is None else random.randint(0, len(folder.unsynced))
+            for name_change in folder.unsynced[:kept]:
                 name_change.apply(folder.durable)
-            folder.waiting.clear()
+            folder.unsynced.clear()
             folder.names = dict(folder.durable)
             nodes |= {id(node): node for node in folder.names.values()}
         for node in nodes.values():
             if random is not None:
-                for change in node.waiting:
+                for change in node.unsynced:
                     _apply_torn(change, node.durable, random)
-            node.waiting.clear()
+            node.unsynced.clear()
             node.content = bytearray(node.durable)
         self.restart()
 
     def restart(self) -> None:
         """Simulates a process restart, which drops only handles, locks and scheduled faults."""
-        self.boot += 1
+        self.restarts += 1
         self._locks.clear()
         self._faults.clear()
         self._fail_all_after = None
@@ -291,19 +291,19 @@ class MemoryFileSystem:
         node = self._node(path)
         node.content = bytearray(content)
         node.durable = bytearray(content)
-        node.waiting.clear()
+        node.unsynced.clear()
 
-    def rot(self, path: str, offset: int, bits: int) -> None:
+    def flip_bits(self, path: str, offset: int, bits: int) -> None:
         """Makes reads of the byte at `offset` return `bits` flipped."""
-        self._node(path).rot[offset] = bits
+        self._node(path).flipped_bits[offset] = bits
 
     def put(self, path: str, content: bytes) -> None:
         """Creates a durable file with `content`."""
-        folder, name = self._place(path)
-        folder.names[name] = folder.durable[name] = _Node()
+        folder, name = self._split_path(path)
+        folder.names[name] = folder.durable[name] = _Inode()
         self.replace(path, content)
 
-    def mend(self) -> None:
+    def clear_faults(self) -> None:
         """Cancels all scheduled failures and removes the capacity limit."""
         self._faults.clear()
         self._fail_all_after = None
@@ -318,21 +318,21 @@ class MemoryFileSystem:
 
     def copy(self) -> MemoryFileSystem:
         """Returns a file system with the same files, all of them durable."""
-        twin = MemoryFileSystem(self.capacity_bytes)
+        clone = MemoryFileSystem(self.capacity_bytes)
         for path, folder in self._folders.items():
-            twin._folders[path] = _Folder()
+            clone._folders[path] = _Folder()
             for name, node in folder.names.items():
                 content = bytes(node.content)
-                copied = _Node(bytearray(content), bytearray(content))
-                twin._folders[path].names[name] = copied
-                twin._folders[path].durable[name] = copied
-        return twin
+                copied = _Inode(bytearray(content), bytearray(content))
+                clone._folders[path].names[name] = copied
+                clone._folders[path].durable[name] = copied
+        return clone
 
     # Used by open files and locks
 
-    def check(self, operation: str, path: str) -> None:
+    def begin_operation(self, operation: str, path: str) -> None:
         """Counts an operation, and raises the failure that is scheduled for it, if any."""
-        if self.is_watched:
+        if self.is_inspected:
             return
         if operation != "read":
             if self._fail_all_after is not None and self.operations >= self._fail_all_after:
@@ -345,7 +345,7 @@ class MemoryFileSystem:
                     raise _error(fault.error, path)
                 fault.after -= 1
 
-    def check_space(self, node: _Node, size: int, path: str) -> None:
+    def check_space(self, node: _Inode, size: int, path: str) -> None:
         """Raises ENOSPC when `node` cannot grow to `size` bytes."""
         if self.capacity_bytes is None or size <= len(node.content):
             return
@@ -362,30 +362,30 @@ class MemoryFileSystem:
             raise _error(errno.ENOENT, path)
         return folder
 
-    def _place(self, path: str) -> tuple[_Folder, str]:
+    def _split_path(self, path: str) -> tuple[_Folder, str]:
         return self._folder(posixpath.dirname(path)), posixpath.basename(path)
 
-    def _node(self, path: str) -> _Node:
-        folder, name = self._place(path)
+    def _node(self, path: str) -> _Inode:
+        folder, name = self._split_path(path)
         return folder.names[name]
 
 
 class MemoryFile:
     """An open file of a MemoryFileSystem. Implements `File`."""
 
-    def __init__(self, files: MemoryFileSystem, node: _Node, path: str) -> None:
+    def __init__(self, files: MemoryFileSystem, node: _Inode, path: str) -> None:
         self._files = files
         self._node = node
         self._path = path
-        self._boot = files.boot
+        self._boot = files.restarts
         self._closed = False
 
     def pread(self, length: int, offset: int) -> bytes:
         """Reads up to `length` bytes at `offset`, with any bit rot."""
         self._check("read")
         node = self._node
-        if node.rot and not self._files.is_watched:
-            return node.read_rotten(offset, length)
+        if node.flipped_bits and not self._files.is_inspected:
+            return node.read_corrupted(offset, length)
         return bytes(node.content[offset : offset + length])
 
     def pwritev(self, parts: Sequence[bytes], offset: int) -> None:
@@ -398,9 +398,9 @@ class MemoryFile:
             self._check("write")
         except OSError:
             if self._is_open:
-                self._change(_Change(offset, data[: len(data) // 2]))
+                self._change(_FileChange(offset, data[: len(data) // 2]))
             raise
-        self._change(_Change(offset, data))
+        self._change(_FileChange(offset, data))
 
     def sync(self) -> None:
         """Makes pending writes durable. As on Linux, a failed sync discards them."""
@@ -408,24 +408,24 @@ class MemoryFile:
             self._check("sync")
         except OSError:
             if self._is_open:
-                self._node.waiting.clear()
+                self._node.unsynced.clear()
             raise
-        for change in self._node.waiting:
+        for change in self._node.unsynced:
             change.apply(self._node.durable)
-        self._node.waiting.clear()
+        self._node.unsynced.clear()
 
     def allocate(self, length: int) -> None:
         """Extends the file to at least `length` bytes."""
         self._check("allocate")
         if length > len(self._node.content):
             self._files.check_space(self._node, length, self._path)
-            self._change(_Change(0, b"", length))
+            self._change(_FileChange(0, b"", length))
 
     def truncate(self, length: int) -> None:
         """Sets the size of the file."""
         self._check("truncate")
         self._files.check_space(self._node, length, self._path)
-        self._change(_Change(0, b"", length))
+        self._change(_FileChange(0, b"", length))
 
     def size(self) -> int:
         """Returns the size of the file."""
@@ -437,20 +437,20 @@ class MemoryFile:
 
     @property
     def _is_open(self) -> bool:
-        return not self._closed and self._boot == self._files.boot
+        return not self._closed and self._boot == self._files.restarts
 
     def _check(self, operation: str) -> None:
         if not self._is_open:
             raise _error(errno.EBADF, self._path)
-        self._files.check(operation, self._path)
+        self._files.begin_operation(operation, self._path)
 
-    def _change(self, change: _Change) -> None:
-        for place in range(change.offset, change.offset + len(change.data)):
-            if not self._node.rot:
+    def _change(self, change: _FileChange) -> None:
+        for position in range(change.offset, change.offset + len(change.data)):
+            if not self._node.flipped_bits:
                 break
-            self._node.rot.pop(place, None)
+            self._node.flipped_bits.pop(position, None)
         change.apply(self._node.content)
-        self._node.waiting.append(change)
+        self._node.unsynced.append(change)
 
 
 class MemoryLock:
@@ -459,11 +459,11 @@ class MemoryLock:
     def __init__(self, files: MemoryFileSystem, path: str) -> None:
         self._files = files
         self._path = path
-        self._boot = files.boot
+        self._boot = files.restarts
 
     def release(self) -> None:
         """Releases the lock, unless a restart has already done so."""
-        if self._boot == self._files.boot:
+        if self._boot == self._files.restarts:
             self._files.unlock(self._path)
         self._boot = -1
 
@@ -479,7 +479,7 @@ def _resize(content: bytearray, size: int) -> None:
         content.extend(bytes(size - len(content)))
 
 
-def _apply_torn(change: _Change, content: bytearray, random: Random) -> None:
+def _apply_torn(change: _FileChange, content: bytearray, random: Random) -> None:
     """Applies a change that a power cut interrupted.
 
     All of it survives, or nothing, or some of its pieces, each of which may be cut short.
@@ -491,10 +491,13 @@ def _apply_torn(change: _Change, content: bytearray, random: Random) -> None:
         change.apply(content)
         return
     data = change.data
-    starts = [0, *range(_PIECE_BYTES - change.offset % _PIECE_BYTES, len(data), _PIECE_BYTES)]
+    starts = [
+        0,
+        *range(_TEAR_UNIT_BYTES - change.offset % _TEAR_UNIT_BYTES, len(data), _TEAR_UNIT_BYTES),
+    ]
     for start, end in zip(starts, [*starts[1:], len(data)], strict=True):
         if random.random() < 0.5:
             continue
         if random.random() < 0.3:
             end = random.randint(start, end)  # noqa: PLW2901
-        _Change(change.offset + start, data[start:end]).apply(content)
+        _FileChange(change.offset + start, data[start:end]).apply(content)

@@ -12,16 +12,16 @@ from kvstore.codec.watch.events import Events, decode_events, encode_events
 from kvstore.errors import ResourceExhausted
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.engine.engine import WriteBatch
-from kvstore.storage.engine.keys import Keyspace, section_end, section_prefix
+from kvstore.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
 from kvstore.storage.state.position import load_generation
 
-SPARED: Final = b"{bank}"
+UNDAMAGED_PREFIX: Final = b"{bank}"
 """Keys with this prefix are never damaged.
 
 Transactions read them, and the replica stores the results for its clients, so the damage would
 persist there.
 """
-_EXPIRY: Final = 4
+_EXPIRY_FIELD: Final = 4
 """The position of the expiry time in a record's header."""
 _NEVER_MS: Final = 1 << 62
 """An expiry time that no clock reaches. A time in the past would hide the key from clients."""
@@ -52,7 +52,7 @@ class SimulatedEngine(MemoryEngine):
             self._is_behind = False
             self.on_caught_up()
 
-    def alter(self, batch: WriteBatch) -> None:
+    def force_write(self, batch: WriteBatch) -> None:
         """Writes `batch` on behalf of the simulation, even during a stall."""
         super().write(batch)
 
@@ -84,20 +84,20 @@ class SilentDamage:
         keys = [
             key
             for key, record in zip(page.keys, page.values, strict=True)
-            if not _is_mortal(record) and not key.startswith(start + SPARED)
+            if not _has_ttl(record) and not key.startswith(start + UNDAMAGED_PREFIX)
         ]
         if not keys:
             return None
         damage = cls(group, generation, random.choice(keys))
-        damage._write(engine, _NEVER_MS | 1 << random.randrange(64))
+        damage._set_expiry(engine, _NEVER_MS | 1 << random.randrange(64))
         return damage
 
     def is_in(self, engine: SimulatedEngine) -> bool:
         """Returns whether the damage remains. A write, crash or snapshot may have repaired it."""
         (record,) = engine.get_many([self._key])
-        return (record is not None and _is_mortal(record)) or bool(self._copies(engine))
+        return (record is not None and _has_ttl(record)) or bool(self._copies(engine))
 
-    def mend(self, engine: SimulatedEngine) -> None:
+    def repair(self, engine: SimulatedEngine) -> None:
         """Repairs the damage, including its copies in the change history."""
         if not self.is_in(engine):
             return
@@ -106,8 +106,8 @@ class SilentDamage:
             previous = events.previous or ()
             events.previous = [each and _with_expiry(each, 0) for each in previous]
             batch.put(key, encode_events(events))
-        engine.alter(batch)
-        self._write(engine, 0)
+        engine.force_write(batch)
+        self._set_expiry(engine, 0)
 
     def _copies(self, engine: SimulatedEngine) -> dict[bytes, Events]:
         """Returns the change history entries with a copy of the damaged record, by engine key."""
@@ -117,29 +117,29 @@ class SilentDamage:
         return {key: events for key, events in entries if self._is_copied(events)}
 
     def _is_copied(self, events: Events) -> bool:
-        key = self._key[len(section_prefix(self.group, self._generation, Keyspace.DATA)) :]
+        key = self._key[len(keyspace_prefix(self.group, self._generation, Keyspace.DATA)) :]
         replaced = zip(events.keys, events.previous or (), strict=False)
-        return any(each == key and old is not None and _is_mortal(old) for each, old in replaced)
+        return any(each == key and old is not None and _has_ttl(old) for each, old in replaced)
 
-    def _write(self, engine: SimulatedEngine, expiry: int) -> None:
+    def _set_expiry(self, engine: SimulatedEngine, expiry: int) -> None:
         (record,) = engine.get_many([self._key])
         if record is not None:
             batch = engine.new_batch()
             batch.put(self._key, _with_expiry(record, expiry))
-            engine.alter(batch)
+            engine.force_write(batch)
 
 
 def _bounds(group: GroupId, generation: int, section: Keyspace) -> tuple[bytes, bytes]:
-    return section_prefix(group, generation, section), section_end(group, generation, section)
+    return keyspace_prefix(group, generation, section), keyspace_end(group, generation, section)
 
 
-def _is_mortal(record: bytes) -> bool:
+def _has_ttl(record: bytes) -> bool:
     """Returns whether the record has a TTL."""
-    expiry_ms: int = HEADER.unpack_from(record)[_EXPIRY]
+    expiry_ms: int = HEADER.unpack_from(record)[_EXPIRY_FIELD]
     return expiry_ms != 0
 
 
 def _with_expiry(record: bytes, expiry: int) -> bytes:
     header = list(HEADER.unpack_from(record))
-    header[_EXPIRY] = expiry
+    header[_EXPIRY_FIELD] = expiry
     return HEADER.pack(*header) + record[HEADER.size :]

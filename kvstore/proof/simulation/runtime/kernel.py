@@ -15,7 +15,7 @@ from random import Random
 from typing import Final, Protocol
 
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.runtime.trace import Field, Trace
+from kvstore.proof.simulation.runtime.trace import RunTrace, TraceField
 
 NS_PER_S: Final = 1_000_000_000
 _CALLBACKS_PER_INSTANT_MAX: Final = 100_000
@@ -24,20 +24,20 @@ _CALLBACKS_PER_INSTANT_MAX: Final = 100_000
 Callback = Callable[[], object]
 
 
-class Process(Protocol):
+class SimulatedProcess(Protocol):
     """A simulated process, whose clock may jump and which is ended with the run."""
 
-    def bury(self) -> None:
+    def dispose(self) -> None:
         """Ends the process, and cleans up whatever the process left behind."""
         ...
 
 
-class Due:
+class ScheduledEvent:
     """The base class of the events in the simulation's queue: timers and process callbacks."""
 
     __slots__ = ()
 
-    def is_of(self, process: Process) -> bool:
+    def belongs_to(self, process: SimulatedProcess) -> bool:
         """Returns whether the event belongs to `process`."""
         return False
 
@@ -46,7 +46,7 @@ class Due:
         raise NotImplementedError
 
 
-class Timer(Due):
+class Timer(ScheduledEvent):
     """A cancellable event that belongs to no process."""
 
     __slots__ = ("callback",)
@@ -68,28 +68,28 @@ class Timer(Due):
 class Kernel:
     """The scheduler of a run: it owns virtual time, the event queue and all randomness."""
 
-    def __init__(self, seed: int, trace: Trace) -> None:
+    def __init__(self, seed: int, trace: RunTrace) -> None:
         self.now_ns = 0
         self.violation: Exception | None = None
         """The first violation, which ends the run."""
         self.trace: Final = trace
-        self.processes: Final[list[Process]] = []
+        self.processes: Final[list[SimulatedProcess]] = []
         """All processes that were ever started, for `shut_down`."""
         self._seed = seed
         self._order = 0
-        self._ready: deque[Due] = deque()
+        self._ready: deque[ScheduledEvent] = deque()
         # A heap ordered by due time, then by scheduling order.
-        self._timers: list[tuple[int, int, Due]] = []
-        self.soon: Final[Callable[[Due], None]] = self._ready.append
+        self._timers: list[tuple[int, int, ScheduledEvent]] = []
+        self.schedule_now: Final[Callable[[ScheduledEvent], None]] = self._ready.append
         """Schedules an event for the current instant, after those that are already scheduled."""
 
     def random(self, purpose: str) -> Random:
         """Returns the random source for one purpose. Its draws do not affect other sources."""
         return Random(f"{self._seed}/{purpose}")
 
-    def note(self, kind: str, *fields: Field) -> None:
+    def record(self, kind: str, *fields: TraceField) -> None:
         """Records an event in the trace at the current time."""
-        self.trace.note(self.now_ns, kind, fields)
+        self.trace.record(self.now_ns, kind, fields)
 
     def fail(self, violation: Exception) -> None:
         """Ends the run with `violation`, unless an earlier one has already ended it."""
@@ -98,13 +98,13 @@ class Kernel:
 
     # Scheduling
 
-    def at(self, when_ns: int, due: Due) -> None:
+    def schedule_at(self, when_ns: int, event: ScheduledEvent) -> None:
         """Schedules `event` for `when_ns`, or for now if that time has passed."""
         self._order += 1
         when_ns = max(when_ns, self.now_ns)
-        heappush(self._timers, (when_ns, self._order, due))
+        heappush(self._timers, (when_ns, self._order, event))
 
-    def after(self, delay_s: float, callback: Callback) -> Timer:
+    def schedule_after(self, delay_s: float, callback: Callback) -> Timer:
         """Schedules `callback` to run after `delay_s`, outside any process."""
         self._order += 1
         timer = Timer(callback)
@@ -112,13 +112,13 @@ class Kernel:
         heappush(self._timers, (when_ns, self._order, timer))
         return timer
 
-    def hasten(self, process: Process, by_ns: int) -> None:
+    def advance_timers(self, process: SimulatedProcess, by_ns: int) -> None:
         """Brings the timers of `process` forward, because its clock jumped ahead."""
         self._timers = [
-            (max(self.now_ns, when_ns - by_ns), order, due)
-            if due.is_of(process)
-            else (when_ns, order, due)
-            for when_ns, order, due in self._timers
+            (max(self.now_ns, when_ns - by_ns), order, event)
+            if event.belongs_to(process)
+            else (when_ns, order, event)
+            for when_ns, order, event in self._timers
         ]
         heapify(self._timers)
 
@@ -134,10 +134,10 @@ class Kernel:
         finally:
             asyncio._set_running_loop(None)
 
-    def end(self) -> None:
+    def shut_down(self) -> None:
         """Ends all processes. A task exception that was never retrieved becomes a violation."""
         for process in self.processes:
-            process.bury()
+            process.dispose()
         self._ready.clear()
         self._timers.clear()
 
@@ -154,17 +154,17 @@ class Kernel:
             if not timers or timers[0][0] > end_ns:
                 self.now_ns = max(self.now_ns, end_ns)
                 return False
-            self.now_ns, _, due = heappop(timers)
-            due.run()
+            self.now_ns, _, event = heappop(timers)
+            event.run()
 
     def _run_ready(self) -> None:
         ready = self._ready
         count = 0
         while ready:
-            due = ready.popleft()
-            due.run()
+            event = ready.popleft()
+            event.run()
             count += 1
             if count > _CALLBACKS_PER_INSTANT_MAX:
-                self.fail(Violation("progress", f"livelock: {due!r} runs without end"))
+                self.fail(Violation("progress", f"livelock: {event!r} runs without end"))
             if self.violation is not None:
                 break

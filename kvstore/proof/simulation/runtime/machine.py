@@ -10,11 +10,11 @@ from typing import Final, Protocol
 from kvstore.client import AsyncClient
 from kvstore.proof.simulation.runtime.channel import SimulatedChannel
 from kvstore.proof.simulation.runtime.kernel import Kernel
-from kvstore.proof.simulation.runtime.network import Network
-from kvstore.proof.simulation.runtime.peers import Directory
+from kvstore.proof.simulation.runtime.network import SimulatedNetwork
+from kvstore.proof.simulation.runtime.peers import MachineDirectory
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
-from kvstore.proof.simulation.runtime.rpc import Shown
-from kvstore.proof.simulation.runtime.trace import Field
+from kvstore.proof.simulation.runtime.rpc import CallerCredentials
+from kvstore.proof.simulation.runtime.trace import TraceField
 from kvstore.security.caller import Caller
 from kvstore.security.login import NO_LOGIN, Login
 
@@ -25,7 +25,7 @@ _START_S: Final = 1_000.0
 
 
 @unique
-class State(Enum):
+class MachineState(Enum):
     """The state of a node's process."""
 
     RUNNING = auto()
@@ -36,11 +36,11 @@ class State(Enum):
     """The node will never start again. Its data may have been the last copy."""
 
 
-class Reachable(Directory, Protocol):
+class ReachableCluster(MachineDirectory, Protocol):
     """The interface that a client machine needs to connect to a cluster."""
 
     @property
-    def network(self) -> Network:
+    def network(self) -> SimulatedNetwork:
         """The network between all machines."""
         ...
 
@@ -55,13 +55,13 @@ class Reachable(Directory, Protocol):
         ...
 
 
-class Machine:
+class SimulatedMachine:
     """A machine that runs one process at a time, and implements `Clock` for that process."""
 
     def __init__(self, kernel: Kernel, name: str) -> None:
         self.kernel: Final = kernel
         self.name: Final = name
-        self.rate = 1.0
+        self.clock_rate = 1.0
         """The clock rate, in local seconds per virtual second. Takes effect on the next process."""
         self._boot_rate = 1.0
         self.wall_offset_ms = 0
@@ -71,13 +71,13 @@ class Machine:
         self.channels: list[SimulatedChannel] = []
         """The channels that the process has opened."""
 
-    def note(self, kind: str, *fields: Field) -> None:
+    def record(self, kind: str, *fields: TraceField) -> None:
         """Records an event of this machine in the trace, where it counts towards the hash."""
-        self.kernel.trace.note(self.kernel.now_ns, kind, (self.name, *fields))
+        self.kernel.trace.record(self.kernel.now_ns, kind, (self.name, *fields))
 
-    def say(self, kind: str, *fields: Field) -> None:
+    def log(self, kind: str, *fields: TraceField) -> None:
         """Adds a message for human readers to the trace, without affecting its hash."""
-        self.kernel.trace.say(self.kernel.now_ns, kind, self.name, *fields)
+        self.kernel.trace.log(self.kernel.now_ns, kind, self.name, *fields)
 
     # Clock
 
@@ -100,8 +100,8 @@ class Machine:
 
     def new_process(self) -> ProcessLoop:
         """Starts a new process and returns its event loop."""
-        self._boot_rate = self.rate
-        self.loop = ProcessLoop(self.kernel, self.name, self.rate, _START_S)
+        self._boot_rate = self.clock_rate
+        self.loop = ProcessLoop(self.kernel, self.name, self.clock_rate, _START_S)
         self.channels = []
         self.kernel.processes.append(self.loop)
         return self.loop
@@ -117,10 +117,10 @@ class Machine:
 
     def open_client(
         self,
-        cluster: Reachable,
+        cluster: ReachableCluster,
         random: Random,
         *,
-        knows_all: bool = False,
+        all_endpoints: bool = False,
         near_cache_bytes: int = 0,
         token: str | None = None,
     ) -> AsyncClient:
@@ -129,7 +129,7 @@ class Machine:
         if loop is None:
             raise ValueError(f"no process runs on {self.name}")
         endpoints = cluster.endpoints
-        known = len(endpoints) if knows_all else random.randint(1, len(endpoints))
+        known = len(endpoints) if all_endpoints else random.randint(1, len(endpoints))
         return AsyncClient(
             random.sample(endpoints, known),
             timeout_s=cluster.client_timeout_s,
@@ -145,7 +145,7 @@ class Machine:
         return Caller(f"{self.name}:1", user=LOAD_USER)
 
     def open_channel(
-        self, cluster: Reachable, address: str, login: Login = NO_LOGIN
+        self, cluster: ReachableCluster, address: str, login: Login = NO_LOGIN
     ) -> SimulatedChannel:
         """Opens a channel from the running process to `address`."""
         if self.loop is None:
@@ -156,7 +156,7 @@ class Machine:
             network=cluster.network,
             directory=cluster,
             machine=self.name,
-            shown=Shown(self.caller(), login),
+            credentials=CallerCredentials(self.caller(), login),
             random=self.kernel.random(f"channel {self.name} {len(self.channels)} {address}"),
         )
         self.channels.append(channel)
@@ -166,4 +166,4 @@ class Machine:
         """Closes a channel from `open_channel`, which may belong to an earlier process."""
         if channel in self.channels:
             self.channels.remove(channel)
-        channel.end()
+        channel.close_now()

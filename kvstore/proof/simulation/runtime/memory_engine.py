@@ -49,12 +49,12 @@ class MemoryView:
 
     def __init__(self, engine: MemoryEngine, start: bytes, end: bytes) -> None:
         self._engine = engine
-        self._twin: MemoryEngine | None = MemoryEngine()
+        self._copy: MemoryEngine | None = MemoryEngine()
         page = engine.scan(start, end, limit=1 << 60, bytes_max=1 << 60)
-        batch = self._twin.new_batch()
+        batch = self._copy.new_batch()
         for key, value in zip(page.keys, page.values, strict=True):
             batch.put(key, value)
-        self._twin.write(batch)
+        self._copy.write(batch)
 
     def scan(
         self,
@@ -68,15 +68,15 @@ class MemoryView:
     ) -> EnginePage:
         """Returns a page of the keys as they were when this engine snapshot was created."""
         self._engine.check_open()
-        if self._twin is None:
+        if self._copy is None:
             raise InvariantViolation("a view was used after it was closed")
-        return self._twin.scan(
+        return self._copy.scan(
             start, end, limit=limit, bytes_max=bytes_max, keys_only=keys_only, reverse=reverse
         )
 
     def close(self) -> None:
         """Releases the copy."""
-        self._twin = None
+        self._copy = None
 
 
 class MemoryEngine:
@@ -91,40 +91,40 @@ class MemoryEngine:
         self._durable: dict[bytes, bytes] = {}
         self._lock = Lock()  # flush runs in its own thread and must not see half a batch
         self._closed = False
-        self._rotten: dict[bytes, None] = {}
-        self.is_watched = False
+        self._corrupt_keys: dict[bytes, None] = {}
+        self.is_inspected = False
         """While set, reads ignore bit rot, because a checker is reading."""
 
-    def rot(self, place: int) -> bool:
+    def corrupt_key(self, choice: int) -> bool:
         """Corrupts one flushed key, selected by `choice`, until that key is written again.
 
         Returns False if there is no such key.
         """
         keys = sorted(self._durable.keys() & self._values.keys())
         if keys:
-            self._rotten[keys[place % len(keys)]] = None
+            self._corrupt_keys[keys[choice % len(keys)]] = None
         return bool(keys)
 
     @property
-    def is_rotten(self) -> bool:
+    def has_bit_rot(self) -> bool:
         """Whether any corrupt key has not been written again."""
-        return bool(self._rotten)
+        return bool(self._corrupt_keys)
 
-    def mend(self) -> None:
+    def repair(self) -> None:
         """Repairs all bit rot."""
-        self._rotten.clear()
+        self._corrupt_keys.clear()
 
-    def _check_sound(self, keys: Iterable[bytes]) -> None:
-        if not self.is_watched:
+    def _check_intact(self, keys: Iterable[bytes]) -> None:
+        if not self.is_inspected:
             for key in keys:
-                if key in self._rotten:
+                if key in self._corrupt_keys:
                     raise CorruptionError(f"the engine is damaged: block checksum of key {key!r}")
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         """Returns the value of each key, or None where it is missing."""
         self.check_open()
-        if self._rotten:
-            self._check_sound(keys)
+        if self._corrupt_keys:
+            self._check_intact(keys)
         return list(map(self._values.get, keys))
 
     def scan(
@@ -141,14 +141,14 @@ class MemoryEngine:
         self.check_open()
         low = bisect_left(self._keys, start)
         high = len(self._keys) if end is None else bisect_left(self._keys, end)
-        places = range(high - 1, low - 1, -1) if reverse else range(low, high)
-        if self._rotten:
-            self._check_sound(self._keys[place] for place in places[:limit])
+        positions = range(high - 1, low - 1, -1) if reverse else range(low, high)
+        if self._corrupt_keys:
+            self._check_intact(self._keys[position] for position in positions[:limit])
         keys: list[bytes] = []
         values: list[bytes] = []
         size = 0
-        for place in places:
-            key = self._keys[place]
+        for position in positions:
+            key = self._keys[position]
             value = b"" if keys_only else self._values[key]
             size += len(key) + len(value)
             if keys and (len(keys) == limit or size > bytes_max):
@@ -185,7 +185,7 @@ class MemoryEngine:
                     if change[0] not in self._values:
                         insort(self._keys, change[0])
                     self._values[change[0]] = change[1]
-                    self._rotten.pop(change[0], None)
+                    self._corrupt_keys.pop(change[0], None)
 
     def flush(self) -> None:
         """Makes all writes so far survive `after_crash`."""
@@ -198,7 +198,7 @@ class MemoryEngine:
         self.check_open()
         return sum(_ENTRY_BYTES + len(key) + len(value) for key, value in self._values.items())
 
-    def number(self, _name: str, /) -> int:
+    def int_property(self, _name: str, /) -> int:
         """Returns 0: this engine has none of RocksDB's statistics."""
         return 0
 
@@ -212,7 +212,9 @@ class MemoryEngine:
         engine._values = self._durable.copy()
         engine._durable = self._durable.copy()
         engine._keys = sorted(engine._values)
-        engine._rotten = dict.fromkeys(key for key in self._rotten if key in engine._values)
+        engine._corrupt_keys = dict.fromkeys(
+            key for key in self._corrupt_keys if key in engine._values
+        )
         return engine
 
     def _remove(self, key: bytes) -> None:

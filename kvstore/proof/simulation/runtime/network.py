@@ -16,7 +16,7 @@ from typing import Final
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Callback, Kernel
 
 Deliver = Callback
-Link = tuple[str, str]
+LinkKey = tuple[str, str]
 """A source and a target machine. The opposite direction is a separate link."""
 
 STREAM_TIMEOUT_S: Final = 5.0
@@ -26,14 +26,14 @@ _RESEND_S_MAX: Final = 1.0
 """The extra delay of a stream packet that must be retransmitted."""
 DELAY_S_MAX: Final = 3.0
 """The maximum delay of one packet, however slow its link is."""
-_LONG_DELAYS: Final = 0.2
+_LONG_DELAY_SHARE: Final = 0.2
 _LOOPBACK_S: Final = 0.00002
-_NO_LOSS: Final = 1e-6
+_LOSS_EPSILON: Final = 1e-6
 """Adding and then subtracting loss rates leaves a rounding error below this."""
 
 
 @dataclass(slots=True)
-class Conditions:
+class NetworkConditions:
     """The baseline conditions of all links. Times are in seconds."""
 
     delay_s_min: float = 0.0002
@@ -41,9 +41,9 @@ class Conditions:
     """The mean of the exponentially distributed delay above the minimum."""
     loss: float = 0.0
     """Share of peer message batches that are lost, and of stream packets that are retransmitted."""
-    repeat: float = 0.0
+    duplication: float = 0.0
     """Share of peer message batches that arrive twice."""
-    overtake: float = 0.0
+    reordering: float = 0.0
     """Share of peer message batches that are delayed so that later batches overtake them."""
 
 
@@ -64,30 +64,30 @@ class LinkState:
     rounds: int = 0
     """How many peer message batches were sent on the link."""
     last_arrival_s: float = 0.0
-    waiting: list[_Waiting] = field(default_factory=list)
+    waiting: list[_BlockedPacket] = field(default_factory=list)
 
     @property
-    def is_sound(self) -> bool:
+    def is_healthy(self) -> bool:
         """Whether the link is free of faults."""
-        return not self.cuts and self.slowness == 1.0 and self.loss < _NO_LOSS
+        return not self.cuts and self.slowness == 1.0 and self.loss < _LOSS_EPSILON
 
 
 @dataclass(slots=True)
-class _Waiting:
+class _BlockedPacket:
     """A stream packet that waits for its link to heal."""
 
     deliver: Deliver
-    is_given_up: bool = False
+    is_done: bool = False
 
 
-class Network:
+class SimulatedNetwork:
     """Delivers peer messages and stream packets over links that may be cut, slow or lossy."""
 
-    def __init__(self, kernel: Kernel, conditions: Conditions) -> None:
+    def __init__(self, kernel: Kernel, conditions: NetworkConditions) -> None:
         self._kernel = kernel
         self._random: Random = kernel.random("network")
         self.conditions = conditions
-        self._links: dict[Link, LinkState] = {}
+        self._links: dict[LinkKey, LinkState] = {}
 
     def link(self, source: str, target: str) -> LinkState:
         """Returns the mutable state of a link. Use `cut` and `heal` to change its cuts."""
@@ -117,16 +117,16 @@ class Network:
         waiting, state.waiting = state.waiting, []
         for each in waiting:
             delay_s = self._random.uniform(0, _RESEND_S_MAX)
-            self._kernel.after(delay_s, lambda each=each: self._arrive(state, each))  # type: ignore[misc]
+            self._kernel.schedule_after(delay_s, lambda each=each: self._retransmit(state, each))  # type: ignore[misc]
 
-    def worsen(self, link: Link, slowness: float, loss: float) -> None:
+    def degrade(self, link: LinkKey, slowness: float, loss: float) -> None:
         """Makes a link slower and lossier, until `restore` gets the same arguments."""
         state = self.link(*link)
         state.slowness *= slowness
         state.loss += loss
         state.changed_ns = self._kernel.now_ns
 
-    def mend(self, link: Link, slowness: float, loss: float) -> None:
+    def restore(self, link: LinkKey, slowness: float, loss: float) -> None:
         """Undoes a call of `degrade` with the same arguments."""
         state = self.link(*link)
         state.slowness /= slowness
@@ -152,58 +152,60 @@ class Network:
         delivery = ""
         now_s = self._kernel.now_ns / NS_PER_S
         arrival_s = now_s + self._delay_s(state)
-        if conditions.overtake and random.random() < conditions.overtake:
+        if conditions.reordering and random.random() < conditions.reordering:
             arrival_s += self._extra_delay_s(state)
             delivery = "held back"
         else:
             # Preserve the sending order, as the connection between real nodes does.
             arrival_s = max(arrival_s, state.last_arrival_s)
             state.last_arrival_s = arrival_s
-        self._kernel.after(arrival_s - now_s, deliver)
-        if conditions.repeat and random.random() < conditions.repeat:
-            self._kernel.after(arrival_s - now_s + self._extra_delay_s(state), deliver)
+        self._kernel.schedule_after(arrival_s - now_s, deliver)
+        if conditions.duplication and random.random() < conditions.duplication:
+            self._kernel.schedule_after(arrival_s - now_s + self._extra_delay_s(state), deliver)
             delivery = "repeated"
         return delivery
 
     def send_on_stream(
-        self, source: str, target: str, deliver: Deliver, give_up: Deliver | None = None
+        self, source: str, target: str, deliver: Deliver, on_timeout: Deliver | None = None
     ) -> None:
         """Sends a packet of a client connection, and calls `deliver` when it arrives.
 
         If delivery takes too long, the packet is dropped and `on_timeout` is called, if given.
         """
         if source == target:
-            self._kernel.after(_LOOPBACK_S, deliver)
+            self._kernel.schedule_after(_LOOPBACK_S, deliver)
             return
         state = self.link(source, target)
         if state.cuts:
-            self._wait(state, deliver, give_up)
+            self._hold_until_healed(state, deliver, on_timeout)
             return
         delay_s = self._delay_s(state)
         loss = self.conditions.loss + state.loss
         if loss and self._random.random() < loss:
             delay_s += self._random.uniform(_RESEND_S_MIN, _RESEND_S_MAX)
-        self._kernel.after(delay_s, deliver)
+        self._kernel.schedule_after(delay_s, deliver)
 
-    def _wait(self, state: LinkState, deliver: Deliver, give_up: Deliver | None) -> None:
-        waiting = _Waiting(deliver)
+    def _hold_until_healed(
+        self, state: LinkState, deliver: Deliver, on_timeout: Deliver | None
+    ) -> None:
+        waiting = _BlockedPacket(deliver)
         state.waiting.append(waiting)
 
-        def run_out() -> None:
-            if not waiting.is_given_up:
-                waiting.is_given_up = True
-                if give_up is not None:
-                    give_up()
+        def time_out() -> None:
+            if not waiting.is_done:
+                waiting.is_done = True
+                if on_timeout is not None:
+                    on_timeout()
 
         def deliver_in_time() -> None:
-            if not waiting.is_given_up:
-                waiting.is_given_up = True
+            if not waiting.is_done:
+                waiting.is_done = True
                 deliver()
 
         waiting.deliver = deliver_in_time
-        self._kernel.after(STREAM_TIMEOUT_S, run_out)
+        self._kernel.schedule_after(STREAM_TIMEOUT_S, time_out)
 
-    def _arrive(self, state: LinkState, waiting: _Waiting) -> None:
+    def _retransmit(self, state: LinkState, waiting: _BlockedPacket) -> None:
         if state.cuts:
             state.waiting.append(waiting)
         else:
@@ -211,7 +213,7 @@ class Network:
 
     def _extra_delay_s(self, state: LinkState) -> float:
         """Returns an extra delay: short, or so long that the message is obsolete on arrival."""
-        if self._random.random() < _LONG_DELAYS:
+        if self._random.random() < _LONG_DELAY_SHARE:
             return self._random.uniform(0, DELAY_S_MAX)
         return self._delay_s(state) * 10
 

@@ -10,26 +10,26 @@ from xxhash import xxh3_64_intdigest
 
 from kvstore.cluster.ids import ReplicaId
 from kvstore.net.status import CallFailed
-from kvstore.net.wire.peer import Introduction, encode_round
-from kvstore.proof.simulation.runtime.network import Network
+from kvstore.net.wire.peer import PeerHandshake, encode_round
+from kvstore.proof.simulation.runtime.network import SimulatedNetwork
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import SimulatedServer
-from kvstore.service.peer.peer_service import REFUSED_FOR_GOOD, ROUNDS
-from kvstore.service.peer.peer_transport import ANSWER_S
+from kvstore.service.peer.peer_service import REFUSED_PERMANENTLY, ROUNDS
+from kvstore.service.peer.peer_transport import PING_TIMEOUT_S
 from kvstore.system.environment import GroupMessage
 
 _BACKOFF_S_MIN: Final = 0.05
 _BACKOFF_S_MAX: Final = 0.25
 
 
-class Directory(Protocol):
+class MachineDirectory(Protocol):
     """Finds machines and servers by address."""
 
     def machine_at(self, address: str) -> str:
         """Returns the name of the machine at `address`."""
         ...
 
-    def is_on(self, machine: str) -> bool:
+    def has_power(self, machine: str) -> bool:
         """Returns whether the machine has power. If so, its OS replies for dead processes."""
         ...
 
@@ -45,13 +45,13 @@ class SimulatedLinks:
         self,
         *,
         loop: ProcessLoop,
-        network: Network,
-        directory: Directory,
+        network: SimulatedNetwork,
+        directory: MachineDirectory,
         machine: str,
         on_send: Callable[[ReplicaId, Sequence[GroupMessage]], None],
         new_stream: Callable[[], int],
         me: ReplicaId,
-        introduce: Callable[[ReplicaId], Introduction],
+        introduce: Callable[[ReplicaId], PeerHandshake],
         on_refused: Callable[[str], None],
         random: Random,
     ) -> None:
@@ -65,26 +65,26 @@ class SimulatedLinks:
         self._introduce = introduce
         self._on_refused = on_refused
         self._random = random
-        self._ways: dict[ReplicaId, Sequence[str]] = {}
-        self._tries: dict[ReplicaId, int] = {}
+        self._addresses: dict[ReplicaId, Sequence[str]] = {}
+        self._failed_attempts: dict[ReplicaId, int] = {}
         """By peer: the number of failed attempts, which selects the next address to try."""
         self._streams: dict[ReplicaId, int] = {}
         self._broken_until_s: dict[ReplicaId, float] = {}
         self._cut_since_s: dict[ReplicaId, float] = {}
         """By peer: since when its current address has been unreachable."""
-        self._greetings: dict[ReplicaId, tuple[Introduction, bytes, int]] = {}
+        self._empty_batches: dict[ReplicaId, tuple[PeerHandshake, bytes, int]] = {}
         self.is_closed = False
 
-    def follow(self, ways: Mapping[ReplicaId, Sequence[str]]) -> None:
+    def set_peers(self, peers: Mapping[ReplicaId, Sequence[str]]) -> None:
         """Updates the peers' addresses, and reconnects to each peer whose first address changed."""
-        before, self._ways = self._ways, dict(ways)
+        before, self._addresses = self._addresses, dict(peers)
         streams, self._streams = self._streams, {}
-        for to, known_at in ways.items():
+        for to, known_at in peers.items():
             if to in before and before[to][0] == known_at[0]:
                 self._streams[to] = streams[to]
             else:
                 self._streams[to] = self._new_stream()
-                self._tries[to] = 0
+                self._failed_attempts[to] = 0
                 self._cut_since_s.pop(to, None)
 
     def send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
@@ -98,61 +98,65 @@ class SimulatedLinks:
             return
         data, digest = self._encode(to, messages)
         stream = self._streams[to]
-        ways = self._ways[to]
-        target = self._directory.machine_at(ways[self._tries[to] % len(ways)])
+        addresses = self._addresses[to]
+        target = self._directory.machine_at(addresses[self._failed_attempts[to] % len(addresses)])
         delivery = self._network.send_round(
-            self._machine, target, lambda: self._arrive(to, stream, target, data)
+            self._machine, target, lambda: self._on_batch_arrived(to, stream, target, data)
         )
-        self._loop.kernel.note("send", self._machine, target, len(messages), digest, delivery)
+        self._loop.kernel.record("send", self._machine, target, len(messages), digest, delivery)
         now_s = self._loop.time()
         if delivery != "cut":
             self._cut_since_s.pop(to, None)
-        elif now_s - self._cut_since_s.setdefault(to, now_s) >= ANSWER_S and len(ways) > 1:
-            self._broke(to, stream)
+        elif (
+            now_s - self._cut_since_s.setdefault(to, now_s) >= PING_TIMEOUT_S and len(addresses) > 1
+        ):
+            self._on_stream_failed(to, stream)
 
     def _encode(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> tuple[bytes, int]:
         """Returns an encoded message batch and its hash. Caches the frequent empty batches."""
         introduction = self._introduce(to)
         if not messages:
-            greeting = self._greetings.get(to)
-            if greeting is not None and (
-                greeting[0] is introduction or greeting[0] == introduction
-            ):
-                return greeting[1:]
+            cached = self._empty_batches.get(to)
+            if cached is not None and (cached[0] is introduction or cached[0] == introduction):
+                return cached[1:]
         data = encode_round(self._me, to, introduction, messages).SerializeToString()
         digest = xxh3_64_intdigest(data)
         if not messages:
-            self._greetings[to] = (introduction, data, digest)
+            self._empty_batches[to] = (introduction, data, digest)
         return data, digest
 
     async def close(self) -> None:
         """Stops sending."""
         self.is_closed = True
 
-    def _arrive(self, to: ReplicaId, stream: int, target: str, data: bytes) -> None:
+    def _on_batch_arrived(self, to: ReplicaId, stream: int, target: str, data: bytes) -> None:
         """Delivers a message batch at the target machine. Its process gets it when it next runs."""
         server = self._directory.server_on(target)
         if server is None:
-            if len(self._ways.get(to, ())) > 1:
-                self._network.send_round(target, self._machine, lambda: self._broke(to, stream))
+            if len(self._addresses.get(to, ())) > 1:
+                self._network.send_round(
+                    target, self._machine, lambda: self._on_stream_failed(to, stream)
+                )
             return
 
-        def take() -> None:
-            self._loop.kernel.note("receive", target, self._machine, stream, len(data))
+        def receive() -> None:
+            self._loop.kernel.record("receive", target, self._machine, stream, len(data))
             refusal = server.receive_round((self._machine, stream), ROUNDS.path, data)
             if refusal is not None:
                 self._network.send_round(
-                    target, self._machine, lambda: self._broke(to, stream, refusal)
+                    target, self._machine, lambda: self._on_stream_failed(to, stream, refusal)
                 )
 
-        server.loop.deliver(take)
+        server.loop.deliver(receive)
 
-    def _broke(self, to: ReplicaId, stream: int, refusal: CallFailed | None = None) -> None:
+    def _on_stream_failed(
+        self, to: ReplicaId, stream: int, refusal: CallFailed | None = None
+    ) -> None:
         """Replaces a refused or failed stream: the peer's next address is tried after a backoff."""
         if self._streams.get(to) == stream and not self._loop.is_dead and not self.is_closed:
-            self._tries[to] += 1
+            self._failed_attempts[to] += 1
             self._cut_since_s.pop(to, None)
-            if refusal is not None and refusal.code is REFUSED_FOR_GOOD:
+            if refusal is not None and refusal.code is REFUSED_PERMANENTLY:
                 self._loop.call_soon(self._on_refused, refusal.details)
             self._streams[to] = self._new_stream()
             backoff_s = self._random.uniform(_BACKOFF_S_MIN, _BACKOFF_S_MAX)

@@ -17,13 +17,18 @@ from math import ceil
 from typing import Any, ClassVar, Final, TypeVar, TypeVarTuple
 
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Due, Kernel, Process
+from kvstore.proof.simulation.runtime.kernel import (
+    NS_PER_S,
+    Kernel,
+    ScheduledEvent,
+    SimulatedProcess,
+)
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 # asyncio's types require an AbstractEventLoop, but it uses only part of that interface.
-_enter: Final[Any] = asyncio._set_running_loop
+_set_running_loop: Final[Any] = asyncio._set_running_loop
 _new_future: Final[Callable[..., asyncio.Future[Any]]] = asyncio.Future
 _new_task: Final[Callable[..., asyncio.Task[Any]]] = asyncio.Task
 
@@ -51,7 +56,7 @@ class ProcessLoop:
         self.is_paused = False
         self._origin_ns = kernel.now_ns
         self._start_s = start_s
-        self._soon = kernel.soon
+        self._soon = kernel.schedule_now
         self._held: list[_Handle] = []
         self._tasks: list[asyncio.Task[Any]] = []
         self._prune_at = _TASKS_PRUNED_AT
@@ -77,25 +82,25 @@ class ProcessLoop:
         self.is_dead = True
         self._held.clear()
 
-    def jump(self, ahead_s: float) -> None:
+    def jump_clock(self, ahead_s: float) -> None:
         """Makes the clock jump ahead by `ahead_s`."""
         self._start_s += ahead_s
-        self.kernel.hasten(self, int(ahead_s / self.rate * NS_PER_S))
+        self.kernel.advance_timers(self, int(ahead_s / self.rate * NS_PER_S))
 
-    def bury(self) -> None:
+    def dispose(self) -> None:
         """Closes leftover coroutines, so that none runs or warns during garbage collection."""
         self._prune()
         self.kill()
-        _enter(self)
+        _set_running_loop(self)
         try:
-            with endings_unheard():
+            with unraisable_errors_ignored():
                 for task in self._tasks:
                     if not task.done():
                         task._log_destroy_pending = False  # type: ignore[attr-defined]
-                        _close(task)
+                        _close_coroutine(task)
                 self._tasks.clear()
         finally:
-            _enter(None)
+            _set_running_loop(None)
 
     def deliver(self, callback: Callable[[], object]) -> None:
         """Runs a callback for an external event at once, or keeps it if the process is paused.
@@ -105,15 +110,15 @@ class ProcessLoop:
         if self.is_dead:
             return
         if self.is_paused:
-            self.hold(_Handle(self, callback, ()))
+            self.defer_until_resumed(_Handle(self, callback, ()))
             return
-        _enter(self)
+        _set_running_loop(self)
         try:
             callback()
         except Exception as problem:
             self.call_exception_handler({"message": f"{callback!r} raised", "exception": problem})
 
-    def hold(self, handle: _Handle) -> None:
+    def defer_until_resumed(self, handle: _Handle) -> None:
         """Keeps a callback that became due during a pause."""
         self._held.append(handle)
 
@@ -166,7 +171,7 @@ class ProcessLoop:
         # Round up, so that a timer never fires early.
         handle.due_ns = self.kernel.now_ns + ceil(delay_s / self.rate * NS_PER_S)
         if not self.is_dead:
-            self.kernel.at(handle.due_ns, handle)
+            self.kernel.schedule_at(handle.due_ns, handle)
         return handle
 
     def run_in_executor(
@@ -210,7 +215,7 @@ class ProcessLoop:
     def spawn(self, coro: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Runs `coro` in the background. An exception from it counts as a bug."""
         task = self.create_task(coro)
-        task.add_done_callback(self._check)
+        task.add_done_callback(self._report_exception)
         return task
 
     def _prune(self) -> None:
@@ -230,10 +235,10 @@ class ProcessLoop:
             if gc.get_referrers(task):
                 left.append(task)
             else:
-                self._check(task)
+                self._report_exception(task)
         self._prune_at = max(_TASKS_PRUNED_AT, 2 * len(left))
 
-    def _check(self, task: asyncio.Task[Any]) -> None:
+    def _report_exception(self, task: asyncio.Task[Any]) -> None:
         problem = None if task.cancelled() else task.exception()
         if problem is not None:
             self.call_exception_handler({"message": f"{task!r} raised", "exception": problem})
@@ -246,8 +251,8 @@ class ProcessLoop:
         if isinstance(problem, Violation):
             self.kernel.fail(problem)
             return
-        said = f"{self.name}: {problem!r}" if problem else f"{self.name}: {context['message']}"
-        violation = Violation("every error is handled", said)
+        detail = f"{self.name}: {problem!r}" if problem else f"{self.name}: {context['message']}"
+        violation = Violation("every error is handled", detail)
         violation.__cause__ = problem
         self.kernel.fail(violation)
 
@@ -260,7 +265,7 @@ class ProcessLoop:
         return self.is_dead
 
 
-class _Handle(Due):
+class _Handle(ScheduledEvent):
     """A scheduled callback of a process, which serves asyncio as a TimerHandle.
 
     Handles do not run in a contextvars context: that is slow, and nothing here uses one.
@@ -285,7 +290,7 @@ class _Handle(Due):
         loop = self._loop
         return loop.time() + (self.due_ns - loop.kernel.now_ns) * loop.rate / NS_PER_S
 
-    def is_of(self, process: Process) -> bool:
+    def belongs_to(self, process: SimulatedProcess) -> bool:
         """Returns whether the callback belongs to `process`."""
         return self._loop is process
 
@@ -295,9 +300,9 @@ class _Handle(Due):
         if callback is None or loop.is_dead:
             return
         if loop.is_paused:
-            loop.hold(self)
+            loop.defer_until_resumed(self)
             return
-        _enter(loop)
+        _set_running_loop(loop)
         try:
             callback(*self._args)
         except (SystemExit, KeyboardInterrupt):
@@ -312,7 +317,7 @@ class _Handle(Due):
 
 
 @contextlib.contextmanager
-def endings_unheard() -> Iterator[None]:
+def unraisable_errors_ignored() -> Iterator[None]:
     """Silences the errors of generators that are closed midway, which no longer matter."""
     hook = sys.unraisablehook
     sys.unraisablehook = lambda _problem: None
@@ -322,7 +327,7 @@ def endings_unheard() -> Iterator[None]:
         sys.unraisablehook = hook
 
 
-def _close(task: asyncio.Task[Any]) -> None:
+def _close_coroutine(task: asyncio.Task[Any]) -> None:
     """Closes the task's coroutine, repeatedly if it awaits something while unwinding."""
     coroutine: Any = task.get_coro()
     for _ in range(_CLOSES_MAX):

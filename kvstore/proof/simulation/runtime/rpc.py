@@ -20,7 +20,7 @@ from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.security.caller import Caller
 from kvstore.security.login import NO_LOGIN, Login
 
-Answered = bytes | CallFailed
+CallOutcome = bytes | CallFailed
 """The result of a handler: an encoded response or a failure."""
 StreamKey = tuple[str, int]
 """The machine that opened a peer stream, and the stream's number on that machine."""
@@ -30,7 +30,7 @@ CallKey = tuple[str, object, int]
 
 
 @dataclass(frozen=True, slots=True)
-class Shown:
+class CallerCredentials:
     """The credentials that a caller presents."""
 
     caller: Caller
@@ -39,26 +39,26 @@ class Shown:
     """The login that is sent with each call."""
 
 
-class Context:
+class SimulatedCallContext:
     """The deadline, caller and responses of one RPC: the part of ServedCall that handlers use."""
 
-    __slots__ = ("_deadline_s", "_loop", "_peer", "_shown", "callers", "end", "written")
+    __slots__ = ("_credentials", "_deadline_s", "_loop", "_peer", "caller_cache", "end", "written")
 
     def __init__(
         self,
         loop: ProcessLoop,
         timeout_s: float | None,
         peer: str,
-        shown: Shown,
-        callers: dict[Any, Any],
+        credentials: CallerCredentials,
+        caller_cache: dict[Any, Any],
     ) -> None:
         self._loop = loop
         self._peer = peer
-        self._shown = shown
+        self._credentials = credentials
         self._deadline_s = None if timeout_s is None else loop.time() + timeout_s
-        self.callers = callers
+        self.caller_cache = caller_cache
         """State about the caller that is shared by all calls on the connection."""
-        self.end: Callable[[CallFailed], None] = _go_on
+        self.end: Callable[[CallFailed], None] = _ignore_failure
         """Cancels the handler and fails the call with the given error."""
         self.written: list[Any] = []
         """The responses of a stream. They travel together when the handler ends."""
@@ -74,14 +74,14 @@ class Context:
     @property
     def caller(self) -> Caller:
         """The identity that opened the connection."""
-        return self._shown.caller
+        return self._credentials.caller
 
     @property
     def headers(self) -> Mapping[str, str]:
         """The request headers, which carry the caller's login."""
-        return dict(self._shown.login.headers)
+        return dict(self._credentials.login.headers)
 
-    def add_done_callback(self, callback: Callable[[Context], None]) -> None:
+    def add_done_callback(self, callback: Callable[[SimulatedCallContext], None]) -> None:
         """Calls `callback` once the response is sent, which is immediate in the simulation."""
         callback(self)
 
@@ -92,19 +92,19 @@ class Context:
         return max(0.0, self._deadline_s - self._loop.time())
 
 
-class RoundsContext(Context):
+class PeerStreamContext(SimulatedCallContext):
     """The context of a peer's stream, which passes each message batch (round) to the handler.
 
     Batches are the most frequent event, so their handler has no task. Its coroutine is resumed only
     when the stream ends.
     """
 
-    __slots__ = ("_data", "_decode", "_handler", "_message", "_problem", "_take")
+    __slots__ = ("_data", "_decode", "_handler", "_message", "_on_batch", "_problem")
 
     def __init__(self, loop: ProcessLoop, peer: str, decode: Callable[[bytes], Any]) -> None:
-        super().__init__(loop, None, peer, Shown(Caller(peer, node=peer)), {})
+        super().__init__(loop, None, peer, CallerCredentials(Caller(peer, node=peer)), {})
         self._decode = decode
-        self._take: Callable[[Any], None] | None = None
+        self._on_batch: Callable[[Any], None] | None = None
         self._handler: Coroutine[Any, Any, None] | None = None
         self._problem: Exception | None = None
         self._data = b""
@@ -113,45 +113,45 @@ class RoundsContext(Context):
     def run(self, handler: Coroutine[Any, Any, None]) -> None:
         """Starts `handler`, which receives all message batches from now on."""
         self._handler = handler
-        self._go_on()
+        self._resume_handler()
 
     def put(self, data: bytes) -> None:
         """Passes an incoming message batch to the handler."""
         if data is not self._data:  # most rounds are empty, and are the same bytes object
             self._data, self._message = data, self._decode(data)
-        if self._take is not None:
+        if self._on_batch is not None:
             try:
-                self._take(self._message)
-            except Exception as problem:  # `take_all` raises it
+                self._on_batch(self._message)
+            except Exception as problem:  # `for_each_message` raises it
                 self._problem = problem
                 self.end_rounds()
 
     def end_rounds(self) -> None:
         """Ends the stream and lets the handler finish."""
-        self._take = None
-        self._go_on()
+        self._on_batch = None
+        self._resume_handler()
 
-    def _go_on(self) -> None:
+    def _resume_handler(self) -> None:
         if self._handler is not None:
             try:
                 self._handler.send(None)
             except StopIteration:
                 self._handler = None
 
-    async def take_all(self, take: Callable[[Any], None]) -> None:
+    async def for_each_message(self, take: Callable[[Any], None]) -> None:
         """Calls `take` with each message batch until the stream ends. Propagates its errors."""
-        self._take = take
-        await _until_the_end()
+        self._on_batch = take
+        await _suspend()
         if self._problem is not None:
             raise self._problem
 
 
-def _go_on(_problem: CallFailed) -> None:
-    """Does nothing: peer streams are never ended through `Context.end`."""
+def _ignore_failure(_problem: CallFailed) -> None:
+    """Does nothing: peer streams are never ended through `SimulatedCallContext.end`."""
 
 
 @coroutine
-def _until_the_end() -> Generator[None, None, None]:
+def _suspend() -> Generator[None, None, None]:
     yield
 
 
@@ -163,7 +163,7 @@ class SimulatedServer:
         self.machine: Final = machine
         self._methods: dict[str, Handler] = {}
         self._calls: dict[CallKey, asyncio.Task[None]] = {}
-        self._streams: dict[StreamKey, RoundsContext | CallFailed] = {}
+        self._streams: dict[StreamKey, PeerStreamContext | CallFailed] = {}
         """The context of each accepted stream, or the error with which it was refused."""
         self._connections: list[Callable[[], None]] = []
         self.is_open = False
@@ -193,7 +193,7 @@ class SimulatedServer:
         for task in list(self._calls.values()):
             task.cancel()
         for context in self._streams.values():
-            if isinstance(context, RoundsContext):
+            if isinstance(context, PeerStreamContext):
                 context.end_rounds()
 
     def attach(self, on_end: Callable[[], None]) -> None:
@@ -214,34 +214,34 @@ class SimulatedServer:
         method: str,
         request: bytes,
         timeout_s: float,
-        answer: Callable[[Answered], None],
-        shown: Shown,
-        callers: dict[Any, Any],
+        respond: Callable[[CallOutcome], None],
+        credentials: CallerCredentials,
+        caller_cache: dict[Any, Any],
     ) -> None:
         """Starts a unary call, and passes its result to `respond` unless the call is cancelled.
 
-        Must be called on this server's loop. `call` identifies the call for `cancel`, and `callers`
-        is the connection's cache of client identities.
+        Must be called on this server's loop. `call` identifies the call for `cancel`, and
+        `caller_cache` is the connection's cache of client identities.
         """
         if not self.is_open:
-            answer(CallFailed(Code.UNAVAILABLE, "the server is stopping"))
+            respond(CallFailed(Code.UNAVAILABLE, "the server is stopping"))
             return
-        context = Context(self.loop, timeout_s, call[0], shown, callers)
-        task = self.loop.spawn(self._run(method, request, context, answer))
+        context = SimulatedCallContext(self.loop, timeout_s, call[0], credentials, caller_cache)
+        task = self.loop.spawn(self._run(method, request, context, respond))
 
         def end(problem: CallFailed) -> None:
             task.cancel()
-            answer(problem)
+            respond(problem)
 
         context.end = end
         self._calls[call] = task
         deadline = self.loop.call_later(timeout_s, task.cancel)
 
-        def ended(_task: asyncio.Task[None]) -> None:
+        def on_done(_task: asyncio.Task[None]) -> None:
             deadline.cancel()
             del self._calls[call]
 
-        task.add_done_callback(ended)
+        task.add_done_callback(on_done)
 
     def cancel(self, call: CallKey) -> None:
         """Cancels the handler of a call whose caller gave up."""
@@ -250,18 +250,22 @@ class SimulatedServer:
             task.cancel()
 
     async def _run(
-        self, method: str, request: bytes, context: Context, answer: Callable[[Answered], None]
+        self,
+        method: str,
+        request: bytes,
+        context: SimulatedCallContext,
+        respond: Callable[[CallOutcome], None],
     ) -> None:
         handler = self._methods[method]
         try:
-            response = await handler.answer(handler.decode(request), context)
+            response = await handler.serve(handler.decode(request), context)
         except CallFailed as end:
-            answer(end)
+            respond(end)
         else:
-            if handler.writes_many:
-                answer(encode_list([handler.encode(each) for each in context.written]))
+            if handler.is_server_streaming:
+                respond(encode_list([handler.encode(each) for each in context.written]))
             else:
-                answer(handler.encode(response))
+                respond(handler.encode(response))
 
     def receive_round(self, key: StreamKey, method: str, data: bytes) -> CallFailed | None:
         """Delivers a message batch on a new or existing stream. Returns the refusal, if any.
@@ -273,15 +277,17 @@ class SimulatedServer:
         known = self._streams.get(key)
         if known is None:
             handler = self._methods[method]
-            known = self._streams[key] = RoundsContext(self.loop, key[0], handler.decode)
+            known = self._streams[key] = PeerStreamContext(self.loop, key[0], handler.decode)
             known.run(self._run_stream(key, handler, known))
         if isinstance(known, CallFailed):
             return known
         known.put(data)
         return None
 
-    async def _run_stream(self, key: StreamKey, handler: Handler, context: RoundsContext) -> None:
+    async def _run_stream(
+        self, key: StreamKey, handler: Handler, context: PeerStreamContext
+    ) -> None:
         try:
-            await handler.answer(None, context)
+            await handler.serve(None, context)
         except CallFailed as end:
             self._streams[key] = end

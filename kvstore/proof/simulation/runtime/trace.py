@@ -16,30 +16,30 @@ from xxhash import xxh3_64
 
 from kvstore.proof.judge.finding import Violation
 
-Field = str | int | float | None
+TraceField = str | int | float | None
 
 RING_EVENTS: Final = 2_000
 """The number of recent events that are kept for a failure report."""
-_DIGESTED_AT_ONCE: Final = 256
+_HASH_BATCH_EVENTS: Final = 256
 """Events are hashed in batches of this size; hashing them one by one takes twice as long."""
 
 
-_FREQUENT: Final = frozenset({"round", "send", "receive", "persisted", "call", "flush"})
+_FREQUENT_KINDS: Final = frozenset({"round", "send", "receive", "persisted", "call", "flush"})
 
 
-class Event(NamedTuple):
+class TraceEvent(NamedTuple):
     """One event in a run's trace. `fields` distinguishes it from other events of its kind."""
 
     now_ns: int
     kind: str
-    fields: tuple[Field, ...]
+    fields: tuple[TraceField, ...]
 
     def __str__(self) -> str:
         words = " ".join(str(field) for field in self.fields if field is not None)
         return f"{self.now_ns / 1e9:10.6f}  {self.kind:<9} {words}"
 
 
-class Trace:
+class RunTrace:
     """Hashes the events of one run, keeps the latest ones, and optionally writes all to a file."""
 
     __slots__ = ("_digest", "_digested", "_digested_at_once", "_file", "_recent", "_undigested")
@@ -47,13 +47,13 @@ class Trace:
     def __init__(self, file: TextIO | None = None) -> None:
         self._digest = xxh3_64()
         # Plain tuples, because most events are never read.
-        self._recent: deque[tuple[int, str, tuple[Field, ...]]] = deque(maxlen=RING_EVENTS)
-        self._undigested: list[tuple[int, str, tuple[Field, ...]]] = []
+        self._recent: deque[tuple[int, str, tuple[TraceField, ...]]] = deque(maxlen=RING_EVENTS)
+        self._undigested: list[tuple[int, str, tuple[TraceField, ...]]] = []
         self._file = file
-        self._digested_at_once = _DIGESTED_AT_ONCE if file is None else 1
+        self._digested_at_once = _HASH_BATCH_EVENTS if file is None else 1
         self._digested = 0
 
-    def note(self, now_ns: int, kind: str, fields: tuple[Field, ...]) -> None:
+    def record(self, now_ns: int, kind: str, fields: tuple[TraceField, ...]) -> None:
         """Records an event. All of its fields must be determined by the seed."""
         undigested = self._undigested
         undigested.append((now_ns, kind, fields))
@@ -67,19 +67,19 @@ class Trace:
         self._recent.extend(events)
         if self._file is not None:
             for event in events:
-                self._write(self._file, Event(*event))
+                self._write(self._file, TraceEvent(*event))
         events.clear()
 
-    def say(self, now_ns: int, kind: str, *fields: Field) -> None:
+    def log(self, now_ns: int, kind: str, *fields: TraceField) -> None:
         """Records a message for human readers, such as a log line, without hashing it."""
         self._digest_all()
-        event = Event(now_ns, kind, fields)
+        event = TraceEvent(now_ns, kind, fields)
         self._recent.append(event)
         if self._file is not None:
             self._write(self._file, event)
 
     @staticmethod
-    def _write(file: TextIO, event: Event) -> None:
+    def _write(file: TextIO, event: TraceEvent) -> None:
         line = {"time_s": event.now_ns / 1e9, "event": event.kind, "fields": event.fields}
         file.write(json.dumps(line) + "\n")
 
@@ -95,25 +95,25 @@ class Trace:
         return self._digest.hexdigest()
 
     @property
-    def recent(self) -> list[Event]:
+    def recent(self) -> list[TraceEvent]:
         """The last RING_EVENTS events."""
         self._digest_all()
-        return [Event(*event) for event in self._recent]
+        return [TraceEvent(*event) for event in self._recent]
 
 
 @dataclass(frozen=True, slots=True)
-class Failure:
+class RunFailure:
     """An invariant that was violated in a run."""
 
     invariant: str
     detail: str
     cause: str
     """The traceback of the unhandled error behind the failure, or empty if there was none."""
-    recent: tuple[Event, ...]
+    recent: tuple[TraceEvent, ...]
     """The last events before the failure."""
 
     @classmethod
-    def of(cls, problem: Exception, recent: Iterable[Event]) -> Failure:
+    def from_exception(cls, problem: Exception, recent: Iterable[TraceEvent]) -> RunFailure:
         """Describes the exception that ended the run, which is usually a Violation."""
         cause: BaseException | None = problem
         invariant, detail = "the simulation runs", repr(problem)
@@ -122,13 +122,13 @@ class Failure:
         lines = [] if cause is None else traceback.format_exception(cause)
         return cls(invariant, detail, "".join(lines), tuple(recent))
 
-    def readable(self, count: int) -> list[Event]:
+    def notable_events(self, count: int) -> list[TraceEvent]:
         """Returns the last `count` events, without frequent kinds such as peer messages."""
-        return [event for event in self.recent if event.kind not in _FREQUENT][-count:]
+        return [event for event in self.recent if event.kind not in _FREQUENT_KINDS][-count:]
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class SeedReport:
     """The result of simulating one seed: its trace hash, its counts, and any failure."""
 
     seed: int
@@ -144,6 +144,6 @@ class Report:
     """The number of injected faults, by kind."""
     undecided: int
     """Keys that the judge could not decide within its bounds."""
-    failure: Failure | None = None
+    failure: RunFailure | None = None
     meetings: dict[str, int] = field(default_factory=dict)
     """How often concurrent calls of the mixed workload used each pair of features on one key."""

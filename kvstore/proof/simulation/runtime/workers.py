@@ -21,7 +21,7 @@ LATENCY_S_MAX: Final = 3.0
 """The maximum duration of one write, however slow the disk is, unless it hangs."""
 TIMEOUT_S: Final = 1.5
 """A disk that takes longer for a write counts as unresponsive."""
-_HANGS_S: Final = 0.1
+_HANG_POLL_S: Final = 0.1
 """The interval at which a hanging write checks whether the disk still hangs."""
 _FLUSH_S_MEAN: Final = 0.05
 
@@ -67,7 +67,7 @@ class LogWorker:
         self._jobs: deque[_Job] = deque()
         self._begun_s = 0.0
         """When the current write began."""
-        self._late_s = -inf
+        self._last_stall_s = -inf
         """When a write last exceeded TIMEOUT_S."""
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
@@ -82,18 +82,18 @@ class LogWorker:
             self._run(job, is_last=True)
         self._jobs.clear()
 
-    def break_off(self) -> None:
+    def interrupt(self) -> None:
         """Interrupts the current write at a random point, for a kill or a power cut."""
         if self._jobs and not self._jobs[0].has_run:
             self._files.fail_all_after(self._random.randrange(_OPERATIONS_PER_WRITE))
             self._run(self._jobs[0], is_last=True)
         self._jobs.clear()
 
-    def has_kept_waiting(self, since_s: float) -> bool:
+    def has_stalled_since(self, since_s: float) -> bool:
         """Returns whether a write has exceeded TIMEOUT_S at or after `since_s`."""
         if self._jobs and self._loop.time() - self._begun_s > TIMEOUT_S:
             return True
-        return self._late_s >= since_s
+        return self._last_stall_s >= since_s
 
     def _begin(self) -> None:
         self._begun_s = self._loop.time()
@@ -109,7 +109,7 @@ class LogWorker:
         if job.has_run:
             return
         if self._speed.hangs and not is_last:
-            self._loop.call_later(_HANGS_S, self._run, job)
+            self._loop.call_later(_HANG_POLL_S, self._run, job)
             return
         job.has_run = True
         try:
@@ -121,10 +121,10 @@ class LogWorker:
         if not self._jobs or self._jobs[0] is not job:
             return  # The worker was closed meanwhile.
         if not job.has_run or self._speed.hangs:
-            self._loop.call_later(_HANGS_S, self._end, job)
+            self._loop.call_later(_HANG_POLL_S, self._end, job)
             return
         if self._loop.time() - self._begun_s > TIMEOUT_S:
-            self._late_s = self._loop.time()
+            self._last_stall_s = self._loop.time()
         job.done(job.outcome)
         self._on_done()
         # Pop only now, so that jobs that `done` submitted are started below.
@@ -160,7 +160,7 @@ class FlushWorker:
         self._is_closed = True
 
     def _run(
-        self, job: Callable[[], T], done: Callable[[T | BaseException], None], told_at_s: float
+        self, job: Callable[[], T], done: Callable[[T | BaseException], None], report_at_s: float
     ) -> None:
         if self._is_closed:
             return
@@ -169,9 +169,11 @@ class FlushWorker:
             outcome = job()
         except Exception as problem:
             outcome = problem
-        self._loop.call_at(told_at_s, self._tell, done, outcome)
+        self._loop.call_at(report_at_s, self._report_result, done, outcome)
         self._on_flushed()
 
-    def _tell(self, done: Callable[[T | BaseException], None], outcome: T | BaseException) -> None:
+    def _report_result(
+        self, done: Callable[[T | BaseException], None], outcome: T | BaseException
+    ) -> None:
         if not self._is_closed:
             done(outcome)

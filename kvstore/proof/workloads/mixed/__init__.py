@@ -1,5 +1,5 @@
 """The mixed workload: all features on the same few keys. Start at workload.py."""
 
-from kvstore.proof.workloads.mixed.workload import Mixed
+from kvstore.proof.workloads.mixed.workload import MixedWorkload
 
-__all__ = ["Mixed"]
+__all__ = ["MixedWorkload"]

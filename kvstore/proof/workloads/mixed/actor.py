@@ -13,13 +13,13 @@ from kvstore.client import AsyncClient
 from kvstore.codec.change import Fence
 from kvstore.codec.record import Record
 from kvstore.errors import ConditionFailed, Fenced, KVStoreError, NotANumber
-from kvstore.proof.judge.call import Access, Action, Call, Feature, Refusal
+from kvstore.proof.judge.call import Action, Feature, KeyAccess, MixedCall, RefusalReason
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.judge.operation import Kind
-from kvstore.proof.workloads.mixed.space import Space
-from kvstore.proof.workloads.session import Session
+from kvstore.proof.judge.operation import OpKind
+from kvstore.proof.workloads.mixed.space import MixedState
+from kvstore.proof.workloads.session import WorkloadSession
 
-_OTHER_KEY: Final = 0.3
+_ANY_KEY_SHARE: Final = 0.3
 """Share of a call's additional keys that are drawn from all keys instead of the hot keys."""
 
 
@@ -27,16 +27,16 @@ _OTHER_KEY: Final = 0.3
 class Actor:
     """One task of a client, which makes calls of the mixed workload in sequence."""
 
-    session: Session
-    space: Space
+    session: WorkloadSession
+    shared: MixedState
     random: Random
     features: Sequence[Feature]
     """The features that are enabled."""
-    hot: Sequence[bytes]
+    hot_keys: Sequence[bytes]
     """The few keys that all actors contend for."""
     key: bytes
     """The key of the actor's next call."""
-    seen: dict[bytes, Access] = field(default_factory=dict)
+    last_reads: dict[bytes, KeyAccess] = field(default_factory=dict)
     """The actor's last read of each key, from which it builds conditions."""
     limit_s: float | None = None
     """The time within which each call must succeed, for the starvation check."""
@@ -46,47 +46,49 @@ class Actor:
         """The client that all actors of the session share."""
         return self.session.client
 
-    def uses(self, feature: Feature, share: float) -> bool:
+    def draw_feature(self, feature: Feature, share: float) -> bool:
         """Randomly decides whether a call also uses `feature`. Only enabled features are used."""
         return feature in self.features and self.random.random() < share
 
-    def some_keys(self, most: int) -> list[bytes]:
+    def draw_keys(self, others_max: int) -> list[bytes]:
         """Returns the key assigned to this actor, and up to `others_max` random other keys."""
         random = self.random
         others = [
-            random.choice(self.space.keys if random.random() < _OTHER_KEY else self.hot)
-            for _ in range(random.randint(0, most))
+            random.choice(self.shared.keys if random.random() < _ANY_KEY_SHARE else self.hot_keys)
+            for _ in range(random.randint(0, others_max))
         ]
         return list(dict.fromkeys([self.key, *others]))
 
-    def with_fence(self, call: Call, fence: Fence | None) -> Call:
+    def with_fence(self, call: MixedCall, fence: Fence | None) -> MixedCall:
         """Records in `call` that its writes carry the fencing token `fence`, and returns `call`."""
         if fence is not None:
-            call.fence, call.feature_level = fence, self.space.feature_level
+            call.fence, call.feature_level = fence, self.shared.feature_level
         return call
 
     @contextmanager
-    def calling(self, call: Call) -> Iterator[None]:
+    def recording(self, call: MixedCall) -> Iterator[None]:
         """Records in the history the client call that the `with` block makes.
 
         A failed condition, a non-numeric value or a fence rejection ends the block, and is recorded
         as the call's result.
         """
         call.limit_s = self.limit_s
-        with self.session.asking(Kind.MIXED, self.space.prefix, call=call):
+        with self.session.recording(OpKind.MIXED, self.shared.prefix, call=call):
             try:
                 yield
             except ConditionFailed:
-                call.refusal = Refusal.CONDITION
+                call.refusal = RefusalReason.CONDITION
             except NotANumber:
-                call.refusal = Refusal.NOT_A_NUMBER
+                call.refusal = RefusalReason.NOT_A_NUMBER
             except Fenced as fenced:
-                call.refusal = Refusal.FENCED
+                call.refusal = RefusalReason.FENCED
                 if call.fence is None or fenced.token <= call.fence.token:
                     detail = f"{call.fence} was refused because of token {fenced.token}"
                     raise Violation("fences", detail) from fenced
 
-    def found(self, keys: Sequence[bytes], records: Mapping[bytes, Record | None]) -> list[Access]:
+    def record_reads(
+        self, keys: Sequence[bytes], records: Mapping[bytes, Record | None]
+    ) -> list[KeyAccess]:
         """Returns the history's reads for a call that requested `keys` and received `records`.
 
         Also remembers them in `last_reads`.
@@ -95,13 +97,13 @@ class Actor:
         for key in dict.fromkeys([*keys, *records]):
             record = records.get(key)
             value, revision = (None, 0) if record is None else (record.value, record.mod_revision)
-            self.seen[key] = Access(Action.GET, key, value, revision=revision)
-            reads.append(self.seen[key])
+            self.last_reads[key] = KeyAccess(Action.GET, key, value, revision=revision)
+            reads.append(self.last_reads[key])
         return reads
 
 
-async def together(*works: Awaitable[None]) -> None:
+async def run_all(*tasks: Awaitable[None]) -> None:
     """Runs `tasks` concurrently. A KVStoreError ends only that task; the history records it."""
-    for ending in await asyncio.gather(*works, return_exceptions=True):
-        if ending is not None and not isinstance(ending, KVStoreError):
-            raise ending
+    for error in await asyncio.gather(*tasks, return_exceptions=True):
+        if error is not None and not isinstance(error, KVStoreError):
+            raise error

@@ -11,11 +11,11 @@ from functools import partial
 
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.cluster import levels
-from kvstore.proof.judge.call import Access, Action, Call, Feature
+from kvstore.proof.judge.call import Action, Feature, KeyAccess, MixedCall
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.workloads.mixed import reads
 from kvstore.proof.workloads.mixed.actor import Actor
-from kvstore.proof.workloads.mixed.transactions import begin, run
+from kvstore.proof.workloads.mixed.transactions import run_once, run_with_retries
 from kvstore.proof.workloads.mixed.writes import (
     draw_action,
     draw_fence,
@@ -44,12 +44,12 @@ class _DeleteRange:
     keys: list[bytes]
 
 
-_Step = _Scan | _DeleteRange | Access
+_Step = _Scan | _DeleteRange | KeyAccess
 
 
 async def transact(actor: Actor) -> None:
     """Scans a range around the actor's key. Most transactions write too, and some scan again."""
-    if actor.space.feature_level < levels.VERSIONED_RULES:
+    if actor.shared.feature_level < levels.VERSIONED_RULES:
         await reads.scan(actor)
         return
     random = actor.random
@@ -58,62 +58,64 @@ async def transact(actor: Actor) -> None:
         steps += _draw_writes(actor)
     if random.random() < 0.3:
         steps.append(_draw_scan(actor))
-    await _perform(actor, steps, is_fenced=actor.uses(Feature.FENCED_TRANSACTION, 0.3))
+    await _run_steps(actor, steps, is_fenced=actor.draw_feature(Feature.FENCED_TRANSACTION, 0.3))
 
 
 async def scan_all(actor: Actor) -> None:
     """Scans all keys in a read-only transaction, which briefly locks them."""
-    await _perform(actor, [_Scan(actor.space.prefix, actor.space.keys)], is_fenced=False)
+    await _run_steps(actor, [_Scan(actor.shared.prefix, actor.shared.keys)], is_fenced=False)
 
 
 def _draw_scan(actor: Actor) -> _Scan:
     random, prefix = actor.random, reads.draw_prefix(actor)
     limit = random.choice((None, None, 1, 3))
     counts = limit is None and random.random() < 0.2
-    return _Scan(prefix, actor.space.under(prefix), limit, random.random() < 0.3, counts)
+    return _Scan(prefix, actor.shared.keys_under(prefix), limit, random.random() < 0.3, counts)
 
 
 def _draw_writes(actor: Actor) -> list[_Step]:
     """Draws random writes. The last write is unique, so its change identifies the call."""
-    random, keys = actor.random, actor.some_keys(1)
+    random, keys = actor.random, actor.draw_keys(1)
     *others, last = random.sample(keys, len(keys))
     steps: list[_Step] = [draw_write(actor, draw_action(actor), key) for key in others]
     if random.random() < 0.3:
-        first = actor.space.keys.index(actor.key)
-        steps.append(_DeleteRange(actor.space.keys[first : first + random.randint(1, 3)]))
-    return [*steps, draw_write(actor, draw_action(actor, is_named=True), last)]
+        first = actor.shared.keys.index(actor.key)
+        steps.append(_DeleteRange(actor.shared.keys[first : first + random.randint(1, 3)]))
+    return [*steps, draw_write(actor, draw_action(actor, is_unique=True), last)]
 
 
-async def _perform(actor: Actor, steps: list[_Step], *, is_fenced: bool) -> None:
-    space, call = actor.space, Call(accesses=_writes_in(steps))
+async def _run_steps(actor: Actor, steps: list[_Step], *, is_fenced: bool) -> None:
+    shared, call = actor.shared, MixedCall(accesses=_writes_in(steps))
     scans = [each for each in steps if isinstance(each, _Scan)]
     keys = [*(each.key for each in call.accesses), *(each.keys[0] for each in scans)]
-    is_wide = any(each.prefix == space.prefix for each in scans) or any(
+    is_wide = any(each.prefix == shared.prefix for each in scans) or any(
         isinstance(each, _DeleteRange) for each in steps
     )
-    call.is_spread = space.is_spread(keys) or (is_wide and space.partitions > 1)
+    call.is_spread = shared.spans_partitions(keys) or (is_wide and shared.partitions > 1)
     call.features = (Feature.RANGE_TRANSACTION, *features_of(call.accesses))
     if is_fenced and call.accesses:
         actor.with_fence(call, await draw_fence(actor))
     miscounts: list[str] = []
-    with actor.calling(call):
-        await actor.random.choice((begin, run))(actor, call, partial(_body, steps, call, miscounts))
+    with actor.recording(call):
+        await actor.random.choice((run_once, run_with_retries))(
+            actor, call, partial(_run_attempt, steps, call, miscounts)
+        )
         if miscounts:
             raise Violation("scans", f"a transaction has committed after {miscounts[0]}")
 
 
-def _writes_in(steps: list[_Step]) -> list[Access]:
-    writes: list[Access] = []
+def _writes_in(steps: list[_Step]) -> list[KeyAccess]:
+    writes: list[KeyAccess] = []
     for step in steps:
         if isinstance(step, _DeleteRange):
-            writes += [Access(Action.DELETE, key) for key in step.keys]
-        elif isinstance(step, Access):
+            writes += [KeyAccess(Action.DELETE, key) for key in step.keys]
+        elif isinstance(step, KeyAccess):
             writes.append(step)
     return writes
 
 
-async def _body(
-    steps: list[_Step], call: Call, miscounts: list[str], transaction: AsyncTransaction[bytes]
+async def _run_attempt(
+    steps: list[_Step], call: MixedCall, miscounts: list[str], transaction: AsyncTransaction[bytes]
 ) -> None:
     """Runs `steps` as one attempt of a transaction, and records its accesses in `call`.
 
@@ -135,7 +137,7 @@ async def _body(
 
 async def _scan(
     transaction: AsyncTransaction[bytes], scan: _Scan, miscounts: list[str]
-) -> list[Access]:
+) -> list[KeyAccess]:
     """Runs a scan, and returns it as one get for each key that it covered."""
     rows = await transaction.scan(prefix=scan.prefix, limit=scan.limit, reverse=scan.reverse)
     keys, values = sorted(scan.keys, reverse=scan.reverse), dict(rows)
@@ -145,4 +147,4 @@ async def _scan(
         del keys[keys.index(rows[-1][0]) + 1 :]
     if scan.counts and (count := await transaction.count(prefix=scan.prefix)) != len(rows):
         miscounts.append(f"a scan gave {len(rows)} keys, and a count of its range {count}")
-    return [Access(Action.GET, key, values.get(key)) for key in keys]
+    return [KeyAccess(Action.GET, key, values.get(key)) for key in keys]

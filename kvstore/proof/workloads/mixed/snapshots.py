@@ -11,11 +11,11 @@ from contextlib import aclosing
 from typing import Final
 
 from kvstore.client import AsyncClient
-from kvstore.client.admin.backup import StartOver, snapshot_events
+from kvstore.client.admin.backup import BackupRestart, snapshot_events
 from kvstore.codec.backup import SectionStart, decode_rows
 from kvstore.codec.record import Record, decode_record
 from kvstore.errors import DeadlineExceeded
-from kvstore.proof.judge.call import Call, Feature
+from kvstore.proof.judge.call import Feature, MixedCall
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.workloads.mixed.actor import Actor
 from kvstore.proof.workloads.mixed.reads import draw_prefix
@@ -28,30 +28,30 @@ _BETWEEN_READS_S_MEAN: Final = 0.02
 
 async def read_snapshot(actor: Actor) -> None:
     """Takes a snapshot, and reads keys and ranges from it while other clients keep writing."""
-    random, call = actor.random, Call((Feature.SNAPSHOT,))
-    with actor.calling(call):
-        async with actor.client.snapshot() as then:
-            call.revisions = then.revisions
+    random, call = actor.random, MixedCall((Feature.SNAPSHOT,))
+    with actor.recording(call):
+        async with actor.client.snapshot() as snapshot:
+            call.revisions = snapshot.revisions
             for _ in range(random.randint(1, _READS_MAX)):
                 await asyncio.sleep(random.expovariate(1 / _BETWEEN_READS_S_MEAN))
                 if random.random() < 0.3:
-                    records = {key: await then.get_record(key) for key in actor.some_keys(3)}
-                    call.accesses += actor.found([], records)
+                    records = {key: await snapshot.get_record(key) for key in actor.draw_keys(3)}
+                    call.accesses += actor.record_reads([], records)
                     continue
                 prefix = draw_prefix(actor)
-                rows = [row async for row in then.scan_records(prefix=prefix)]
-                if (count := await then.count(prefix=prefix)) != len(rows):
+                rows = [row async for row in snapshot.scan_records(prefix=prefix)]
+                if (count := await snapshot.count(prefix=prefix)) != len(rows):
                     detail = f"a snapshot counts {count} keys, and its scan has {len(rows)}"
                     raise Violation("snapshots", detail)
-                call.accesses += actor.found(actor.space.under(prefix), dict(rows))
+                call.accesses += actor.record_reads(actor.shared.keys_under(prefix), dict(rows))
 
 
 async def back_up_cluster(actor: Actor) -> None:
     """Reads a backup of all partitions at one moment."""
-    call = Call((Feature.CLUSTER_BACKUP,))
-    with actor.calling(call):
-        records, call.revisions = await read_backup(actor.client, actor.space.prefix)
-        call.accesses = actor.found(actor.space.keys, records)
+    call = MixedCall((Feature.CLUSTER_BACKUP,))
+    with actor.recording(call):
+        records, call.revisions = await read_backup(actor.client, actor.shared.prefix)
+        call.accesses = actor.record_reads(actor.shared.keys, records)
 
 
 async def read_backup(
@@ -72,7 +72,7 @@ async def _read_events(
     revisions: dict[int, int] = {}
     async with aclosing(snapshot_events(client._core)) as events:
         async for event in events:
-            if isinstance(event, StartOver):
+            if isinstance(event, BackupRestart):
                 records.clear()
             elif isinstance(event, SectionStart):
                 revisions[event.partition] = event.revision

@@ -15,7 +15,7 @@ _KEYS_PER_TAG: Final = 5
 _FENCES_KEPT: Final = 3
 
 
-class Space:
+class MixedState:
     """What all clients of the mixed workload share: twenty keys in four hash tags, and a lock."""
 
     def __init__(self, prefix: bytes) -> None:
@@ -31,7 +31,7 @@ class Space:
         """A lower bound on the cluster's feature level."""
         self._numbers = count(1)
 
-    def unique(self) -> int:
+    def unique_number(self) -> int:
         """Returns a number that no write has used."""
         return next(self._numbers)
 
@@ -39,19 +39,19 @@ class Space:
         """Returns the partition of `key`."""
         return partition_for(key, self.partitions)
 
-    def is_spread(self, keys: Iterable[bytes]) -> bool:
+    def spans_partitions(self, keys: Iterable[bytes]) -> bool:
         """Returns whether `keys` span several partitions."""
         return len({self.partition_of(key) for key in keys}) > 1
 
-    def under(self, prefix: bytes) -> list[bytes]:
+    def keys_under(self, prefix: bytes) -> list[bytes]:
         """Returns the keys with `prefix`."""
         return [key for key in self.keys if key.startswith(prefix)]
 
-    def beside(self, key: bytes) -> list[bytes]:
+    def sibling_keys(self, key: bytes) -> list[bytes]:
         """Returns the other keys with the hash tag of `key`."""
-        return [each for each in self.under(tag_of(key)) if each != key]
+        return [each for each in self.keys_under(tag_prefix(key)) if each != key]
 
 
-def tag_of(key: bytes) -> bytes:
+def tag_prefix(key: bytes) -> bytes:
     """Returns the prefix of `key` up to and including its hash tag."""
     return key[: key.rindex(b"/") + 1]

@@ -10,33 +10,35 @@ from kvstore.client import Receipt
 from kvstore.client.watch.change import Change
 from kvstore.client.watch.watch import AsyncWatch
 from kvstore.errors import HistoryGone
-from kvstore.proof.judge.call import Access, Action, Call, Feature, Scope
-from kvstore.proof.judge.operation import Kind
-from kvstore.proof.judge.stream import Stream
+from kvstore.proof.judge.call import Action, AtomicScope, Feature, KeyAccess, MixedCall
+from kvstore.proof.judge.operation import OpKind
+from kvstore.proof.judge.stream import RecordedStream
 from kvstore.proof.workloads.mixed.actor import Actor
 from kvstore.proof.workloads.mixed.reads import draw_prefix
-from kvstore.proof.workloads.mixed.space import Space
-from kvstore.proof.workloads.session import Session
+from kvstore.proof.workloads.mixed.space import MixedState
+from kvstore.proof.workloads.session import WorkloadSession
 from kvstore.proof.workloads.watch import is_in_snapshot, recorded_change
 
 _WATCH_S_MEAN: Final = 0.1
-_LOOK_EVERY_S: Final = 0.05
+_POLL_S: Final = 0.05
 _CATCH_UP_S_MAX: Final = 2.0
 
 
 async def watch(actor: Actor) -> None:
     """Watches some keys for a while, with or without an initial snapshot."""
     random, prefix = actor.random, draw_prefix(actor)
-    keys, seconds = actor.space.under(prefix), random.expovariate(1 / _WATCH_S_MEAN)
+    keys, seconds = actor.shared.keys_under(prefix), random.expovariate(1 / _WATCH_S_MEAN)
     if random.random() < 0.3:
         await _mirror(actor, prefix, seconds)
         return
-    call = Call((Feature.WATCH,), [Access(Action.WATCH, key) for key in keys])
+    call = MixedCall((Feature.WATCH,), [KeyAccess(Action.WATCH, key) for key in keys])
     async with actor.client.watch(prefix=prefix, previous=random.random() < 0.3) as changes:
-        with actor.calling(call):
+        with actor.recording(call):
             after = changes.progress
-            given = await _take_for(changes, seconds)
-            call.stream = Stream(after, changes.progress, tuple(map(recorded_change, given)))
+            delivered = await _collect_changes(changes, seconds)
+            call.stream = RecordedStream(
+                after, changes.progress, tuple(map(recorded_change, delivered))
+            )
 
 
 async def _mirror(actor: Actor, prefix: bytes, seconds: float) -> None:
@@ -44,22 +46,22 @@ async def _mirror(actor: Actor, prefix: bytes, seconds: float) -> None:
 
     Records the final copy as a read of all these keys, at the revisions that the watch reached.
     """
-    call = Call((Feature.WATCH,), scope=Scope.KEY)
-    with actor.calling(call):
+    call = MixedCall((Feature.WATCH,), scope=AtomicScope.KEY)
+    with actor.recording(call):
         async with actor.client.snapshot_and_watch(prefix=prefix) as changes:
-            copy = {each.key: each.value for each in await _take_for(changes, seconds)}
+            copy = {each.key: each.value for each in await _collect_changes(changes, seconds)}
             if not is_in_snapshot(changes):
-                keys = dict.fromkeys([*actor.space.under(prefix), *copy])
-                call.accesses = [Access(Action.GET, key, copy.get(key)) for key in keys]
+                keys = dict.fromkeys([*actor.shared.keys_under(prefix), *copy])
+                call.accesses = [KeyAccess(Action.GET, key, copy.get(key)) for key in keys]
                 call.revisions = changes.progress
 
 
-async def _take_for(changes: AsyncWatch[bytes], seconds: float) -> list[Change[bytes]]:
-    loop, given = asyncio.get_running_loop(), []
+async def _collect_changes(changes: AsyncWatch[bytes], seconds: float) -> list[Change[bytes]]:
+    loop, delivered = asyncio.get_running_loop(), []
     until_s = loop.time() + seconds
     while (left_s := until_s - loop.time()) > 0:
-        given += await changes.take(wait_s=left_s)
-    return given
+        delivered += await changes.take(wait_s=left_s)
+    return delivered
 
 
 class ReferenceRecorder:
@@ -69,8 +71,8 @@ class ReferenceRecorder:
     client dies.
     """
 
-    def __init__(self, space: Space) -> None:
-        self._space = space
+    def __init__(self, shared: MixedState) -> None:
+        self._shared = shared
         self._cursor: str | None = None
 
     @property
@@ -78,12 +80,12 @@ class ReferenceRecorder:
         """Whether the cluster has begun to keep the keys' changes. No write may happen earlier."""
         return self._cursor is not None
 
-    async def begin(self, session: Session) -> None:
+    async def begin(self, session: WorkloadSession) -> None:
         """Fixes the start position of the recording. Raises KVStoreError."""
-        async with session.client.watch(prefix=self._space.prefix) as changes:
+        async with session.client.watch(prefix=self._shared.prefix) as changes:
             self._cursor = self._cursor or changes.cursor
 
-    async def record(self, session: Session) -> bool:
+    async def record(self, session: WorkloadSession) -> bool:
         """Records all changes up to now. Returns False on a timeout; raises KVStoreError."""
         try:
             async with asyncio.timeout(_CATCH_UP_S_MAX):
@@ -95,18 +97,20 @@ class ReferenceRecorder:
             pass
         return True
 
-    async def _record(self, session: Session) -> None:
-        call, prefix = Call(is_reference=True), self._space.prefix
-        with session.asking(Kind.MIXED, prefix, call=call):
+    async def _record(self, session: WorkloadSession) -> None:
+        call, prefix = MixedCall(is_reference=True), self._shared.prefix
+        with session.recording(OpKind.MIXED, prefix, call=call):
             # A scan waits for committed transactions, so its revisions include all their parts.
             receipts: list[Receipt] = []
             async with aclosing(session.client.scan_keys(prefix=prefix, receipts=receipts)) as keys:
                 async for _key in keys:
                     pass
             async with session.client.watch(cursor=self._cursor) as changes:
-                after, given = changes.progress, []
+                after, delivered = changes.progress, []
                 while any(changes.progress[each.partition] < each.revision for each in receipts):
-                    given += await changes.take(wait_s=_LOOK_EVERY_S)
-                call.stream = Stream(after, changes.progress, tuple(map(recorded_change, given)))
+                    delivered += await changes.take(wait_s=_POLL_S)
+                call.stream = RecordedStream(
+                    after, changes.progress, tuple(map(recorded_change, delivered))
+                )
                 cursor = changes.cursor
         self._cursor = cursor

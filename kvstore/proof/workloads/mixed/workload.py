@@ -26,9 +26,9 @@ from kvstore.proof.workloads.mixed import (
     watches,
     writes,
 )
-from kvstore.proof.workloads.mixed.actor import Actor, together
-from kvstore.proof.workloads.mixed.space import Space
-from kvstore.proof.workloads.session import Session
+from kvstore.proof.workloads.mixed.actor import Actor, run_all
+from kvstore.proof.workloads.mixed.space import MixedState
+from kvstore.proof.workloads.session import WorkloadSession
 from kvstore.proof.workloads.workload import Workload
 
 
@@ -42,10 +42,10 @@ async def _read_through_near_cache(actor: Actor) -> None:
 
     async def use_and_read() -> None:
         if others:
-            await USES[actor.random.choice(others)](replace(actor))
+            await FEATURE_ACTIONS[actor.random.choice(others)](replace(actor))
         await reads.read_in_session(actor)
 
-    await together(use_and_read(), reads.read_repeatedly(actor))
+    await run_all(use_and_read(), reads.read_repeatedly(actor))
 
 
 _TRANSACTIONS: Final = (
@@ -55,7 +55,7 @@ _TRANSACTIONS: Final = (
     Feature.READ_ONLY_TRANSACTION,
     Feature.EXPLICIT_COMMIT,
 )
-USES: Final[dict[Feature, Callable[[Actor], Awaitable[None]]]] = {
+FEATURE_ACTIONS: Final[dict[Feature, Callable[[Actor], Awaitable[None]]]] = {
     Feature.PUT: partial(writes.write_key, action=Action.PUT),
     Feature.DELETE: partial(writes.write_key, action=Action.DELETE),
     Feature.COUNTER: partial(writes.write_key, action=Action.INCREMENT),
@@ -84,44 +84,44 @@ _WRITERS: Final = (Feature.PUT, Feature.TTL, Feature.CROSS_PARTITION, Feature.CR
 _PHASE_FEATURES: Final = (2, 3, 4, 6, 10, len(Feature))
 _PHASE_STEPS: Final = 12
 _RECORD_EVERY_STEPS: Final = 16
-_BEAT_NS: Final = 200_000_000
+_STEP_ALIGNMENT_NS: Final = 200_000_000
 _ACTORS: Final = (2, 3, 4, 6)
-_USES_MAX: Final = 3
+_ACTIONS_MAX: Final = 3
 """The most features that one actor uses in a row."""
 _DELAYS_S_MEAN: Final = (0.0, 0.002, 0.01)
-_GIVES_UP: Final = 0.03
+_CANCEL_SHARE: Final = 0.03
 """Share of actors that are cancelled in the middle."""
-_GIVE_UP_S_MEAN: Final = 0.01
+_CANCEL_S_MEAN: Final = 0.01
 
 
-class Mixed(Workload):
+class MixedWorkload(Workload):
     """The mixed workload, which uses all features on the same keys under one prefix."""
 
     name = "mixed"
-    is_spread = True
+    spans_partitions = True
 
-    def __init__(self, prefix: bytes, always: Sequence[Feature] = ()) -> None:
+    def __init__(self, prefix: bytes, required_features: Sequence[Feature] = ()) -> None:
         """`required_features` are enabled in every phase."""
         super().__init__(prefix)
-        self._always = always
-        self._space = Space(self._prefix)
-        self._recorder = watches.ReferenceRecorder(self._space)
+        self._required_features = required_features
+        self._shared = MixedState(self._prefix)
+        self._recorder = watches.ReferenceRecorder(self._shared)
         self._steps = 0
         self._features: list[Feature] = []
-        self._hot: list[bytes] = []
+        self._hot_keys: list[bytes] = []
 
     def all_objects(self) -> list[bytes]:
         """Returns what must be read back after the run: only the prefix that all keys share."""
-        return [self._space.prefix]
+        return [self._shared.prefix]
 
-    async def step(self, session: Session, random: Random) -> None:
+    async def step(self, session: WorkloadSession, random: Random) -> None:
         """Runs several concurrent calls, starting at the same instant as other clients.
 
         Sometimes it records the next part of the change stream instead.
         """
         if not await self._is_ready(session):
             return
-        await asyncio.sleep((-session.journal.now_ns() % _BEAT_NS) / 1e9)
+        await asyncio.sleep((-session.journal.now_ns() % _STEP_ALIGNMENT_NS) / 1e9)
         if self._steps % _PHASE_STEPS == 0:
             self._begin_phase(random)
         self._steps += 1
@@ -129,47 +129,51 @@ class Mixed(Workload):
             await self._recorder.record(session)
             return
         actors = [
-            Actor(session, self._space, random, self._features, self._hot, key)
-            for key in random.choices(self._hot, k=random.choice(_ACTORS))
+            Actor(session, self._shared, random, self._features, self._hot_keys, key)
+            for key in random.choices(self._hot_keys, k=random.choice(_ACTORS))
         ]
-        await together(*map(_act, actors))
+        await run_all(*map(_run_actor, actors))
 
-    async def read_back(self, session: Session, key: bytes) -> None:
+    async def read_back(self, session: WorkloadSession, key: bytes) -> None:
         """Reads all keys, and records the rest of the change stream."""
         if self._recorder.has_begun:
-            space = self._space
-            for tag in space.tags:
-                await reads.scan(Actor(session, space, Random(tag), (), (), tag))
+            shared = self._shared
+            for tag in shared.tags:
+                await reads.scan(Actor(session, shared, Random(tag), (), (), tag))
             if not await self._recorder.record(session):
                 raise Unavailable(f"the changes of {key!r} did not come in time")
 
-    async def _is_ready(self, session: Session) -> bool:
+    async def _is_ready(self, session: WorkloadSession) -> bool:
         """Returns whether the change stream is being recorded. Release 0.1.0 has no such stream."""
-        space = self._space
-        if space.feature_level < levels.LEVEL:
+        shared = self._shared
+        if shared.feature_level < levels.LEVEL:
             cluster_map = await session.client.cluster_map()
-            space.partitions = len(cluster_map.partitions)
-            space.feature_level = max(space.feature_level, cluster_map.level)
-        if not self._recorder.has_begun and space.feature_level >= levels.ELASTIC:
+            shared.partitions = len(cluster_map.partitions)
+            shared.feature_level = max(shared.feature_level, cluster_map.level)
+        if not self._recorder.has_begun and shared.feature_level >= levels.ELASTIC:
             await self._recorder.begin(session)
         return self._recorder.has_begun
 
     def _begin_phase(self, random: Random) -> None:
-        features = random.sample(list(USES), min(len(USES), random.choice(_PHASE_FEATURES)))
-        writers = [each for each in _WRITERS if each in USES] or features
-        self._features = list(dict.fromkeys([*features, random.choice(writers), *self._always]))
-        first = random.choice(self._space.keys)
-        near = random.sample(self._space.beside(first), random.randint(1, 3))
-        self._hot = [first, *near, *random.sample(self._space.keys, random.randint(0, 2))]
+        features = random.sample(
+            list(FEATURE_ACTIONS), min(len(FEATURE_ACTIONS), random.choice(_PHASE_FEATURES))
+        )
+        writers = [each for each in _WRITERS if each in FEATURE_ACTIONS] or features
+        self._features = list(
+            dict.fromkeys([*features, random.choice(writers), *self._required_features])
+        )
+        first = random.choice(self._shared.keys)
+        near = random.sample(self._shared.sibling_keys(first), random.randint(1, 3))
+        self._hot_keys = [first, *near, *random.sample(self._shared.keys, random.randint(0, 2))]
 
 
-async def _act(actor: Actor) -> None:
+async def _run_actor(actor: Actor) -> None:
     random = actor.random
     await asyncio.sleep(random.expovariate(1) * random.choice(_DELAYS_S_MEAN))
-    timeout_s = random.expovariate(1 / _GIVE_UP_S_MEAN) if random.random() < _GIVES_UP else None
+    timeout_s = random.expovariate(1 / _CANCEL_S_MEAN) if random.random() < _CANCEL_SHARE else None
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
-            for _ in range(random.randint(1, _USES_MAX)):
-                await USES[random.choice(actor.features)](actor)
+            for _ in range(random.randint(1, _ACTIONS_MAX)):
+                await FEATURE_ACTIONS[random.choice(actor.features)](actor)
                 if random.random() < 0.3:
-                    actor.key = random.choice(actor.hot)
+                    actor.key = random.choice(actor.hot_keys)

@@ -12,7 +12,7 @@ from kvstore.cluster import levels
 from kvstore.codec.change import Fence
 from kvstore.operations import Append, Delete, Increment, Put, Touch
 from kvstore.operations.operation import Write
-from kvstore.proof.judge.call import Access, Action, Call, Feature
+from kvstore.proof.judge.call import Action, Feature, KeyAccess, MixedCall
 from kvstore.proof.workloads.mixed.actor import Actor
 from kvstore.proof.workloads.mixed.reads import read_key
 
@@ -35,7 +35,7 @@ it from any sum.
 """
 
 
-def draw_action(actor: Actor, *, is_named: bool = False) -> Action:
+def draw_action(actor: Actor, *, is_unique: bool = False) -> Action:
     """Draws one of the enabled kinds of write.
 
     With `is_unique`, draws only kinds with a unique operand, so that the change stream reveals
@@ -44,29 +44,35 @@ def draw_action(actor: Actor, *, is_named: bool = False) -> Action:
     actions = [
         action
         for action, feature in _FEATURES.items()
-        if feature in actor.features and (action in _OPERANDS or not is_named)
+        if feature in actor.features and (action in _OPERANDS or not is_unique)
     ]
     return actor.random.choice([Action.PUT, *actions])
 
 
-def draw_write(actor: Actor, action: Action, key: bytes) -> Access:
+def draw_write(actor: Actor, action: Action, key: bytes) -> KeyAccess:
     """Draws a write with a unique operand, and perhaps with a TTL or a condition."""
-    access = Access(action, key)
+    access = KeyAccess(action, key)
     if action in _OPERANDS:
-        access.value = _OPERANDS[action] % actor.space.unique()
-    if action is not Action.DELETE and actor.uses(Feature.TTL, 0.3):
+        access.value = _OPERANDS[action] % actor.shared.unique_number()
+    if action is not Action.DELETE and actor.draw_feature(Feature.TTL, 0.3):
         access.ttl_s = actor.random.choice(_TTLS_S)
-    is_upgraded = actor.space.feature_level >= levels.VERSIONED_RULES
-    if action in (Action.PUT, Action.INCREMENT) and is_upgraded and actor.uses(Feature.TTL, 0.15):
+    is_upgraded = actor.shared.feature_level >= levels.VERSIONED_RULES
+    if (
+        action in (Action.PUT, Action.INCREMENT)
+        and is_upgraded
+        and actor.draw_feature(Feature.TTL, 0.15)
+    ):
         access.keep_ttl = True
-    if action not in (Action.INCREMENT, Action.APPEND) and actor.uses(Feature.CONDITION, 0.15):
+    if action not in (Action.INCREMENT, Action.APPEND) and actor.draw_feature(
+        Feature.CONDITION, 0.15
+    ):
         add_condition(actor, access)
     return access
 
 
-def add_condition(actor: Actor, access: Access) -> None:
+def add_condition(actor: Actor, access: KeyAccess) -> None:
     """Adds the condition that the key is unchanged since the actor's last read, or absent."""
-    seen = actor.seen.get(access.key)
+    seen = actor.last_reads.get(access.key)
     if seen is None or seen.value is None:
         access.if_revision = 0
     elif actor.random.random() < 0.5:
@@ -75,7 +81,7 @@ def add_condition(actor: Actor, access: Access) -> None:
         access.if_value = seen.value
 
 
-def features_of(accesses: Iterable[Access]) -> tuple[Feature, ...]:
+def features_of(accesses: Iterable[KeyAccess]) -> tuple[Feature, ...]:
     """Returns the features that `accesses` use."""
     features = []
     for access in accesses:
@@ -88,7 +94,7 @@ def features_of(accesses: Iterable[Access]) -> tuple[Feature, ...]:
     return tuple(dict.fromkeys(features))
 
 
-def operation_of(access: Access) -> Put | Delete | Increment | Append | Touch:
+def operation_of(access: KeyAccess) -> Put | Delete | Increment | Append | Touch:
     """Returns the client's operation for a write."""
     key, value, ttl_s = access.key, access.value or b"", access.ttl_s
     keep_ttl = bool(access.keep_ttl)
@@ -107,7 +113,7 @@ def operation_of(access: Access) -> Put | Delete | Increment | Append | Touch:
     return Put(key, value, ttl_s, keep_ttl=keep_ttl, **conditions)
 
 
-def note_result(access: Access, result: object) -> None:
+def record_result(access: KeyAccess, result: object) -> None:
     """Records what the client returned for a write."""
     if isinstance(result, int):
         if access.action is Action.PUT:
@@ -116,16 +122,20 @@ def note_result(access: Access, result: object) -> None:
             access.result = int(result)
 
 
-async def write(actor: Actor, access: Access, fence: Fence | None = None, *also: Feature) -> None:
+async def write(
+    actor: Actor, access: KeyAccess, fence: Fence | None = None, *extra_features: Feature
+) -> None:
     """Performs the write `access`, optionally fenced, and records it in the history.
 
     The call is recorded as also using `extra_features`.
     """
     fenced = () if fence is None else (Feature.FENCE,)
-    call = actor.with_fence(Call((*features_of([access]), *fenced, *also), [access]), fence)
-    with actor.calling(call):
+    call = actor.with_fence(
+        MixedCall((*features_of([access]), *fenced, *extra_features), [access]), fence
+    )
+    with actor.recording(call):
         operation: Write[Any] = operation_of(access)
-        note_result(access, await actor.client.apply(operation, fence=fence))
+        record_result(access, await actor.client.apply(operation, fence=fence))
 
 
 async def write_key(actor: Actor, action: Action) -> None:
@@ -152,7 +162,7 @@ async def write_with_ttl(actor: Actor) -> None:
 async def write_fenced(actor: Actor) -> None:
     """Writes with the fence of the current or a former holder of the lock."""
     fence = await draw_fence(actor)
-    await write(actor, draw_write(actor, draw_action(actor, is_named=True), actor.key), fence)
+    await write(actor, draw_write(actor, draw_action(actor, is_unique=True), actor.key), fence)
 
 
 async def write_under_lock(actor: Actor) -> None:
@@ -163,27 +173,27 @@ async def write_under_lock(actor: Actor) -> None:
         if actor.random.random() < 0.5:
             await lock.release()
         await asyncio.sleep(actor.random.expovariate(1 / _PAUSE_S_MEAN))
-        access = draw_write(actor, draw_action(actor, is_named=True), actor.key)
+        access = draw_write(actor, draw_action(actor, is_unique=True), actor.key)
         await write(actor, access, fence, Feature.LOCK)
 
 
 async def draw_fence(actor: Actor) -> Fence:
     """Returns the fence of a recent lock holder. Sometimes takes the lock to get a new fence."""
-    if actor.space.fences and actor.random.random() < 0.75:
-        return actor.random.choice(actor.space.fences)
+    if actor.shared.fences and actor.random.random() < 0.75:
+        return actor.random.choice(actor.shared.fences)
     async with _locked(actor) as lock:
         return lock.fence
 
 
 @asynccontextmanager
 async def _locked(actor: Actor) -> AsyncIterator[Lock]:
-    space = actor.space
-    lock = actor.client.lock(space.lock, ttl=_LOCK_TTL_S, timeout_s=_LOCK_TIMEOUT_S)
-    call = Call((Feature.LOCK,), lock_partition=space.partition_of(space.lock))
-    with actor.calling(call):
+    shared = actor.shared
+    lock = actor.client.lock(shared.lock, ttl=_LOCK_TTL_S, timeout_s=_LOCK_TIMEOUT_S)
+    call = MixedCall((Feature.LOCK,), lock_partition=shared.partition_of(shared.lock))
+    with actor.recording(call):
         await lock.acquire()
         call.fence = lock.fence
-    space.fences.append(lock.fence)
+    shared.fences.append(lock.fence)
     try:
         yield lock
     finally:

@@ -7,13 +7,13 @@ from collections.abc import Callable
 from functools import reduce
 from typing import Any, Final
 
-from kvstore.redis.scripting.worker.values import number
+from kvstore.redis.scripting.worker.values import to_number
 
 _MASK: Final = 0xFFFF_FFFF
 
 
 def _unsigned(value: Any) -> int:
-    return round(number(value)) & _MASK
+    return round(to_number(value)) & _MASK
 
 
 def _signed(bits: int) -> int:
@@ -30,8 +30,8 @@ def _shift(operation: Callable[[int, int], int]) -> Callable[..., int]:
 
 def _tohex(value: Any, digits: Any = 8) -> bytes:
     count = _signed(_unsigned(digits))
-    shown = (b"%08X" if count < 0 else b"%08x") % _unsigned(value)
-    return shown[8 - min(abs(count), 8) :]
+    formatted = (b"%08X" if count < 0 else b"%08x") % _unsigned(value)
+    return formatted[8 - min(abs(count), 8) :]
 
 
 FUNCTIONS: Final[dict[bytes, Callable[..., Any]]] = {

@@ -12,7 +12,7 @@ from kvstore.redis.scripting.worker.values import (
     ScriptError,
     is_index,
     is_number,
-    string,
+    to_string,
     type_name,
 )
 
@@ -28,7 +28,7 @@ _DEFAULTS: Final[dict[str, tuple[Any, ...]]] = {
 _SWITCHES: Final = {b"on": True, b"off": False}
 
 
-class Json:
+class CJson:
     """The Lua library `cjson`, with one script's settings. `null` is the value of `cjson.null`."""
 
     def __init__(self, null: Any) -> None:
@@ -49,15 +49,15 @@ class Json:
         return self._settings[name][0]
 
     def _encode(self, value: Any) -> bytes:
-        return self._text(value, 1)
+        return self._encode_value(value, 1)
 
-    def _text(self, value: Any, depth: int) -> bytes:
+    def _encode_value(self, value: Any, depth: int) -> bytes:
         kind = type_name(value)
         if kind == "string":
             quoted = json.dumps(value.decode("latin-1"), ensure_ascii=False).encode("latin-1")
             return quoted.replace(b"/", b"\\/").replace(b"\x7f", b"\\u007f")
         if kind == "number":
-            return self._number_text(value)
+            return self._encode_number(value)
         if kind == "boolean":
             return b"true" if value else b"false"
         if kind in ("nil", "userdata"):
@@ -69,12 +69,17 @@ class Json:
         items = list(value.items())
         if length := self._array_length([key for key, _ in items]):
             members = dict(items)
-            texts = [self._text(members.get(index + 1), depth + 1) for index in range(length)]
+            texts = [
+                self._encode_value(members.get(index + 1), depth + 1) for index in range(length)
+            ]
             return b"[%b]" % b",".join(texts)
-        texts = [self._key_text(key) + b":" + self._text(each, depth + 1) for key, each in items]
+        texts = [
+            self._encode_key(key) + b":" + self._encode_value(each, depth + 1)
+            for key, each in items
+        ]
         return b"{%b}" % b",".join(texts)
 
-    def _number_text(self, value: float) -> bytes:
+    def _encode_number(self, value: float) -> bytes:
         if not math.isfinite(value):
             policy = self._setting("encode_invalid_numbers")
             if not policy:
@@ -83,13 +88,13 @@ class Json:
                 return b"null"
         return b"%.*g" % (self._setting("encode_number_precision"), value)
 
-    def _key_text(self, key: Any) -> bytes:
+    def _encode_key(self, key: Any) -> bytes:
         if is_number(key):
-            return b'"%b"' % self._number_text(key)
+            return b'"%b"' % self._encode_number(key)
         if not isinstance(key, bytes):
             kind = type_name(key)
             raise ScriptError(f"Cannot serialise {kind}: table key must be a number or string")
-        return self._text(key, 0)
+        return self._encode_value(key, 0)
 
     def _array_length(self, keys: list[Any]) -> int:
         """Returns the length of a table as a JSON array, or 0 if it becomes a JSON object."""
@@ -104,23 +109,26 @@ class Json:
         return 0
 
     def _decode(self, encoded: Any) -> Any:
-        source = string(encoded).decode(errors="surrogateescape")
+        source = to_string(encoded).decode(errors="surrogateescape")
         try:
-            return self._value(json.loads(source, parse_int=float, strict=False), 1)
+            return self._convert_decoded(json.loads(source, parse_int=float, strict=False), 1)
         except json.JSONDecodeError as error:
             found = "T_END" if error.pos == len(source) else "invalid token"
             problem = f"Expected value but found {found} at character {error.pos + 1}"
             raise ScriptError(problem) from None
 
-    def _value(self, value: Any, depth: int) -> Any:
+    def _convert_decoded(self, value: Any, depth: int) -> Any:
         if isinstance(value, str):
             return value.encode(errors="surrogateescape")
         if isinstance(value, list | dict):
             if depth > self._setting("decode_max_depth"):
                 raise ScriptError(f"Found too many nested data structures ({depth})")
             if isinstance(value, list):
-                return [self._value(each, depth + 1) for each in value]
-            return {self._value(k, 0): self._value(v, depth + 1) for k, v in value.items()}
+                return [self._convert_decoded(each, depth + 1) for each in value]
+            return {
+                self._convert_decoded(k, 0): self._convert_decoded(v, depth + 1)
+                for k, v in value.items()
+            }
         if value is None:
             return self._null
         if not math.isfinite(value) and not self._setting("decode_invalid_numbers"):

@@ -8,7 +8,13 @@ from typing import Any, Final
 
 import msgpack
 
-from kvstore.redis.scripting.worker.values import ScriptError, is_index, number, string, type_name
+from kvstore.redis.scripting.worker.values import (
+    ScriptError,
+    is_index,
+    to_number,
+    to_string,
+    type_name,
+)
 
 _DEPTH_MAX: Final = 16
 """Tables that are nested more deeply become nil."""
@@ -16,18 +22,18 @@ _PACKER: Final = msgpack.Packer(unicode_errors="surrogateescape")
 _SINGLE_PACKER: Final = msgpack.Packer(use_single_float=True)
 
 
-def _is_single(value: float) -> bool:
+def _fits_float32(value: float) -> bool:
     try:
         return bool(struct.unpack("f", struct.pack("f", value))[0] == value)
     except OverflowError:
         return False
 
 
-def _parts(value: Any, depth: int) -> Iterator[bytes]:
+def _pack_value(value: Any, depth: int) -> Iterator[bytes]:
     kind = type_name(value)
     if kind == "string":
         yield _PACKER.pack(value.decode(errors="surrogateescape"))
-    elif isinstance(value, float) and _is_single(value):
+    elif isinstance(value, float) and _fits_float32(value):
         yield _SINGLE_PACKER.pack(value)
     elif kind != "table" or depth == _DEPTH_MAX:
         yield _PACKER.pack(value if kind in ("number", "boolean") else None)
@@ -40,13 +46,13 @@ def _parts(value: Any, depth: int) -> Iterator[bytes]:
             yield _PACKER.pack_map_header(len(items))
             members = [each for item in items for each in item]
         for member in members:
-            yield from _parts(member, depth + 1)
+            yield from _pack_value(member, depth + 1)
 
 
 def _pack(*values: Any) -> bytes:
     if not values:
         raise ScriptError("bad argument #0 to 'pack' (MessagePack pack needs input.)")
-    return b"".join(part for value in values for part in _parts(value, 0))
+    return b"".join(part for value in values for part in _pack_value(value, 0))
 
 
 def _refuse_extension(_code: int, _data: bytes) -> None:
@@ -58,7 +64,7 @@ def _unpack_limit(packed: Any, limit: Any, offset: Any = 0) -> tuple[Any, ...]:
 
     Returns the offset of the remaining data, or -1 if there is none, followed by the values.
     """
-    data, count, start = string(packed), int(number(limit)), int(number(offset))
+    data, count, start = to_string(packed), int(to_number(limit)), int(to_number(offset))
     if start < 0 or count < 0:
         raise ScriptError(f"Invalid request to unpack with offset of {start} and limit of {count}.")
     if start > len(data):
@@ -84,7 +90,7 @@ def _unpack_limit(packed: Any, limit: Any, offset: Any = 0) -> tuple[Any, ...]:
 
 FUNCTIONS: Final[dict[bytes, Callable[..., Any]]] = {
     b"pack": _pack,
-    b"unpack": lambda packed, *_: _unpack_limit(packed, len(string(packed)))[1:],
+    b"unpack": lambda packed, *_: _unpack_limit(packed, len(to_string(packed)))[1:],
     b"unpack_one": lambda packed, offset=0: _unpack_limit(packed, 1, offset),
     b"unpack_limit": _unpack_limit,
 }

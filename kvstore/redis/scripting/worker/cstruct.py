@@ -7,7 +7,7 @@ import struct
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Literal, NamedTuple
 
-from kvstore.redis.scripting.worker.values import ScriptError, number, string
+from kvstore.redis.scripting.worker.values import ScriptError, to_number, to_string
 
 _OPTION: Final = re.compile(r"([iIc!])([0-9]*)|(.)", re.DOTALL)
 _SIZES: Final = dict(zip("bBhHiIlLTfdxcs", (1, 1, 2, 2, 4, 4, 8, 8, 8, 4, 8, 1, 1, 0), strict=True))
@@ -27,7 +27,7 @@ class _Field(NamedTuple):
 def _fields(layout: Any) -> Iterator[_Field]:
     order: Literal["little", "big"] = "little"
     alignment = 1
-    for sized, digits, plain in _OPTION.findall(string(layout).decode("latin-1")):
+    for sized, digits, plain in _OPTION.findall(to_string(layout).decode("latin-1")):
         code = sized or plain
         if code in "<>":
             order = "little" if code == "<" else "big"
@@ -48,27 +48,27 @@ def _pack(layout: Any, *values: Any) -> bytes:
         packed += bytes(-len(packed) % field.alignment)
         value = 0 if field.code == "x" else next(remaining, None)
         if field.code == "s":
-            packed += string(value) + b"\0"
+            packed += to_string(value) + b"\0"
         elif field.code == "c":
-            if len(string(value)) < field.size:
+            if len(to_string(value)) < field.size:
                 raise ScriptError("bad argument (string too short)")
-            packed += string(value)[: field.size or None]
+            packed += to_string(value)[: field.size or None]
         elif field.code in "fd":
-            packed += struct.pack(field.float_format, number(value))
+            packed += struct.pack(field.float_format, to_number(value))
         else:
-            packed += (int(number(value)) % 256**field.size).to_bytes(field.size, field.order)
+            packed += (int(to_number(value)) % 256**field.size).to_bytes(field.size, field.order)
     return bytes(packed)
 
 
 def _unpack(layout: Any, packed: Any, start: Any = 1) -> tuple[Any, ...]:
-    data, offset, values = string(packed), int(number(start)) - 1, list[Any]()
+    data, offset, values = to_string(packed), int(to_number(start)) - 1, list[Any]()
     if offset < 0:
         raise ScriptError("bad argument #3 to 'unpack' (offset must be 1 or greater)")
     for field in _fields(layout):
         offset += -offset % field.alignment
         size = field.size
         if field.code == "c" and not size:
-            size = int(number(values.pop() if values else None))
+            size = int(to_number(values.pop() if values else None))
         elif field.code == "s":
             size = data.find(b"\0", offset) + 1 - offset
         if size < (field.code == "s") or offset + size > len(data):

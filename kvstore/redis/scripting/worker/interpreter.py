@@ -13,13 +13,13 @@ from typing import Any, Final, NoReturn
 from lupa.lua51 import LuaMemoryError, LuaRuntime
 
 from kvstore.redis.scripting import limits
-from kvstore.redis.scripting.messages import OUT_OF_MEMORY_STATUS, Kind
+from kvstore.redis.scripting.messages import OUT_OF_MEMORY_STATUS, WorkerMessageKind
 from kvstore.redis.scripting.script import sha1_of
 from kvstore.redis.scripting.worker import bit, cmsgpack, cstruct
-from kvstore.redis.scripting.worker.cjson import Json
+from kvstore.redis.scripting.worker.cjson import CJson
 from kvstore.redis.scripting.worker.pipes import receive, send
-from kvstore.redis.scripting.worker.results import Results
-from kvstore.redis.scripting.worker.values import ScriptError, is_number, string
+from kvstore.redis.scripting.worker.results import ResultConverter
+from kvstore.redis.scripting.worker.values import ScriptError, is_number, to_string
 
 _COMPILE: Final = b"""
 local source, name = ...
@@ -76,7 +76,7 @@ class Interpreter:
                 b"setresp": self._set_protocol,
                 b"sha1hex": _sha1hex,
             },
-            b"cjson": Json(null).functions(),
+            b"cjson": CJson(null).functions(),
             b"cmsgpack": cmsgpack.FUNCTIONS,
             b"bit": bit.FUNCTIONS,
             b"struct": cstruct.FUNCTIONS,
@@ -92,18 +92,20 @@ class Interpreter:
         """
         code, problem = _compile(source, b"@user_script")
         if code is None:
-            return Kind.INVALID, problem
+            return WorkerMessageKind.INVALID, problem
         if keys is None:
-            return Kind.RETURNED, None
+            return WorkerMessageKind.RETURNED, None
         main = self._start(code, self._to_lua(keys), self._to_lua(arguments))
         self._lua.set_max_memory(limits.LUA_BYTES_MAX)
         has_returned, result, line = main()
         self._lua.set_max_memory(0)
         if has_returned:
-            return Kind.RETURNED, Results(self._rawget, self._protocol).plain(result)
+            return WorkerMessageKind.RETURNED, ResultConverter(
+                self._rawget, self._protocol
+            ).convert(result)
         if result == b"not enough memory":
             raise LuaMemoryError
-        return Kind.FAILED, result, line
+        return WorkerMessageKind.FAILED, result, line
 
     def _names(self, library: bytes) -> bytes:
         return b" ".join(self._libraries[library])
@@ -145,7 +147,7 @@ class Interpreter:
         words = [b"%.17g" % each if is_number(each) else each for each in arguments]
         if not all(isinstance(word, bytes) for word in words):
             return {b"err": b"ERR Lua redis lib command arguments must be strings or integers"}
-        send(Kind.CALL, words, self._protocol)
+        send(WorkerMessageKind.CALL, words, self._protocol)
         return receive()
 
     def _log(self, *arguments: Any) -> tuple[()]:
@@ -158,8 +160,10 @@ class Interpreter:
             raise ScriptError("Invalid debug level.")
         self._log_lines += 1
         if self._log_lines <= limits.LOG_LINES_MAX:
-            words = [string(part) for part in parts if is_number(part) or isinstance(part, bytes)]
-            send(Kind.LOG, level, b" ".join(words)[: limits.LOG_LINE_BYTES_MAX])
+            words = [
+                to_string(part) for part in parts if is_number(part) or isinstance(part, bytes)
+            ]
+            send(WorkerMessageKind.LOG, level, b" ".join(words)[: limits.LOG_LINE_BYTES_MAX])
         return ()
 
     def _set_protocol(self, *arguments: Any) -> tuple[()]:
@@ -174,4 +178,4 @@ class Interpreter:
 def _sha1hex(*arguments: Any) -> bytes:
     if len(arguments) != 1:
         raise ScriptError("wrong number of arguments")
-    return sha1_of(string(arguments[0]))
+    return sha1_of(to_string(arguments[0]))

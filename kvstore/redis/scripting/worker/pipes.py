@@ -9,7 +9,7 @@ from typing import Any
 from kvstore.redis.scripting import messages
 
 
-def send(kind: messages.Kind, *fields: Any) -> None:
+def send(kind: messages.WorkerMessageKind, *fields: Any) -> None:
     """Sends a message to the gateway."""
     try:
         sys.stdout.buffer.write(messages.frame(kind.value, *fields))

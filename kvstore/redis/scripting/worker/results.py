@@ -12,7 +12,7 @@ from kvstore.redis.scripting.worker.values import is_number, type_name
 _INT_MIN: Final = -(1 << 63)
 
 
-class Results:
+class ResultConverter:
     """Converts the Lua value that a script returns to plain Python data for the gateway.
 
     Tables are read with `rawget`, so no code of the script runs after it has returned.
@@ -22,7 +22,7 @@ class Results:
         self._rawget = rawget
         self._protocol = protocol
 
-    def plain(self, value: Any, depth: int = 0) -> Any:
+    def convert(self, value: Any, depth: int = 0) -> Any:
         """Converts a Lua value as Redis does: numbers are truncated, and arrays end at their first
         nil.
         """
@@ -36,10 +36,10 @@ class Results:
             return int(value) if _INT_MIN <= value < -_INT_MIN else _INT_MIN
         if type_name(value) != "table":
             return None
-        typed = self._typed(value, depth + 1)
-        return self._array(value, depth + 1) if typed is None else typed
+        typed = self._convert_typed(value, depth + 1)
+        return self._convert_array(value, depth + 1) if typed is None else typed
 
-    def _typed(self, table: Any, depth: int) -> Any:
+    def _convert_typed(self, table: Any, depth: int) -> Any:
         """Returns the reply that a table such as `{ok = "OK"}` stands for, or None."""
         for name in (b"err", b"ok"):
             if isinstance(line := self._rawget(table, name), bytes):
@@ -51,22 +51,22 @@ class Results:
         if type_name(verbatim := self._rawget(table, b"verbatim_string")) == "table":
             content = self._rawget(verbatim, b"string")
             return (b"verbatim_string", content) if isinstance(content, bytes) else None
-        return self._collection(table, depth)
+        return self._convert_map_or_set(table, depth)
 
-    def _collection(self, table: Any, depth: int) -> Any:
+    def _convert_map_or_set(self, table: Any, depth: int) -> Any:
         if type_name(fields := self._rawget(table, b"map")) == "table":
             items = list(fields.items())
             if any(type_name(key) == "table" for key, _ in items):
                 return b"err", b"ERR the keys of a map cannot be tables"
-            return b"map", [[self.plain(each, depth) for each in item] for item in items]
+            return b"map", [[self.convert(each, depth) for each in item] for item in items]
         if type_name(members := self._rawget(table, b"set")) == "table":
-            return b"set", [self.plain(member, depth) for member, _ in members.items()]
+            return b"set", [self.convert(member, depth) for member, _ in members.items()]
         return None
 
-    def _array(self, table: Any, depth: int) -> list[Any]:
+    def _convert_array(self, table: Any, depth: int) -> list[Any]:
         members = []
         for index in count(1):
             if (member := self._rawget(table, index)) is None:
                 break
-            members.append(self.plain(member, depth))
+            members.append(self.convert(member, depth))
         return members

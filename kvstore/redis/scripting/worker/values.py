@@ -29,7 +29,7 @@ def is_index(key: Any) -> bool:
     return type(key) is int and key > 0
 
 
-def number(value: Any) -> float:
+def to_number(value: Any) -> float:
     """Converts an argument, which must be a number or a numeric string, to a number."""
     if is_number(value):
         return value  # type: ignore[no-any-return]
@@ -41,7 +41,7 @@ def number(value: Any) -> float:
     raise ScriptError(f"bad argument (number expected, got {type_name(value)})")
 
 
-def string(value: Any) -> bytes:
+def to_string(value: Any) -> bytes:
     """Converts an argument, which must be a string or a number, to a string."""
     if isinstance(value, bytes):
         return value

@@ -8,28 +8,37 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from kvstore.redis.core.command import NO_KEYS, Flag, Group
+from kvstore.redis.core.command import NO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_int
-from kvstore.redis.core.replies import OK, RedisError, Reply, Verbatim, syntax_error, text
+from kvstore.redis.core.replies import (
+    OK,
+    RedisError,
+    Reply,
+    VerbatimString,
+    decode_text,
+    syntax_error,
+)
 from kvstore.redis.server.commands.information import REDIS_VERSION
-from kvstore.redis.server.session import Session
+from kvstore.redis.server.session import RedisSession
 from kvstore.redis.server.users import wrong_password
 
-group: Final = Group[Session]("connection", Flag.CONNECTION | Flag.NOSCRIPT)
+group: Final = CommandGroup[RedisSession](
+    "connection", CommandFlag.CONNECTION | CommandFlag.NOSCRIPT
+)
 
 _TOKEN_START: Final = b"kvstore_"
 _NAME: Final = re.compile(rb"[!-~]{0,1024}")
 _SAME_TOKEN: Final = "Sees only the connections of this gateway that use the same token."  # noqa: S105
 
 
-async def _log_in(session: Session, user_name: bytes | None, password: bytes) -> None:
+async def _log_in(session: RedisSession, user_name: bytes | None, password: bytes) -> None:
     users = session.shared.users
     if password.startswith(_TOKEN_START) and password.isascii():
-        session.become(await users.log_in(password.decode()))
+        session.set_user(await users.log_in(password.decode()))
         return
-    anonymous = await users.anonymous()
+    anonymous = await users.log_in_anonymously()
     if anonymous is not None and user_name == b"default":
-        session.become(anonymous)
+        session.set_user(anonymous)
         return
     if anonymous is not None:
         anonymous.release()
@@ -44,7 +53,7 @@ async def _log_in(session: Session, user_name: bytes | None, password: bytes) ->
 @group.command(
     "AUTH", -2, keys=NO_KEYS, difference="The password is a token. The user name is ignored."
 )
-async def _auth(session: Session, arguments: list[bytes]) -> Reply:
+async def _auth(session: RedisSession, arguments: list[bytes]) -> Reply:
     if len(arguments) > 2:
         raise syntax_error()
     await _log_in(session, arguments[0] if len(arguments) == 2 else None, arguments[-1])
@@ -52,7 +61,7 @@ async def _auth(session: Session, arguments: list[bytes]) -> Reply:
 
 
 @group.command("HELLO", -1, keys=NO_KEYS)
-async def _hello(session: Session, arguments: list[bytes]) -> Reply:
+async def _hello(session: RedisSession, arguments: list[bytes]) -> Reply:
     protocol, name, options = session.protocol, session.name, arguments[1:]
     if arguments:
         protocol = parse_int(arguments[0], "ERR Protocol version is not an integer or out of range")
@@ -63,13 +72,13 @@ async def _hello(session: Session, arguments: list[bytes]) -> Reply:
         if options[0].upper() == b"AUTH" and len(options) >= 3:
             credentials, options = options[1:3], options[3:]
         elif options[0].upper() == b"SETNAME" and len(options) >= 2:
-            name, options = _checked_name(options[1]), options[2:]
+            name, options = _validate_name(options[1]), options[2:]
         else:
-            raise RedisError(f"ERR Syntax error in HELLO option '{text(options[0])}'")
+            raise RedisError(f"ERR Syntax error in HELLO option '{decode_text(options[0])}'")
     if credentials is not None:
         await _log_in(session, *credentials)
     elif session.login is None:
-        session.become(await session.shared.users.anonymous())
+        session.set_user(await session.shared.users.log_in_anonymously())
     if session.login is None:
         raise RedisError(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the "
@@ -89,45 +98,45 @@ async def _hello(session: Session, arguments: list[bytes]) -> Reply:
 
 
 @group.command("QUIT", -1, keys=NO_KEYS)
-async def _quit(session: Session, _arguments: list[bytes]) -> Reply:
-    session.is_ending = True
+async def _quit(session: RedisSession, _arguments: list[bytes]) -> Reply:
+    session.is_closing = True
     return OK
 
 
 @group.command("RESET", 1, keys=NO_KEYS)
-async def _reset(session: Session, _arguments: list[bytes]) -> Reply:
-    session.become(None)
+async def _reset(session: RedisSession, _arguments: list[bytes]) -> Reply:
+    session.set_user(None)
     session.queued, session.watched = None, {}
     session.database, session.protocol, session.name = 0, 2, b""
     session.replies_to_skip = 0
-    session.become(await session.shared.users.anonymous())
+    session.set_user(await session.shared.users.log_in_anonymously())
     return "RESET"
 
 
-def _checked_name(name: bytes) -> bytes:
+def _validate_name(name: bytes) -> bytes:
     if not _NAME.fullmatch(name):
         raise RedisError("ERR Client names cannot contain spaces, newlines or special characters.")
     return name
 
 
 @group.command("CLIENT SETNAME", 3, keys=NO_KEYS)
-async def _setname(session: Session, arguments: list[bytes]) -> Reply:
-    session.name = _checked_name(arguments[0])
+async def _setname(session: RedisSession, arguments: list[bytes]) -> Reply:
+    session.name = _validate_name(arguments[0])
     return OK
 
 
 @group.command("CLIENT GETNAME", 2, keys=NO_KEYS)
-async def _getname(session: Session, _arguments: list[bytes]) -> Reply:
+async def _getname(session: RedisSession, _arguments: list[bytes]) -> Reply:
     return session.name or None
 
 
 @group.command("CLIENT ID", 2, keys=NO_KEYS)
-async def _id(session: Session, _arguments: list[bytes]) -> Reply:
+async def _id(session: RedisSession, _arguments: list[bytes]) -> Reply:
     return session.id
 
 
 @group.command("CLIENT REPLY", 3, keys=NO_KEYS)
-async def _reply(session: Session, arguments: list[bytes]) -> Reply:
+async def _reply(session: RedisSession, arguments: list[bytes]) -> Reply:
     match arguments[0].upper():
         case b"ON":
             session.replies_to_skip = 0
@@ -141,13 +150,13 @@ async def _reply(session: Session, arguments: list[bytes]) -> Reply:
 
 
 @group.command("CLIENT NO-EVICT", 3, keys=NO_KEYS, difference="Has no effect.")
-async def _no_evict(_session: Session, arguments: list[bytes]) -> Reply:
+async def _no_evict(_session: RedisSession, arguments: list[bytes]) -> Reply:
     if arguments[0].upper() not in (b"ON", b"OFF"):
         raise syntax_error()
     return OK
 
 
-def _describe(session: Session) -> bytes:
+def _describe(session: RedisSession) -> bytes:
     now_s, queued = time.monotonic(), session.queued
     flags = {"P": session.subscriptions, "x": queued, "b": session.waiter}
     fields = {
@@ -168,56 +177,58 @@ def _describe(session: Session) -> bytes:
     return " ".join(f"{name}={value}" for name, value in fields.items()).encode() + b"\n"
 
 
-def _peers(session: Session) -> list[Session]:
+def _visible_sessions(session: RedisSession) -> list[RedisSession]:
     """Returns the connections that are logged in with the same token as `session`, including it."""
     return [each for each in session.shared.sessions.values() if each.login is session.login]
 
 
-def _filter(name: bytes, value: bytes) -> Callable[[Session], bool]:
+def _parse_filter(name: bytes, value: bytes) -> Callable[[RedisSession], bool]:
     match name.upper():
         case b"ID":
             number = parse_int(value, "ERR client-id should be greater than 0")
             return lambda each: each.id == number
         case b"ADDR":
-            return lambda each: each.address == text(value)
+            return lambda each: each.address == decode_text(value)
         case b"LADDR":
-            return lambda each: each.local_address == text(value)
+            return lambda each: each.local_address == decode_text(value)
         case b"TYPE":
             if value.lower() not in (b"normal", b"pubsub", b"master", b"replica", b"slave"):
-                raise RedisError(f"ERR Unknown client type '{text(value)}'")
+                raise RedisError(f"ERR Unknown client type '{decode_text(value)}'")
             return lambda each: value.lower() == (b"pubsub" if each.subscriptions else b"normal")
     raise syntax_error()
 
 
 @group.command("CLIENT INFO", 2, keys=NO_KEYS, difference="Has fewer fields.")
-async def _info(session: Session, _arguments: list[bytes]) -> Reply:
-    return Verbatim(_describe(session))
+async def _info(session: RedisSession, _arguments: list[bytes]) -> Reply:
+    return VerbatimString(_describe(session))
 
 
 @group.command("CLIENT LIST", -2, keys=NO_KEYS, difference=f"Has fewer fields. {_SAME_TOKEN}")
-async def _list(session: Session, arguments: list[bytes]) -> Reply:
+async def _list(session: RedisSession, arguments: list[bytes]) -> Reply:
     if len(arguments) == 1:
         raise syntax_error()
-    filters = [_filter(arguments[0], value) for value in arguments[1:]]
-    listed = (each for each in _peers(session) if not filters or any(f(each) for f in filters))
-    return Verbatim(b"".join(map(_describe, listed)))
+    filters = [_parse_filter(arguments[0], value) for value in arguments[1:]]
+    listed = (
+        each for each in _visible_sessions(session) if not filters or any(f(each) for f in filters)
+    )
+    return VerbatimString(b"".join(map(_describe, listed)))
 
 
 @group.command("CLIENT KILL", -3, keys=NO_KEYS, difference=f"Has no filter USER. {_SAME_TOKEN}")
-async def _kill(session: Session, arguments: list[bytes]) -> Reply:
+async def _kill(session: RedisSession, arguments: list[bytes]) -> Reply:
     words = [b"ADDR", arguments[0], b"SKIPME", b"no"] if len(arguments) == 1 else arguments
     if len(words) % 2:
         raise syntax_error()
     options = dict(zip(map(bytes.upper, words[::2]), words[1::2], strict=True))
     skips_itself = options.pop(b"SKIPME", b"yes").lower() != b"no"
-    filters = [_filter(name, value) for name, value in options.items()]
+    filters = [_parse_filter(name, value) for name, value in options.items()]
     killed = [
         each
-        for each in _peers(session)
+        for each in _visible_sessions(session)
         if all(matches(each) for matches in filters) and not (skips_itself and each is session)
     ]
     for each in killed:
-        each.is_ending = True
+        each.is_closing = True
         if each is not session:
             each.transport.abort()
     if len(arguments) > 1:
@@ -226,7 +237,7 @@ async def _kill(session: Session, arguments: list[bytes]) -> Reply:
 
 
 @group.command("CLIENT UNBLOCK", -3, keys=NO_KEYS, difference=_SAME_TOKEN)
-async def _unblock(session: Session, arguments: list[bytes]) -> Reply:
+async def _unblock(session: RedisSession, arguments: list[bytes]) -> Reply:
     reason = b" ".join(arguments[1:]).upper() or b"TIMEOUT"
     if reason not in (b"TIMEOUT", b"ERROR"):
         raise RedisError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")

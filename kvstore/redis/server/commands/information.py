@@ -7,20 +7,28 @@ import time
 from importlib.metadata import version
 from typing import Final
 
-from kvstore.redis.core.command import NO_KEYS, Command, Flag, Group
-from kvstore.redis.core.glob import matcher
+from kvstore.redis.core.command import NO_KEYS, CommandFlag, CommandGroup, RedisCommand
+from kvstore.redis.core.glob import compile_glob
 from kvstore.redis.core.layout import DATABASES
 from kvstore.redis.core.numbers import parse_int
-from kvstore.redis.core.replies import OK, Members, RedisError, Reply, Verbatim, text, wrong_arity
-from kvstore.redis.server.session import Session
+from kvstore.redis.core.replies import (
+    OK,
+    RedisError,
+    Reply,
+    SetReply,
+    VerbatimString,
+    decode_text,
+    wrong_arity,
+)
+from kvstore.redis.server.session import RedisSession
 
-group: Final = Group[Session]("server", Flag.CONNECTION | Flag.NOSCRIPT)
+group: Final = CommandGroup[RedisSession]("server", CommandFlag.CONNECTION | CommandFlag.NOSCRIPT)
 
 REDIS_VERSION: Final = "7.0.15"
 """The Redis release that the gateway emulates. Clients use it to choose their commands."""
 
 _KVSTORE_VERSION: Final = version("kvstore")
-_FIXED: Final = {
+_FIXED_SETTINGS: Final = {
     b"appendfsync": b"always",
     b"appendonly": b"yes",
     b"cluster-enabled": b"no",
@@ -31,7 +39,7 @@ _FIXED: Final = {
     b"save": b"",
     b"timeout": b"0",
 }
-_IGNORED: Final = {
+_IGNORED_SETTINGS: Final = {
     b"busy-reply-threshold": b"5000",
     b"hash-max-listpack-entries": b"128",
     b"hash-max-listpack-value": b"64",
@@ -45,10 +53,15 @@ _IGNORED: Final = {
     b"zset-max-listpack-value": b"64",
 }
 """Redis settings that have no effect here. Most tune how Redis stores small collections."""
-_SHOWN_FLAGS: Final = (Flag.WRITE, Flag.READONLY, Flag.NOSCRIPT, Flag.BLOCKING)
+_REPORTED_FLAGS: Final = (
+    CommandFlag.WRITE,
+    CommandFlag.READONLY,
+    CommandFlag.NOSCRIPT,
+    CommandFlag.BLOCKING,
+)
 
 
-def _sections(session: Session) -> dict[str, dict[str, object]]:
+def _info_sections(session: RedisSession) -> dict[str, dict[str, object]]:
     shared, statistics = session.shared, session.shared.statistics
     uptime_s = int(time.monotonic() - statistics.started_s)
     return {
@@ -88,7 +101,7 @@ def _sections(session: Session) -> dict[str, dict[str, object]]:
     }
 
 
-async def _keyspace(session: Session) -> dict[str, object]:
+async def _keyspace(session: RedisSession) -> dict[str, object]:
     store, fields = session.user.store, dict[str, object]()
     for database in range(DATABASES):
         start, end = store.layout.key_range(database)
@@ -104,35 +117,35 @@ async def _keyspace(session: Session) -> dict[str, object]:
     difference="Has fewer fields, which describe this gateway. Memory is given as 0. The section "
     "`keyspace` counts all keys, so it appears only if you name it or `all`.",
 )
-async def _info(session: Session, arguments: list[bytes]) -> Reply:
-    asked = {text(each).lower() for each in arguments} or {"default"}
-    sections = _sections(session)
-    if asked & {"keyspace", "all", "everything"}:
+async def _info(session: RedisSession, arguments: list[bytes]) -> Reply:
+    requested = {decode_text(each).lower() for each in arguments} or {"default"}
+    sections = _info_sections(session)
+    if requested & {"keyspace", "all", "everything"}:
         sections["Keyspace"] = await _keyspace(session)
-    shown = [
+    formatted = [
         "".join([f"# {title}\r\n", *(f"{name}:{value}\r\n" for name, value in fields.items())])
         for title, fields in sections.items()
-        if asked & {title.lower(), "default", "all", "everything"}
+        if requested & {title.lower(), "default", "all", "everything"}
     ]
-    return Verbatim("\r\n".join(shown).encode())
+    return VerbatimString("\r\n".join(formatted).encode())
 
 
 @group.command("ROLE", 1, keys=NO_KEYS, difference="Every gateway is a master without replicas.")
-async def _role(_session: Session, _arguments: list[bytes]) -> Reply:
+async def _role(_session: RedisSession, _arguments: list[bytes]) -> Reply:
     return [b"master", 0, []]
 
 
 @group.command("CONFIG GET", -3, keys=NO_KEYS, difference="Has only what clients commonly ask for.")
-async def _config_get(session: Session, patterns: list[bytes]) -> Reply:
-    ignored = _IGNORED | session.shared.ignored_settings
+async def _config_get(session: RedisSession, patterns: list[bytes]) -> Reply:
+    ignored = _IGNORED_SETTINGS | session.shared.ignored_settings
     settings = {
-        **_FIXED,
+        **_FIXED_SETTINGS,
         **ignored,
         **{name.replace(b"listpack", b"ziplist"): value for name, value in ignored.items()},
         b"maxclients": b"%d" % session.shared.connections_max,
         b"proto-max-bulk-len": b"%d" % session.user.store.value_bytes_max,
     }
-    matchers = [matcher(pattern.lower()) for pattern in patterns]
+    matchers = [compile_glob(pattern.lower()) for pattern in patterns]
     return {name: value for name, value in settings.items() if any(m(name) for m in matchers)}
 
 
@@ -143,35 +156,35 @@ async def _config_get(session: Session, patterns: list[bytes]) -> Reply:
     difference="Has no effect. Accepts the limits of encodings, such as "
     "`hash-max-listpack-entries`, `busy-reply-threshold`, and values that a setting already has.",
 )
-async def _config_set(session: Session, arguments: list[bytes]) -> Reply:
+async def _config_set(session: RedisSession, arguments: list[bytes]) -> Reply:
     if len(arguments) % 2:
         raise wrong_arity("config set")
     changed = {}
     for given, value in zip(arguments[::2], arguments[1::2], strict=True):
         name = given.lower().replace(b"ziplist", b"listpack")
-        if name in _IGNORED:
+        if name in _IGNORED_SETTINGS:
             changed[name] = b"%d" % parse_int(value)
-        elif _FIXED.get(name) != value:
+        elif _FIXED_SETTINGS.get(name) != value:
             raise RedisError(
-                f"ERR CONFIG SET failed (possibly related to argument '{text(given[:128])}') - "
-                "kvstore does not support changing this setting"
+                "ERR CONFIG SET failed (possibly related to argument"
+                f" '{decode_text(given[:128])}') - kvstore does not support changing this setting"
             )
     session.shared.ignored_settings.update(changed)
     return OK
 
 
 @group.command("CONFIG RESETSTAT", 2, keys=NO_KEYS, difference="Resets the counts of errors.")
-async def _config_resetstat(session: Session, _arguments: list[bytes]) -> Reply:
+async def _config_resetstat(session: RedisSession, _arguments: list[bytes]) -> Reply:
     session.shared.statistics.errors.clear()
     return OK
 
 
-def _listed_name(command: Command) -> bytes:
+def _listed_name(command: RedisCommand) -> bytes:
     return command.name.lower().replace(" ", "|").encode()
 
 
-def _describe(command: Command) -> list[Reply]:
-    flags = [str(flag.name).lower() for flag in _SHOWN_FLAGS if flag in command.flags]
+def _describe(command: RedisCommand) -> list[Reply]:
+    flags = [str(flag.name).lower() for flag in _REPORTED_FLAGS if flag in command.flags]
     keys, positions = command.keys, [0, 0, 0]
     if not isinstance(keys, slice):
         flags.append("movablekeys")
@@ -179,10 +192,10 @@ def _describe(command: Command) -> list[Reply]:
         words = len(command.name.split())
         last = (keys.stop or 0) - 1 + (words if keys.stop and keys.stop > 0 else 0)
         positions = [(keys.start or 0) + words, last, keys.step or 1]
-    return [_listed_name(command), command.arity, Members(flags), *positions, [], [], [], []]
+    return [_listed_name(command), command.arity, SetReply(flags), *positions, [], [], [], []]
 
 
-def _descriptions(session: Session) -> dict[bytes, list[Reply]]:
+def _descriptions(session: RedisSession) -> dict[bytes, list[Reply]]:
     """Returns the reply of COMMAND for each command. Subcommands are nested in their parent."""
     described: dict[bytes, list[Reply]] = {}
     subcommands: dict[bytes, list[Reply]] = {}
@@ -192,37 +205,37 @@ def _descriptions(session: Session) -> dict[bytes, list[Reply]]:
             subcommands.setdefault(name, []).append(_describe(command))
         else:
             described[name] = _describe(command)
-    for name, within in subcommands.items():
-        described.setdefault(name, [name, -2, Members(), 0, 0, 0, [], [], [], []])[-1] = within
+    for name, nested in subcommands.items():
+        described.setdefault(name, [name, -2, SetReply(), 0, 0, 0, [], [], [], []])[-1] = nested
     return described
 
 
 @group.command("COMMAND INFO", -2, keys=NO_KEYS)
 @group.command("COMMAND", -1, keys=NO_KEYS, difference="Has no ACL categories, tips or key specs.")
-async def _command(session: Session, names: list[bytes]) -> Reply:
+async def _command(session: RedisSession, names: list[bytes]) -> Reply:
     described = _descriptions(session)
     return [described.get(name.lower()) for name in names or described]
 
 
 @group.command("COMMAND COUNT", 2, keys=NO_KEYS)
-async def _command_count(session: Session, _arguments: list[bytes]) -> Reply:
+async def _command_count(session: RedisSession, _arguments: list[bytes]) -> Reply:
     return len(_descriptions(session))
 
 
 @group.command("COMMAND LIST", 2, keys=NO_KEYS, difference="Has no FILTERBY.")
-async def _command_list(session: Session, _arguments: list[bytes]) -> Reply:
+async def _command_list(session: RedisSession, _arguments: list[bytes]) -> Reply:
     return [_listed_name(command) for command in session.shared.table]
 
 
 @group.command("COMMAND DOCS", -2, keys=NO_KEYS, difference="Has only the group of each command.")
-async def _command_docs(session: Session, names: list[bytes]) -> Reply:
+async def _command_docs(session: RedisSession, names: list[bytes]) -> Reply:
     groups = {each.name.split()[0].lower().encode(): each.group for each in session.shared.table}
-    asked = [name.lower() for name in names] or groups
-    return {name: {b"group": groups[name].encode()} for name in asked if name in groups}
+    requested = [name.lower() for name in names] or groups
+    return {name: {b"group": groups[name].encode()} for name in requested if name in groups}
 
 
 @group.command("COMMAND GETKEYS", -3, keys=NO_KEYS)
-async def _command_getkeys(session: Session, words: list[bytes]) -> Reply:
+async def _command_getkeys(session: RedisSession, words: list[bytes]) -> Reply:
     try:
         keys = session.shared.table.parse(words).keys
     except RedisError:

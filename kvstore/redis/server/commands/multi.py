@@ -4,26 +4,28 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvstore.redis.core.command import ALL_KEYS, NO_KEYS, Flag, Group
+from kvstore.redis.core.command import ALL_KEYS, NO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.replies import NULL_ARRAY, OK, RedisError, Reply
-from kvstore.redis.server.execution import run_one
-from kvstore.redis.server.job import WatchedKeyChanged, Work
+from kvstore.redis.server.execution import run_command
+from kvstore.redis.server.job import JobRequest, WatchedKeyChanged
 from kvstore.redis.server.limits import QUEUED_MAX
-from kvstore.redis.server.session import Queued, Session
+from kvstore.redis.server.session import MultiQueue, RedisSession
 
-group: Final = Group[Session]("transactions", Flag.CONNECTION | Flag.NOSCRIPT)
+group: Final = CommandGroup[RedisSession](
+    "transactions", CommandFlag.CONNECTION | CommandFlag.NOSCRIPT
+)
 
 
 @group.command("MULTI", 1, keys=NO_KEYS)
-async def _multi(session: Session, _arguments: list[bytes]) -> Reply:
+async def _multi(session: RedisSession, _arguments: list[bytes]) -> Reply:
     if session.queued is not None:
         raise RedisError("ERR MULTI calls can not be nested")
-    session.queued = Queued()
+    session.queued = MultiQueue()
     return OK
 
 
 @group.command("DISCARD", 1, keys=NO_KEYS)
-async def _discard(session: Session, _arguments: list[bytes]) -> Reply:
+async def _discard(session: RedisSession, _arguments: list[bytes]) -> Reply:
     if session.queued is None:
         raise RedisError("ERR DISCARD without MULTI")
     session.queued, session.watched = None, {}
@@ -37,15 +39,15 @@ async def _discard(session: Session, _arguments: list[bytes]) -> Reply:
     difference="Queued commands that concern the connection or the gateway, such as CLIENT and "
     "INFO, run after the commit. Commands that subscribe cannot be queued.",
 )
-async def _exec(session: Session, _arguments: list[bytes]) -> Reply:
+async def _exec(session: RedisSession, _arguments: list[bytes]) -> Reply:
     queued, watched = session.queued, session.watched
     if queued is None:
         raise RedisError("ERR EXEC without MULTI")
     session.queued, session.watched = None, {}
     if queued.has_failed:
         raise RedisError("EXECABORT Transaction discarded because of previous errors.")
-    calls = [call for call in queued.calls if Flag.CONNECTION not in call.command.flags]
-    work = Work(calls, session.database, session.protocol, watched=watched)
+    calls = [call for call in queued.calls if CommandFlag.CONNECTION not in call.command.flags]
+    work = JobRequest(calls, session.database, session.protocol, watched=watched)
     result = await session.user.scheduler.submit(work)
     if isinstance(result, WatchedKeyChanged):
         return NULL_ARRAY
@@ -53,7 +55,9 @@ async def _exec(session: Session, _arguments: list[bytes]) -> Reply:
         raise result
     session.database, replies = result.database, iter(result.replies)
     return [
-        await run_one(session, call) if Flag.CONNECTION in call.command.flags else next(replies)
+        await run_command(session, call)
+        if CommandFlag.CONNECTION in call.command.flags
+        else next(replies)
         for call in queued.calls
     ]
 
@@ -64,7 +68,7 @@ async def _exec(session: Session, _arguments: list[bytes]) -> Reply:
     keys=ALL_KEYS,
     difference="Does not notice an absent key that is created and deleted again before EXEC.",
 )
-async def _watch(session: Session, names: list[bytes]) -> Reply:
+async def _watch(session: RedisSession, names: list[bytes]) -> Reply:
     if session.queued is not None:
         raise RedisError("ERR WATCH inside MULTI is not allowed")
     if len(session.watched) + len(names) > QUEUED_MAX:
@@ -78,6 +82,6 @@ async def _watch(session: Session, names: list[bytes]) -> Reply:
 
 
 @group.command("UNWATCH", 1, keys=NO_KEYS)
-async def _unwatch(session: Session, _arguments: list[bytes]) -> Reply:
+async def _unwatch(session: RedisSession, _arguments: list[bytes]) -> Reply:
     session.watched = {}
     return OK
