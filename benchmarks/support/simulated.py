@@ -19,12 +19,12 @@ from kvstore.cluster.partition.meta import SetMetaVoters
 from kvstore.control.leader_balancer import applied_map
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.simulation.cluster import SimulatedCluster
+from kvstore.proof.simulation.config import PORT, ClientLoad, RunConfig, node_names
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.run import deferred_gc, logs_to_trace
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.network import NetworkConditions
 from kvstore.proof.simulation.runtime.trace import RunTrace
-from kvstore.proof.simulation.shape import PORT, ClientLoad, RunConfig, node_names
 
 VOTERS: Final = 5
 _STEP_S: Final = 0.05

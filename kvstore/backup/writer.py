@@ -19,7 +19,7 @@ import xxhash
 
 from kvstore.backup import file_format
 from kvstore.backup.file_format import BackupFooter, BackupHeader, FrameKind, SectionSummary
-from kvstore.backup.places import errors_with_path, open_stream, rename_durably, sync_and_close
+from kvstore.backup.file_io import errors_with_path, open_stream, rename_durably, sync_and_close
 from kvstore.codec.backup import SectionEnd, SectionStart
 from kvstore.errors import ConfigurationError, InvariantViolation
 from kvstore.security.access import Access

@@ -14,9 +14,9 @@ from kvstore.client.dispatch.many import delete_each, put_each
 from kvstore.client.lock.lock import LOCK_TTL_S, Lock
 from kvstore.client.scan.range_ops import DeleteProgress, delete_keys
 from kvstore.client.scan.ranges import parse_range
+from kvstore.client.txn.attempts import run_until_committed
 from kvstore.client.txn.compare import transact_across_partitions
 from kvstore.client.txn.transaction import AsyncTransaction
-from kvstore.client.txn.tries import run_until_committed
 from kvstore.client.values import ByKey, Codec, V, value_of
 from kvstore.codec.change import Fence
 from kvstore.codec.command import OperationKind

@@ -12,7 +12,7 @@ from typing import Final
 from kvstore.client import AsyncClient
 from kvstore.client.admin.hot_keys import HotBy, HotKey
 from kvstore.client.admin.status import ClusterStatus
-from kvstore.dashboard.moments import ClusterActivity, MetricsSample, activity_between
+from kvstore.dashboard.activity import ClusterActivity, MetricsSample, activity_between
 from kvstore.errors import KVStoreError, PermissionDenied, Unauthenticated
 
 INTERVALS_KEPT: Final = 450

@@ -17,7 +17,7 @@ from kvstore.client.explanation import explain
 from kvstore.dashboard.changes import run_action
 from kvstore.dashboard.guards import reject_cross_site, reject_unauthorized_change
 from kvstore.dashboard.observer import ClusterObserver
-from kvstore.dashboard.picture import chart_rows, hot_keys_to_json, page_state
+from kvstore.dashboard.page_state import chart_rows, hot_keys_to_json, page_state
 from kvstore.dashboard.poller import Poller
 from kvstore.dashboard.web import create_site, error_response, json_response
 from kvstore.errors import ConfigurationError, KVStoreError

@@ -24,7 +24,7 @@ from kvstore.local.certs import (
 )
 from kvstore.local.health import HealthProbe
 from kvstore.local.launch import check_port, check_settings, launch, log_file, read_log
-from kvstore.local.newcomer import new_node
+from kvstore.local.new_node import new_node
 from kvstore.local.plan import LaunchPlan, stringify_settings
 from kvstore.local.processes import ProcessIdentity, ProcessState, send_signal, state_of, wait_until
 from kvstore.local.redis_gateway import GATEWAY_FOLDER, start_gateway, stop_gateway
@@ -41,7 +41,7 @@ from kvstore.local.state import (
     write_state,
 )
 from kvstore.local.waiting import lacks_majority, wait_caught_up, wait_responding, wait_serving
-from kvstore.node.needs import check_node_platform
+from kvstore.node.platform_check import check_node_platform
 from kvstore.security.tls import Tls
 from kvstore.system.machine import expand_home
 

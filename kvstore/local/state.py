@@ -19,7 +19,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from kvstore.backup.places import atomic_write
+from kvstore.backup.file_io import atomic_write
 from kvstore.errors import ConfigurationError
 from kvstore.local.processes import ProcessIdentity, ProcessState, state_of
 from kvstore.system.machine import home_folder

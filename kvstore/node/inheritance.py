@@ -20,8 +20,8 @@ from kvstore.errors import ConfigurationError, KVStoreError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed
 from kvstore.node.datadir.identity import Identity, read_identity
+from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.older_peers import requires_auth
-from kvstore.node.seams import NodeDependencies
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.replica.host import Host
 from kvstore.security.access_format import is_access_change

@@ -10,7 +10,7 @@ from kvstore.client.transport.channel import GET_MAP, OpenChannel, try_call_node
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.node.datadir.data_directory import DataDirectory
-from kvstore.node.seams import NodeDependencies
+from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.service.admin.joining import JoiningNode, request_join
 

@@ -21,8 +21,8 @@ from kvstore.cluster.partition.placement import natural_order
 from kvstore.errors import ConfigurationError, IncarnationEnded
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.datadir.rebuilds import check_rebuilds
+from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.joining import join_cluster
-from kvstore.node.seams import NodeDependencies
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.service.admin.rejoin import RejoinQuery, request_rejoin
 

@@ -26,7 +26,9 @@ from kvstore.control.moves import MoveTracker
 from kvstore.control.node_recorder import NodeRecorder
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.metrics.sources import MetricSources
+from kvstore.node.cluster_checks import check_not_cloned, has_moved, ignored_settings_warnings
 from kvstore.node.datadir.rebuilds import RebuildResetTimer
+from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.inheritance import SecurityInheritance
 from kvstore.node.local_member import (
     LocalMember,
@@ -40,12 +42,10 @@ from kvstore.node.peers import IncarnationFlusher, NeighborUpdater, Peers
 from kvstore.node.policies import compaction_policy, first_map, raft_config, scrub_policy
 from kvstore.node.recovery.frozen import finish_recovery
 from kvstore.node.replica_manager import ReplicaManager
-from kvstore.node.seams import NodeDependencies
 from kvstore.node.search import AddressSearch
 from kvstore.node.services import Services
 from kvstore.node.settings.memory import memory_plan
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.settled import check_not_cloned, has_moved, ignored_settings_warnings
 from kvstore.node.storage import NodeStorage
 from kvstore.replica.admission import AdmissionLimits
 from kvstore.replica.context import HostHooks, Stores

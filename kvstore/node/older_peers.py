@@ -10,8 +10,8 @@ from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
+from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.peers import Peers
-from kvstore.node.seams import NodeDependencies
 from kvstore.security.requirements import NODES_DIFFER
 
 _TIMEOUT_S: Final = 1.0

@@ -15,8 +15,8 @@ from kvstore.cluster.neighbors import Neighbors
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import ResourceExhausted
 from kvstore.net.wire.peer import PeerHandshake
+from kvstore.node.dependencies import OpenPeerLinks, PeerLinks
 from kvstore.node.local_member import LocalMember
-from kvstore.node.seams import OpenPeerLinks, PeerLinks
 from kvstore.replica.host import Host
 from kvstore.service.peer.handshake import PeerHandshakes
 from kvstore.service.peer.peer_service import PeerService

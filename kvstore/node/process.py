@@ -18,16 +18,16 @@ from kvstore.client.transport.channel import DirectChannel
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.metrics.endpoint import MonitoringEndpoint
 from kvstore.metrics.process import memory_bytes
+from kvstore.node.cluster_checks import check_no_other_cluster, has_cluster
 from kvstore.node.datadir.privacy import make_private
+from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.inheritance import StricterPeer
 from kvstore.node.logs import configure_logging
 from kvstore.node.node import Node
 from kvstore.node.own_address import with_advertised_address
 from kvstore.node.recovery.service import NodeFrozen
-from kvstore.node.seams import NodeDependencies
 from kvstore.node.settings.memory import fit_memory, memory_plan
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.settled import check_no_other_cluster, has_cluster
 from kvstore.node.supervised.auto_join import join_if_removed, resolve_auto_join
 from kvstore.node.supervised.systemd import SystemdNotifier
 from kvstore.security.login import NO_LOGIN, Login, forwarding_login

@@ -16,11 +16,11 @@ from kvstore.control.rebalancer import Rebalancer
 from kvstore.metrics.calls import MetricsCalls
 from kvstore.metrics.sources import MetricSources
 from kvstore.node.datadir.data_directory import DataDirectory
+from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.own_address import local_address
 from kvstore.node.peers import Peers
 from kvstore.node.recovery.logged_meta import LoggedMetaState
 from kvstore.node.recovery.service import NodeFrozen, RecoveryService
-from kvstore.node.seams import NodeDependencies
 from kvstore.node.settings.memory import memory_plan
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.service.admin.access_service import AccessService

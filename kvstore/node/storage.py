@@ -17,7 +17,7 @@ from kvstore.commitlog.options import CommitLogOptions
 from kvstore.errors import CorruptionError, ResourceExhausted
 from kvstore.node.datadir.ballast import Ballast
 from kvstore.node.datadir.data_directory import DataDirectory
-from kvstore.node.seams import NodeDependencies
+from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.settings.memory import memory_plan
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_rules import LOG_BATCH_BYTES_MAX

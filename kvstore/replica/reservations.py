@@ -21,8 +21,8 @@ from kvstore.cluster.ids import GroupId
 from kvstore.codec.command import SIMPLE_KINDS, OperationKind, decode_command, with_operations
 from kvstore.replica.context import HostContext
 from kvstore.replica.part import HostPart
-from kvstore.storage.state.held_ranges import first_key_in_ranges
 from kvstore.storage.state.intents import Intents, KeyClaims, claims_in
+from kvstore.storage.state.locked_ranges import first_key_in_ranges
 from kvstore.storage.state.partition_state import PartitionState
 
 RESERVED_S: Final = 0.4

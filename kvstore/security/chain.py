@@ -13,8 +13,8 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
 from kvstore.security.certificates import read_certificates
-from kvstore.security.refusals import describe_own_certificate_error
 from kvstore.security.tls_contexts import Path
+from kvstore.security.tls_errors import describe_own_certificate_error
 
 _ROUND_TRIPS: Final = 3
 """The round trips of an in-memory handshake: enough for TLS 1.2, or for TLS 1.3 with a retry."""

@@ -15,7 +15,7 @@ import ssl
 from contextlib import suppress
 
 from kvstore.errors import ConfigurationError
-from kvstore.security.refusals import NOT_A_NODE_CERTIFICATE
+from kvstore.security.tls_errors import NOT_A_NODE_CERTIFICATE
 
 TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:

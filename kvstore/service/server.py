@@ -18,9 +18,9 @@ from kvstore.net.http2.encrypted import TLS_FIRST_BYTES, EncryptedTransport
 from kvstore.net.http2.handler import Handler
 from kvstore.net.http2.serving import ServerLink
 from kvstore.net.status import CallFailed, Code
-from kvstore.security.refusals import TLS_ONLY
 from kvstore.security.tls import TlsCredentials
 from kvstore.security.tls_contexts import PEER_PROTOCOL
+from kvstore.security.tls_errors import TLS_ONLY
 from kvstore.service.kv.quotas import FairShareBudget
 from kvstore.service.request_limits import with_request_limits
 from kvstore.service.rpc.handlers import (

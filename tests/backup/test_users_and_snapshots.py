@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvstore.backup import file_format
-from kvstore.backup.places import STDIO
+from kvstore.backup.file_io import STDIO
 from kvstore.backup.reader import BackupReader
 from kvstore.backup.writer import BackupWriter
 from kvstore.errors import ConfigurationError, CorruptionError

@@ -17,7 +17,7 @@ from dataclasses import replace
 from pathlib import Path
 from random import Random
 
-from kvstore.cli.files.packed_file import InputFile
+from kvstore.cli.files.input_file import InputFile
 from kvstore.cli.files.row_layout import DumpFormat, FileFormat, FileLayout
 from kvstore.cli.files.row_reader import read_rows
 from kvstore.cli.files.row_writer import row_writer

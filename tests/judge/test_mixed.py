@@ -21,7 +21,7 @@ from kvstore.proof.judge.call import (
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import judge
 from kvstore.proof.judge.judgement import Verdict
-from kvstore.proof.judge.mixed.meetings import count_feature_pairs
+from kvstore.proof.judge.mixed.feature_pairs import count_feature_pairs
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 from kvstore.proof.judge.stream import ChangeKind, RecordedChange, RecordedStream
 

@@ -17,13 +17,13 @@ from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import Code
 from kvstore.node.datadir.data_directory import DataDirectory
+from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.local_member import (
     LocalMember,
     find_local_member,
     incarnation_ended_error,
     record_cluster,
 )
-from kvstore.node.seams import NodeDependencies
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_sources import load_settings
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem

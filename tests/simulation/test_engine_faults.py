@@ -7,12 +7,12 @@ from random import Random
 import pytest
 
 from kvstore.proof.simulation.checkers import all_checkers
+from kvstore.proof.simulation.config import FaultProfile
 from kvstore.proof.simulation.run import run_seed
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.trace import RunTrace, SeedReport
 from kvstore.proof.simulation.runtime.workers import FlushWorker
-from kvstore.proof.simulation.shape import FaultProfile
 from kvstore.replica.rounds import Rounds
 
 ALONE, AMONG_THREE = 14, 17

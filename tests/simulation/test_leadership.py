@@ -6,9 +6,9 @@ import pytest
 
 from kvstore.cluster.raft.role.replication import Replication
 from kvstore.proof.simulation.checkers import all_checkers
+from kvstore.proof.simulation.config import FaultProfile
 from kvstore.proof.simulation.run import run_seed
 from kvstore.proof.simulation.runtime.trace import SeedReport
-from kvstore.proof.simulation.shape import FaultProfile
 from kvstore.replica.admission import Admission
 
 

@@ -10,7 +10,7 @@ import asyncio
 import pytest
 
 from kvstore.proof.simulation.cluster import SimulatedCluster
-from kvstore.proof.simulation.faults.scene import links_between
+from kvstore.proof.simulation.faults.context import links_between
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.machine import SimulatedMachine
 from kvstore.proof.simulation.runtime.trace import RunTrace

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 from kvstore.proof.simulation.checkers import all_checkers
+from kvstore.proof.simulation.config import FaultProfile, RunConfig, draw_config
 from kvstore.proof.simulation.faults import PROFILES
 from kvstore.proof.simulation.run import run_seed
 from kvstore.proof.simulation.runtime.kernel import Kernel
 from kvstore.proof.simulation.runtime.trace import RunTrace
-from kvstore.proof.simulation.shape import FaultProfile, RunConfig, draw_config
 
 SEEDS = 300
 

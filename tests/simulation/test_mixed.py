@@ -15,13 +15,13 @@ from kvstore.client.lock.lock_wait import LockWaiter
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.cluster import levels
 from kvstore.proof.judge.call import Feature
-from kvstore.proof.judge.mixed.meetings import FEATURE_PAIRS
+from kvstore.proof.judge.mixed.feature_pairs import FEATURE_PAIRS
 from kvstore.proof.simulation.campaign import Task, run_task
+from kvstore.proof.simulation.config import FaultProfile, RunConfig
 from kvstore.proof.simulation.faults import PROFILES
+from kvstore.proof.simulation.quorums import QuorumTracker
 from kvstore.proof.simulation.run import SimulationRun, run_seed
 from kvstore.proof.simulation.runtime.trace import RunTrace, SeedReport
-from kvstore.proof.simulation.shape import FaultProfile, RunConfig
-from kvstore.proof.simulation.soundness import QuorumTracker
 from kvstore.proof.workloads.mixed import workload
 from kvstore.replica.reads.read_server import ScanViews
 from kvstore.replica.requests import ReadRequest, SectionResult

@@ -13,7 +13,7 @@ import pytest
 
 from kvstore.proof.simulation.campaign import Task, run_task, run_traced
 from kvstore.proof.simulation.faults import PROFILES
-from kvstore.proof.simulation.faults.scene import FAULT_KINDS
+from kvstore.proof.simulation.faults.context import FAULT_KINDS
 from kvstore.proof.simulation.run import run_seed
 from tools.same_traces import HASH_SEEDS, compare, start
 

@@ -17,12 +17,12 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.simulation.cluster import SimulatedCluster
+from kvstore.proof.simulation.config import PORT, ClientLoad, RunConfig, node_names
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.machine import SimulatedMachine
 from kvstore.proof.simulation.runtime.network import NetworkConditions
 from kvstore.proof.simulation.runtime.trace import RunTrace
-from kvstore.proof.simulation.shape import PORT, ClientLoad, RunConfig, node_names
 
 PARTITIONS = 4
 DISK_S = 0.002

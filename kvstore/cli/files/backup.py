@@ -6,7 +6,7 @@ import re
 from argparse import Namespace
 from pathlib import Path
 
-from kvstore.backup.places import STDIO
+from kvstore.backup.file_io import STDIO
 from kvstore.cli.options import Options, require_standard_input
 from kvstore.cli.parser import Parser
 from kvstore.errors import ConfigurationError

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.backup.file_format import BackupFooter, BackupHeader
-from kvstore.backup.places import errors_with_path, is_standard_output, is_stream
+from kvstore.backup.file_io import errors_with_path, is_standard_output, is_stream
 from kvstore.backup.writer import BackupWriter
 from kvstore.cli.files.backup_summary import backup_record, describe_scope, format_mib
 from kvstore.cli.options import Options

@@ -14,7 +14,7 @@ from kvstore.backup.reader import BackupReader, Chunk
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.files.backup_summary import backup_record, describe_scope, format_mib, hex_hash
 from kvstore.cli.files.importer import Importer, Row, describe_speed
-from kvstore.cli.files.packed_file import rereadable_file
+from kvstore.cli.files.input_file import rereadable_file
 from kvstore.cli.files.restore_cluster import continue_revisions, restore_users, try_restore_users
 from kvstore.cli.files.restore_missing import put_missing
 from kvstore.cli.options import Options

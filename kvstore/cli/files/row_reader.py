@@ -12,7 +12,7 @@ from typing import Final
 from kvstore.backup.file_format import MAGIC
 from kvstore.cli.files import row_cells
 from kvstore.cli.files.importer import Row
-from kvstore.cli.files.packed_file import DECOMPRESSION_ERRORS, InputFile
+from kvstore.cli.files.input_file import DECOMPRESSION_ERRORS, InputFile
 from kvstore.cli.files.row_dumps import dump_hint, dump_rows
 from kvstore.cli.files.row_json import LineError, NumberedRow, json_rows
 from kvstore.cli.files.row_layout import FileFormat, FileLayout, RowMapper, format_of

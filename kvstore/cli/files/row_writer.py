@@ -13,7 +13,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any, BinaryIO, Final, TextIO, cast
 
-from kvstore.backup.places import atomic_write, is_stream, open_stream
+from kvstore.backup.file_io import atomic_write, is_stream, open_stream
 from kvstore.cli.files.row_formulas import escape_formula, is_formula
 from kvstore.cli.files.row_json import dump_json, parse_json
 from kvstore.cli.files.row_layout import (

@@ -8,7 +8,7 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kvstore.backup.places import STDIO, errors_with_path, is_standard_output
+from kvstore.backup.file_io import STDIO, errors_with_path, is_standard_output
 from kvstore.cli.options import Options, require_standard_input
 from kvstore.cli.parser import Parser, argument_bytes
 from kvstore.cli.printing import print_message, reporting_applied_write
@@ -122,7 +122,7 @@ def _layout(args: Namespace) -> FileLayout:
 
 def _import(options: Options, args: Namespace) -> None:
     from kvstore.cli.files.importer import Importer, describe_speed  # noqa: PLC0415 - not for --help
-    from kvstore.cli.files.packed_file import InputFile  # noqa: PLC0415
+    from kvstore.cli.files.input_file import InputFile  # noqa: PLC0415
     from kvstore.cli.files.row_reader import read_rows  # noqa: PLC0415
     from kvstore.cli.files.row_writer import row_writer  # noqa: PLC0415
 

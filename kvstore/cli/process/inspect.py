@@ -20,7 +20,7 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.codec.command import HISTORY_KINDS, Command, OperationKind, decode_command
 from kvstore.codec.peer.scrub import is_mark
 from kvstore.codec.text import to_cell, to_json
-from kvstore.node.needs import check_node_platform
+from kvstore.node.platform_check import check_node_platform
 
 if TYPE_CHECKING:
     from kvstore.cli.process.stopped_node import GroupSurvey, StoppedNode

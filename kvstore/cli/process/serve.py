@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvstore.cli.options import gc_disabled
 from kvstore.cli.parser import Parser
 from kvstore.errors import ConfigurationError
-from kvstore.node.needs import check_node_platform
+from kvstore.node.platform_check import check_node_platform
 
 if TYPE_CHECKING:
     from kvstore.cli.options import Options

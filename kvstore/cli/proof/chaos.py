@@ -9,7 +9,7 @@ from typing import Final
 
 from kvstore.cli.options import Options
 from kvstore.cli.parser import Parser, duration, integer, number
-from kvstore.node.needs import check_node_platform
+from kvstore.node.platform_check import check_node_platform
 from kvstore.proof.chaos import NetworkKind
 
 _SEED_MAX: Final = (1 << 63) - 1

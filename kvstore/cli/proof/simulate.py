@@ -14,7 +14,7 @@ from kvstore.cli.parser import Parser, integer
 from kvstore.cli.printing import print_message, write_json, write_line
 from kvstore.cli.progress import progress
 from kvstore.errors import ConfigurationError
-from kvstore.node.needs import check_node_platform
+from kvstore.node.platform_check import check_node_platform
 
 if TYPE_CHECKING:
     from kvstore.proof.simulation.campaign import CampaignTotals
@@ -121,7 +121,7 @@ def _report(options: Options, totals: CampaignTotals, profile: str, seeds_reques
     write_line(f"operations checked: {_format_counts(totals.operations)}")
     write_line(f"faults injected: {_format_counts(totals.faults)}")
     if totals.meetings:
-        from kvstore.proof.judge.mixed.meetings import FEATURE_PAIRS  # noqa: PLC0415 - not for --help
+        from kvstore.proof.judge.mixed.feature_pairs import FEATURE_PAIRS  # noqa: PLC0415 - not for --help
 
         write_line(
             f"pairs of features that met on a key: {len(totals.meetings)} of {len(FEATURE_PAIRS)}"

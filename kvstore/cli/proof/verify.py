@@ -20,7 +20,7 @@ from kvstore.cli.progress import ProgressCallback, progress
 from kvstore.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from kvstore.cli.files.packed_file import InputFile
+    from kvstore.cli.files.input_file import InputFile
     from kvstore.proof.judge.finding import Finding
     from kvstore.proof.judge.history import History
     from kvstore.proof.judge.judgement import Judgement
@@ -108,7 +108,7 @@ def exit_code_of_verdict(judgement: Judgement) -> ExitCode:
 
 
 def _read_history(path: Path) -> History:
-    from kvstore.cli.files.packed_file import DECOMPRESSION_ERRORS, InputFile  # noqa: PLC0415 - not for --help
+    from kvstore.cli.files.input_file import DECOMPRESSION_ERRORS, InputFile  # noqa: PLC0415 - not for --help
     from kvstore.proof.judge.history import History  # noqa: PLC0415
 
     with closing(InputFile(path)) as file, progress(file.size_bytes, label="reading") as advance:

@@ -13,7 +13,7 @@ import termios
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Self
 
-from kvstore.cli.top.top_picture import Line, Style
+from kvstore.cli.top.top_layout import Line, Style
 
 CTRL_C: Final = "\x03"
 _COLUMNS, _LINES = 80, 24

@@ -46,7 +46,7 @@ def add_top(parser: Parser) -> None:
 def _top(options: Options, args: Namespace) -> int:
     is_json = options.output is Output.JSON
     if args.once or is_json or not _has_terminal():
-        from kvstore.cli.top.top_looks import print_frames  # noqa: PLC0415 - not for --help
+        from kvstore.cli.top.top_poller import print_frames  # noqa: PLC0415 - not for --help
 
         options.run(
             lambda client: print_frames(

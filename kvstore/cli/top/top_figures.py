@@ -9,7 +9,12 @@ from dataclasses import dataclass, field, replace
 from kvstore.cli.admin.nodes import membership_state
 from kvstore.client.admin.hot_keys import HotBy, HotKey
 from kvstore.client.admin.status import ClusterStatus, NodeStatus
-from kvstore.dashboard.moments import OPERATION_KINDS, ClusterActivity, NodeActivity, RateAndLatency
+from kvstore.dashboard.activity import (
+    OPERATION_KINDS,
+    ClusterActivity,
+    NodeActivity,
+    RateAndLatency,
+)
 from kvstore.dashboard.observer import PollResult
 from kvstore.dashboard.security import SecuritySummary, security_of
 from kvstore.dashboard.verdict import HealthSummary, summarize_health

@@ -8,8 +8,8 @@ from typing import Final
 
 from kvstore.cli.top.screen import Screen
 from kvstore.cli.top.top_figures import TopFrame
-from kvstore.cli.top.top_looks import TopPoller
-from kvstore.cli.top.top_picture import render_frame
+from kvstore.cli.top.top_layout import render_frame
+from kvstore.cli.top.top_poller import TopPoller
 from kvstore.client import AsyncClient
 from kvstore.client.admin.hot_keys import HotBy
 

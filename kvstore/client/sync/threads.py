@@ -18,7 +18,7 @@ from kvstore.client.sync.background import BackgroundLoop
 from kvstore.client.sync.blocking_calls import BlockingCalls, NeedsEventLoop
 from kvstore.client.sync.transaction import Transaction
 from kvstore.client.transport.fork import register_fork_handler
-from kvstore.client.txn.tries import TxnAttempts
+from kvstore.client.txn.attempts import TxnAttempts
 from kvstore.client.values import V
 from kvstore.errors import InvalidArgument, InvariantViolation
 from kvstore.operations.arguments import checked_fence

@@ -9,7 +9,7 @@ from typing import Final, Protocol
 from kvstore.client.transport.fork import redirect_to_devnull, register_fork_handler
 from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2
 from kvstore.net.http2.dialer import Dialer
-from kvstore.net.http2.endings import NOT_READ_TRAILERS
+from kvstore.net.http2.error_statuses import NOT_READ_TRAILERS
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.login import NO_LOGIN, Login

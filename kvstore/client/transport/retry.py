@@ -121,8 +121,8 @@ def classify_error(error: BaseException, where: str = "") -> AttemptFailure:
     """Classifies the error of a call. The failure's detail begins with `where`, if given.
 
     The failure is definite only if the node said so in the trailers, if the call certainly did not
-    reach a node (kvstore/net/http2/endings.py), or if the method is unimplemented. In all other
-    cases the request may have been read.
+    reach a node (kvstore/net/http2/error_statuses.py), or if the method is unimplemented. In all
+    other cases the request may have been read.
     """
     at = f"{where}: " if where else ""
     if not isinstance(error, CallFailed):

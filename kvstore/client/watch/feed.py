@@ -35,7 +35,7 @@ from kvstore.errors import CorruptionError, KVStoreError, PermissionDenied, Unav
 WAIT_MS: Final = 4000
 """A node responds after this time even if nothing happened. This reveals a hung node, and keeps the
 positions of subscribers within the retained history. Nodes with very many watchers suggest a longer
-wait (pace.py), which a feed accepts unless a subscriber needs regular progress."""
+wait (throttle.py), which a feed accepts unless a subscriber needs regular progress."""
 INTERVAL_S: Final = 0.004
 """The minimum interval between polls of a node that has events, so that events arrive in
 batches."""

@@ -9,9 +9,9 @@ from typing import Final
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.transport.channel import CONNECT_TIMEOUT_S
 from kvstore.client.transport.retry import RetryVerdict, classify_error
-from kvstore.client.watch.pace import PollThrottle
 from kvstore.client.watch.sources import PollTargets
 from kvstore.client.watch.subscribers import PartitionResponse
+from kvstore.client.watch.throttle import PollThrottle
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.codec.key_ranges import KeyRange
 from kvstore.errors import HistoryGone

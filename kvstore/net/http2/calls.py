@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, Generic, TypeVar, cast
 
 from kvstore.net.http2 import frames
-from kvstore.net.http2.endings import (
+from kvstore.net.http2.error_statuses import (
     NOT_READ_TRAILERS,
     CallStatus,
     is_interim,

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from kvstore.net.http2.link import Link
-from kvstore.security.refusals import NO_TLS, describe_tls_error
+from kvstore.security.tls_errors import NO_TLS, describe_tls_error
 
 _RECORD_BYTES_MAX: Final = 1 << 14
 TLS_FIRST_BYTES: Final = (21, 22)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from http import HTTPStatus
 
-from kvstore.net.http2.endings import NOT_READ_TRAILERS
+from kvstore.net.http2.error_statuses import NOT_READ_TRAILERS
 from kvstore.net.http2.handler import Handler
 from kvstore.net.http2.headers import error_response, is_grpc
 from kvstore.net.status import NO_TRAILERS, NODE_KEY, OTHER_NODE, REASON_KEY, Code

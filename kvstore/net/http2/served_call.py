@@ -14,7 +14,7 @@ import structlog
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import Outcome
 from kvstore.net.http2 import frames
-from kvstore.net.http2.endings import NOT_READ_TRAILERS
+from kvstore.net.http2.error_statuses import NOT_READ_TRAILERS
 from kvstore.net.http2.frames import ErrorCode, ProtocolViolation
 from kvstore.net.http2.handler import Handler, PendingResponse
 from kvstore.net.http2.headers import OK_TRAILERS, RESPONSE_BLOCK, HeadersTooLarge, error_trailers

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.errors import ConfigurationError
-from kvstore.node.datadir.sealed_file import (
+from kvstore.node.datadir.checksummed_file import (
     DamagedFile,
     decode_with_checksum,
     encode_with_checksum,

@@ -16,6 +16,7 @@ from typing import Final
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.errors import ConfigurationError
 from kvstore.node.datadir.ballast import Ballast
+from kvstore.node.datadir.checksummed_file import write_file
 from kvstore.node.datadir.damage_mark import DamageMark, read_damage, remove_damage, write_damage
 from kvstore.node.datadir.directory_layout import (
     ENGINE_FOLDER,
@@ -31,7 +32,6 @@ from kvstore.node.datadir.identity import (
     Identity,
     encode_identity,
 )
-from kvstore.node.datadir.sealed_file import write_file
 from kvstore.security.requirements import SecurityRequirements
 from kvstore.system.environment import FileSystem, Lock
 from kvstore.system.file_errors import FileErrorKind, classify_error

@@ -22,6 +22,7 @@ from typing import Final
 from kvstore.cluster.ids import NodeId
 from kvstore.errors import ConfigurationError
 from kvstore.node.datadir.ballast import BALLAST_NAME
+from kvstore.node.datadir.checksummed_file import TEMP_SUFFIX, DamagedFile, read_file
 from kvstore.node.datadir.damage_mark import DAMAGED_NAME
 from kvstore.node.datadir.identity import (
     IDENTITY_NAME,
@@ -31,7 +32,6 @@ from kvstore.node.datadir.identity import (
     newer_format_error,
 )
 from kvstore.node.datadir.recovery_mark import RECOVERY_NAME
-from kvstore.node.datadir.sealed_file import TEMP_SUFFIX, DamagedFile, read_file
 from kvstore.system.environment import FileSystem, Lock
 from kvstore.system.file_errors import FileErrorKind, classify_error
 

@@ -10,7 +10,7 @@ from typing import Final
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.errors import ConfigurationError, CorruptionError
-from kvstore.node.datadir.sealed_file import (
+from kvstore.node.datadir.checksummed_file import (
     DamagedFile,
     decode_with_checksum,
     encode_with_checksum,

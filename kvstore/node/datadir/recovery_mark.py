@@ -13,7 +13,7 @@ from typing import Final
 
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import CorruptionError
-from kvstore.node.datadir.sealed_file import (
+from kvstore.node.datadir.checksummed_file import (
     DamagedFile,
     decode_with_checksum,
     encode_with_checksum,

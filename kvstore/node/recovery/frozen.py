@@ -23,12 +23,12 @@ from kvstore.node.datadir.recovery_mark import (
     read_recovery_mark,
     remove_recovery_mark,
 )
+from kvstore.node.dependencies import NodeDependencies, Server
 from kvstore.node.local_member import LocalMember, find_local_member
 from kvstore.node.policies import raft_config
 from kvstore.node.recovery.logged_meta import LoggedMetaState, entries_after
 from kvstore.node.recovery.rewrite import RecoveryRewrite
 from kvstore.node.recovery.service import RecoveryService
-from kvstore.node.seams import NodeDependencies, Server
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.storage import NodeStorage
 from kvstore.replica.replica import Replica

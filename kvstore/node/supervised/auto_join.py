@@ -30,8 +30,8 @@ from kvstore.node.datadir.directory_layout import (
     unusable_directory_error,
 )
 from kvstore.node.datadir.identity import Identity
+from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.own_address import with_advertised_address
-from kvstore.node.seams import NodeDependencies
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.supervised.discovery import discover, newest_map
 from kvstore.service.admin.joining import JoiningNode, request_join

@@ -25,7 +25,7 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.http2.connecting import resolve_host
 from kvstore.net.status import CallFailed
-from kvstore.node.seams import NodeDependencies
+from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_fields import parse_address
 from kvstore.service.rpc.refusing import refusing_handlers

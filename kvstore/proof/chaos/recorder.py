@@ -14,8 +14,8 @@ from typing import Final
 from kvstore.errors import Fenced, PermissionDenied, Unauthenticated
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
+from kvstore.proof.workloads.probe_users import INVARIANT as PERMISSIONS
 from kvstore.proof.workloads.session import OperationJournal, RecordedResult
-from kvstore.proof.workloads.visitors import INVARIANT as PERMISSIONS
 
 HISTORY_FILE: Final = "history.jsonl"
 EVENTS_FILE: Final = "events.jsonl"

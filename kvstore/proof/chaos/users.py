@@ -20,7 +20,7 @@ from kvstore.client.admin.access import UserManager
 from kvstore.proof.chaos.recorder import ChaosRecorder
 from kvstore.proof.chaos.target import ChaosTarget
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.workloads.visitors import (
+from kvstore.proof.workloads.probe_users import (
     ProbeUser,
     check_access,
     create_user,

@@ -9,17 +9,17 @@ from kvstore.cluster.ids import (
     ReplicaId,
 )
 from kvstore.node.settings.settings import NodeSettings
+from kvstore.proof.simulation.cluster_machines import NO_MACHINE, ClusterMachines
+from kvstore.proof.simulation.config import PORT, RunConfig
 from kvstore.proof.simulation.copied import CopiedNode, CopiedProcess
 from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.node_checks import StepDownChecker
+from kvstore.proof.simulation.node_environment import NodeEnvironment
 from kvstore.proof.simulation.node_process import NodeProcess
-from kvstore.proof.simulation.node_world import NodeEnvironment
 from kvstore.proof.simulation.operator import SimulatedOperator
-from kvstore.proof.simulation.reasons import StepDownChecker
-from kvstore.proof.simulation.roster import NO_MACHINE, ClusterMachines
+from kvstore.proof.simulation.quorums import QuorumTracker
 from kvstore.proof.simulation.runtime.kernel import Kernel
 from kvstore.proof.simulation.runtime.machine import MachineState
-from kvstore.proof.simulation.shape import PORT, RunConfig
-from kvstore.proof.simulation.soundness import QuorumTracker
 from kvstore.storage.state.sessions import SESSIONS_MAX
 
 _NAME_REUSE_SHARE: Final = 0.7

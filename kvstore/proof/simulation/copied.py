@@ -9,9 +9,9 @@ from typing import Final
 
 from kvstore.errors import KVStoreError
 from kvstore.node.node import Node
+from kvstore.proof.simulation.cluster_machines import ClusterMachines
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.node_world import NodeEnvironment
-from kvstore.proof.simulation.roster import ClusterMachines
+from kvstore.proof.simulation.node_environment import NodeEnvironment
 from kvstore.proof.simulation.runtime.machine import MachineState
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 

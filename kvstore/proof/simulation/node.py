@@ -1,7 +1,7 @@
 """A simulated node: a machine with a disk and a clock, and the real node that runs on it.
 
 The node's process may exit and restart many times, and the disk keeps what a real disk would.
-`node_process.py` is the process, and `node_world.py` simulates everything that the real node
+`node_process.py` is the process, and `node_environment.py` simulates everything that the real node
 touches.
 """
 

@@ -13,12 +13,12 @@ from kvstore.errors import (
 from kvstore.node.node import Node
 from kvstore.node.recovery.service import NodeFrozen
 from kvstore.proof.judge.finding import Violation
+from kvstore.proof.simulation.cluster_machines import ClusterMachines
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.node_world import NodeEnvironment
-from kvstore.proof.simulation.reasons import is_out_of_space, is_scrub_report_of, may_stop
-from kvstore.proof.simulation.roster import ClusterMachines
+from kvstore.proof.simulation.node_checks import is_out_of_space, is_scrub_report_of, may_stop
+from kvstore.proof.simulation.node_environment import NodeEnvironment
+from kvstore.proof.simulation.quorums import QuorumTracker
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
-from kvstore.proof.simulation.soundness import QuorumTracker
 
 _REFUSALS_MAX: Final = 2
 """How often a removed node is restarted and refused before its machine is destroyed."""

@@ -12,8 +12,8 @@ from kvstore.client import AsyncClient
 from kvstore.client.admin.reshaping import ShapeChange
 from kvstore.client.admin.status import ClusterStatus
 from kvstore.errors import InvalidArgument, KVStoreError
+from kvstore.proof.simulation.cluster_machines import ClusterMachines
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.roster import ClusterMachines
 from kvstore.proof.simulation.runtime.machine import SimulatedMachine
 from kvstore.security.caller import Caller
 

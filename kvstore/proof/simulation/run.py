@@ -14,7 +14,7 @@ from kvstore.cluster.ids import GroupId, replica_of
 from kvstore.cluster.raft.quorum import is_majority
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.judge.judge import judge
-from kvstore.proof.judge.mixed.meetings import count_feature_pairs
+from kvstore.proof.judge.mixed.feature_pairs import count_feature_pairs
 from kvstore.proof.judge.registers.decide import SearchLimits
 from kvstore.proof.simulation.backups import simulated_backups
 from kvstore.proof.simulation.clients.client import SimulatedClient
@@ -24,17 +24,10 @@ from kvstore.proof.simulation.clients.journal import (
     RunJournal,
     earliest_expiry_ns,
 )
-from kvstore.proof.simulation.clients.keeper import PermissionTester
+from kvstore.proof.simulation.clients.permission_tester import PermissionTester
 from kvstore.proof.simulation.clients.prober import LivenessProber
 from kvstore.proof.simulation.cluster import SimulatedCluster
-from kvstore.proof.simulation.faults.injector import FaultInjector
-from kvstore.proof.simulation.faults.snapshot_cuts import SnapshotInterrupter
-from kvstore.proof.simulation.limits import delayed_intent_resolution, lowered_limits
-from kvstore.proof.simulation.rest import ConvergenceCheck
-from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.runtime.process_loop import unraisable_errors_ignored
-from kvstore.proof.simulation.runtime.trace import RunFailure, RunTrace, SeedReport
-from kvstore.proof.simulation.shape import (
+from kvstore.proof.simulation.config import (
     FaultProfile,
     GuestWorkloads,
     RunConfig,
@@ -42,6 +35,13 @@ from kvstore.proof.simulation.shape import (
     with_auth,
     with_lease_reads,
 )
+from kvstore.proof.simulation.convergence import ConvergenceCheck
+from kvstore.proof.simulation.faults.injector import FaultInjector
+from kvstore.proof.simulation.faults.snapshot_cuts import SnapshotInterrupter
+from kvstore.proof.simulation.limits import delayed_intent_resolution, lowered_limits
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
+from kvstore.proof.simulation.runtime.process_loop import unraisable_errors_ignored
+from kvstore.proof.simulation.runtime.trace import RunFailure, RunTrace, SeedReport
 from kvstore.proof.simulation.upgrade import RollingUpgrade
 
 LIVENESS_TIMEOUTS: Final = 10

@@ -7,9 +7,9 @@ from typing import Final
 
 from kvstore.cluster.levels import ELASTIC, LEVEL
 from kvstore.proof.simulation.cluster import SimulatedCluster
+from kvstore.proof.simulation.config import FaultProfile, GuestWorkloads
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.machine import MachineState
-from kvstore.proof.simulation.shape import FaultProfile, GuestWorkloads
 
 _ALL_OLD_SHARE: Final = 0.7
 """Share of upgrade runs in which all nodes start with the older release."""

@@ -28,7 +28,7 @@ from kvstore.cluster.ids import (
 )
 from kvstore.codec.peer.host_messages import ROW_LENGTH, LeadershipRequest, LeadershipResponse
 from kvstore.replica.context import HostContext
-from kvstore.replica.reads.prompt_peers import FastestPeers
+from kvstore.replica.reads.fastest_peers import FastestPeers
 from kvstore.replica.replica import Replica
 
 

@@ -43,8 +43,8 @@ from kvstore.codec.steps import (
 from kvstore.codec.transaction import Operations, Transaction
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.keys import Keyspace
-from kvstore.storage.state.held_ranges import LockedKeys, LockedRanges, first_key_in_ranges
-from kvstore.storage.state.round_table import StagedTable
+from kvstore.storage.state.locked_ranges import LockedKeys, LockedRanges, first_key_in_ranges
+from kvstore.storage.state.staged_table import StagedTable
 
 INTENTS_MAX = 4096
 """The limit on transactions that hold keys in one partition."""

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.cli.files import row_cells, row_json
-from kvstore.cli.files.packed_file import InputFile
+from kvstore.cli.files.input_file import InputFile
 from kvstore.cli.files.row_layout import COLUMNS_MAX, DumpFormat, FileLayout
 from kvstore.cli.files.row_reader import read_rows
 from kvstore.cli.files.row_writer import row_writer

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from kvstore.cli.files import row_reader
 from kvstore.cli.files.importer import Row
-from kvstore.cli.files.packed_file import InputFile
+from kvstore.cli.files.input_file import InputFile
 from kvstore.cli.files.row_layout import FileFormat, FileLayout
 from kvstore.cli.files.row_reader import read_rows
 from kvstore.cli.files.row_writer import row_writer

@@ -18,7 +18,7 @@ from kvstore.codec.command import OperationKind, decode_command
 from kvstore.codec.results import encode_results
 from kvstore.codec.steps import StepResult, StepStatus, decode_step_result, encode_step_result
 from kvstore.generated.kvstore.v1 import kv_pb2
-from kvstore.net.http2.endings import non_grpc_status
+from kvstore.net.http2.error_statuses import non_grpc_status
 from kvstore.net.status import CallFailed
 from tests.client.fake_cluster import FakeNode
 from tests.client.memory_world import Fate, World

@@ -21,7 +21,7 @@ from kvstore.client.transport.channel import STATUS, Channel
 from kvstore.client.transport.connection import HEAD_START_S, RETRY_DIRECT_S, ConnectionPool
 from kvstore.client.transport.fallback import COMPOSE_ENDPOINTS
 from kvstore.generated.kvstore.v1 import admin_pb2
-from kvstore.net.http2.endings import NOT_READ_TRAILERS
+from kvstore.net.http2.error_statuses import NOT_READ_TRAILERS
 from kvstore.net.methods import Method
 from kvstore.net.status import NODE_KEY, OTHER_NODE, REASON_KEY, CallFailed, Code
 from kvstore.net.wire.map import map_from_wire

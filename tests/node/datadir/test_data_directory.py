@@ -17,9 +17,9 @@ from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.errors import ConfigurationError
 from kvstore.node.datadir.ballast import BALLAST_NAME
+from kvstore.node.datadir.checksummed_file import checksum
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.datadir.identity import Identity, decode_identity, encode_identity
-from kvstore.node.datadir.sealed_file import checksum
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.system.real import SystemFileSystem
 

@@ -49,8 +49,8 @@ from kvstore.net.status import CallFailed
 from kvstore.net.wire.recovery import survivor_from_wire
 from kvstore.proof.simulation.campaign import Task, run_task
 from kvstore.proof.simulation.faults import PROFILES
+from kvstore.proof.simulation.recovery.driver import ClusterDriver
 from kvstore.proof.simulation.recovery.run import draw_disaster_config, run_script
-from kvstore.proof.simulation.recovery.stage import ClusterDriver
 from kvstore.proof.simulation.run import deferred_gc
 from kvstore.proof.simulation.runtime.kernel import Kernel
 from kvstore.proof.simulation.runtime.trace import RunTrace

@@ -29,7 +29,7 @@ from kvstore.codec.record import record_value
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed
 from kvstore.proof.simulation.backups import simulated_backups
-from kvstore.proof.simulation.clients.keeper import PermissionTester
+from kvstore.proof.simulation.clients.permission_tester import PermissionTester
 from kvstore.replica.reads.cluster_snapshots import AGE_S_MAX, IDLE_S_MAX, SNAPSHOTS_MAX
 from kvstore.replica.space import Space
 from kvstore.security.access import Role

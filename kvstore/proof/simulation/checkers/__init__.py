@@ -22,7 +22,7 @@ from kvstore.proof.simulation.checkers.elections import (
     OneVotePerTerm,
 )
 from kvstore.proof.simulation.checkers.logs import LeaderAppendOnly, LeaderCompleteness, LogMatching
-from kvstore.proof.simulation.checkers.no_way_back import Monotonicity
+from kvstore.proof.simulation.checkers.monotonicity import Monotonicity
 from kvstore.proof.simulation.checkers.states import AppliedBeforeAcknowledged, StateMachineSafety
 
 __all__ = ["Checker", "Violation", "all_checkers"]

@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING, Final
 from kvstore.errors import KVStoreError
 from kvstore.proof.judge.call import Feature
 from kvstore.proof.simulation.clients.journal import RunJournal
+from kvstore.proof.simulation.config import FaultProfile, GuestWorkloads
 from kvstore.proof.simulation.runtime.machine import SimulatedMachine
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
-from kvstore.proof.simulation.shape import FaultProfile, GuestWorkloads
 from kvstore.proof.workloads import WORKLOADS, Workload
 from kvstore.proof.workloads.mixed import MixedWorkload
-from kvstore.proof.workloads.mixed.crowds import ContentionWorkload
+from kvstore.proof.workloads.mixed.contention import ContentionWorkload
 from kvstore.proof.workloads.session import WorkloadSession
 from kvstore.proof.workloads.transfers import AuditedTransferWorkload
 from kvstore.proof.workloads.watch import WatchWorkload

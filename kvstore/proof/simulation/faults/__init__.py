@@ -1,6 +1,6 @@
 """The faults of a run, and the profiles that choose among them.
 
-`scene.py` shows how a fault is declared, and `injector.py` starts and ends faults.
+`context.py` shows how a fault is declared, and `injector.py` starts and ends faults.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvstore.errors import ConfigurationError
+from kvstore.proof.simulation.config import FaultProfile, GuestWorkloads
 from kvstore.proof.simulation.faults import (  # noqa: F401 - for KINDS
     addresses,
     copies,
@@ -17,8 +18,7 @@ from kvstore.proof.simulation.faults import (  # noqa: F401 - for KINDS
     nodes,
     reshaping,
 )
-from kvstore.proof.simulation.faults.scene import FAULT_KINDS
-from kvstore.proof.simulation.shape import FaultProfile, GuestWorkloads
+from kvstore.proof.simulation.faults.context import FAULT_KINDS
 
 
 def _kinds_of(*profiles: str) -> tuple[str, ...]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvstore.cluster.levels import ELASTIC
-from kvstore.proof.simulation.faults.scene import FaultContext, Undo, fault
+from kvstore.proof.simulation.faults.context import FaultContext, Undo, fault
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.machine import MachineState
 

@@ -7,12 +7,12 @@ from typing import Final
 
 from kvstore.proof.simulation.clients.client import SimulatedClient
 from kvstore.proof.simulation.cluster import SimulatedCluster
-from kvstore.proof.simulation.faults.scene import FAULT_KINDS, FaultContext, Undo
+from kvstore.proof.simulation.config import FaultProfile, GuestWorkloads
+from kvstore.proof.simulation.faults.context import FAULT_KINDS, FaultContext, Undo
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.kernel import Timer
 from kvstore.proof.simulation.runtime.machine import MachineState
 from kvstore.proof.simulation.runtime.network import NetworkConditions
-from kvstore.proof.simulation.shape import FaultProfile, GuestWorkloads
 
 _FIRST_FAULT_S_MEAN: Final = 1.0
 """The mean time before the first fault."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvstore.proof.simulation.faults.scene import FaultContext, Undo, fault, no_undo
+from kvstore.proof.simulation.faults.context import FaultContext, Undo, fault, no_undo
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.engine import SilentDamage
 from kvstore.proof.simulation.runtime.machine import MachineState

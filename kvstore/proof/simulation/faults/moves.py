@@ -9,7 +9,7 @@ from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import META_GROUP, MemberId, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap, PartitionInfo
 from kvstore.cluster.partition.meta import CancelMove, MetaCommand, Move
-from kvstore.proof.simulation.faults.scene import FaultContext, Undo, fault, no_undo
+from kvstore.proof.simulation.faults.context import FaultContext, Undo, fault, no_undo
 from kvstore.proof.simulation.runtime.machine import MachineState
 
 _CANCEL_SHARE = 0.1

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvstore.proof.simulation.faults.scene import (
+from kvstore.proof.simulation.faults.context import (
     FaultContext,
     Undo,
     cut_links,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvstore.proof.simulation.faults.scene import (
+from kvstore.proof.simulation.faults.context import (
     FaultContext,
     Undo,
     cut_links,

@@ -15,14 +15,14 @@ from kvstore.cluster.ids import META_GROUP
 from kvstore.cluster.partition.meta import Move
 from kvstore.errors import HistoryGone, InvalidArgument, KVStoreError, Unavailable
 from kvstore.proof.judge.finding import Violation
+from kvstore.proof.simulation.config import FaultProfile, RunConfig, draw_base_config
 from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.recovery.driver import TIMEOUT_S, ClusterDriver
 from kvstore.proof.simulation.recovery.ledger import PREFIX, WriteLedger
-from kvstore.proof.simulation.recovery.stage import TIMEOUT_S, ClusterDriver
 from kvstore.proof.simulation.run import deferred_gc, logs_to_trace
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.machine import MachineState
 from kvstore.proof.simulation.runtime.trace import RunFailure, RunTrace, SeedReport
-from kvstore.proof.simulation.shape import FaultProfile, RunConfig, draw_base_config
 
 _WRITERS: Final = 3
 _ROLLBACK_SHARE: Final = 0.2

@@ -16,7 +16,7 @@ from kvstore.errors import ConditionFailed, Fenced, KVStoreError, NotANumber
 from kvstore.proof.judge.call import Action, Feature, KeyAccess, MixedCall, RefusalReason
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.judge.operation import OpKind
-from kvstore.proof.workloads.mixed.space import MixedState
+from kvstore.proof.workloads.mixed.state import MixedState
 from kvstore.proof.workloads.session import WorkloadSession
 
 _ANY_KEY_SHARE: Final = 0.3

@@ -13,7 +13,7 @@ from kvstore.codec.record import Record, decode_record
 from kvstore.proof.judge.call import Action, AtomicScope, Feature, KeyAccess, MixedCall
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.workloads.mixed.actor import Actor
-from kvstore.proof.workloads.mixed.space import tag_prefix
+from kvstore.proof.workloads.mixed.state import tag_prefix
 
 _STALENESS_S: Final = (0.0, 0.05, 1.0)
 _REPEATS_MAX: Final = 8

@@ -15,7 +15,7 @@ from kvstore.proof.judge.operation import OpKind
 from kvstore.proof.judge.stream import RecordedStream
 from kvstore.proof.workloads.mixed.actor import Actor
 from kvstore.proof.workloads.mixed.reads import draw_prefix
-from kvstore.proof.workloads.mixed.space import MixedState
+from kvstore.proof.workloads.mixed.state import MixedState
 from kvstore.proof.workloads.session import WorkloadSession
 from kvstore.proof.workloads.watch import is_in_snapshot, recorded_change
 

@@ -27,7 +27,7 @@ from kvstore.proof.workloads.mixed import (
     writes,
 )
 from kvstore.proof.workloads.mixed.actor import Actor, run_all
-from kvstore.proof.workloads.mixed.space import MixedState
+from kvstore.proof.workloads.mixed.state import MixedState
 from kvstore.proof.workloads.session import WorkloadSession
 from kvstore.proof.workloads.workload import Workload
 

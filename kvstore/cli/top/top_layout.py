@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from rich.cells import cell_len, set_cell_size
 
 from kvstore.cli.top.top_figures import NodeFigures, TopFrame
-from kvstore.dashboard.moments import RateAndLatency
+from kvstore.dashboard.activity import RateAndLatency
 from kvstore.dashboard.verdict import Severity
 
 FIXED_LINES: Final = 9

@@ -15,7 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, BinaryIO, Final, Self, cast
 
-from kvstore.backup.places import STDIO, errors_with_path
+from kvstore.backup.file_io import STDIO, errors_with_path
 from kvstore.errors import CorruptionError
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from kvstore.cluster.raft.quorum import is_majority
 from kvstore.commitlog.commit_log import CommitLogFailed
 from kvstore.errors import CorruptionError, KVStoreError, ResourceExhausted
 from kvstore.proof.judge.finding import Violation
+from kvstore.proof.simulation.cluster_machines import ClusterMachines
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.roster import ClusterMachines
 from kvstore.proof.simulation.runtime.engine import SilentDamage, SimulatedEngine
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S
 from kvstore.proof.simulation.runtime.machine import MachineState

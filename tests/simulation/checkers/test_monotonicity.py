@@ -9,7 +9,7 @@ import pytest
 from kvstore.cluster.ids import Index
 from kvstore.cluster.raft.ready import Role
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.checkers.no_way_back import Monotonicity
+from kvstore.proof.simulation.checkers.monotonicity import Monotonicity
 from tests.simulation.checkers.observations import (
     ONE,
     THREE,

@@ -13,7 +13,7 @@ from kvstore.cluster.ids import META_GROUP
 from kvstore.proof.simulation.operator import ADMIN_USER
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S
 from kvstore.proof.simulation.runtime.machine import LOAD_USER, MachineState, SimulatedMachine
-from kvstore.proof.workloads.visitors import (
+from kvstore.proof.workloads.probe_users import (
     PROPAGATION_S,
     ProbeUser,
     check_access,

@@ -17,10 +17,10 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
-from kvstore.node import settled
+from kvstore.node import cluster_checks
+from kvstore.node.cluster_checks import check_not_cloned, has_moved, ignored_settings_warnings
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_sources import load_settings
-from kvstore.node.settled import check_not_cloned, has_moved, ignored_settings_warnings
 from tests.partition.maps import map_of
 
 NODES = "n1=10.0.0.1:7400,n2=10.0.0.2:7400,n3=10.0.0.3:7400"
@@ -30,7 +30,7 @@ N2 = ReplicaId(2)
 
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(settled, "_PAUSES_S", (0.0, 0.0))
+    monkeypatch.setattr(cluster_checks, "_PAUSES_S", (0.0, 0.0))
 
 
 def settings(**given: object) -> NodeSettings:

@@ -8,9 +8,14 @@ import pytest
 
 from kvstore.client.admin.hot_keys import HotKey
 from kvstore.cluster.ids import NodeId, PartitionId
-from kvstore.dashboard.moments import OPERATION_KINDS, ClusterActivity, NodeActivity, RateAndLatency
+from kvstore.dashboard.activity import (
+    OPERATION_KINDS,
+    ClusterActivity,
+    NodeActivity,
+    RateAndLatency,
+)
 from kvstore.dashboard.observer import PollResult
-from kvstore.dashboard.picture import (
+from kvstore.dashboard.page_state import (
     chart_rows,
     count_refusals,
     explain_unreachable,

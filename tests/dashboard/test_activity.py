@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.client.admin.node_metrics import NodeMetrics, parse_metrics
 from kvstore.cluster.ids import NodeId
-from kvstore.dashboard.moments import MetricsSample, activity_between
+from kvstore.dashboard.activity import MetricsSample, activity_between
 from kvstore.system.exposition import MetricKind, metric_lines
 from kvstore.system.histogram import Histogram
 

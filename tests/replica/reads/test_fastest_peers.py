@@ -8,7 +8,7 @@ from kvstore.cluster.ids import MemberId, ReplicaId
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.codec.peer.host_messages import LeadershipRequest, LeadershipResponse
-from kvstore.replica.reads.prompt_peers import FastestPeers
+from kvstore.replica.reads.fastest_peers import FastestPeers
 from kvstore.replica.requests import Status
 from tests.replica.world import Wire, World
 

@@ -16,20 +16,20 @@ from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.raft.ready import Role
 from kvstore.net.wire.peer import PeerHandshake
+from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.node import Node
-from kvstore.node.seams import NodeDependencies
 from kvstore.proof.judge.finding import Violation
+from kvstore.proof.simulation.cluster_machines import ClusterMachines
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.older import OldReleaseServer
-from kvstore.proof.simulation.reasons import StepDownChecker, schedule_read_check
-from kvstore.proof.simulation.roster import ClusterMachines
+from kvstore.proof.simulation.node_checks import StepDownChecker, schedule_read_check
+from kvstore.proof.simulation.old_release import OldReleaseServer
+from kvstore.proof.simulation.quorums import QuorumTracker
 from kvstore.proof.simulation.runtime.engine import SimulatedEngine
 from kvstore.proof.simulation.runtime.machine import MachineState
 from kvstore.proof.simulation.runtime.peers import SimulatedLinks
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import SimulatedServer
 from kvstore.proof.simulation.runtime.workers import FlushWorker, LogWorker
-from kvstore.proof.simulation.soundness import QuorumTracker
 from kvstore.replica.host import Host
 from kvstore.security.login import forwarding_login
 from kvstore.system.environment import GroupMessage

@@ -8,12 +8,12 @@ from typing import Final
 from kvstore.cluster.ids import META_GROUP, NodeId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.proof.simulation.checkers.checker import CheckerHooks
+from kvstore.proof.simulation.config import RunConfig
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.machine import MachineState
 from kvstore.proof.simulation.runtime.network import SimulatedNetwork
 from kvstore.proof.simulation.runtime.rpc import SimulatedServer
-from kvstore.proof.simulation.shape import RunConfig
 
 NO_MACHINE: Final = "nobody"
 """The machine name for an address that belongs to no node."""

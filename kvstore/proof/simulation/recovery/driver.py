@@ -16,10 +16,10 @@ from kvstore.cluster.recovery import RecoveryPlan
 from kvstore.errors import KVStoreError
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.cluster import SimulatedCluster
+from kvstore.proof.simulation.config import RunConfig
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.machine import SimulatedMachine
-from kvstore.proof.simulation.shape import RunConfig
 
 T = TypeVar("T")
 

@@ -8,10 +8,10 @@ import pytest
 from rich.cells import cell_len
 
 from kvstore.cli.top.top_figures import NodeFigures, PartitionFigures, TopFrame
-from kvstore.cli.top.top_picture import Style, render_frame
+from kvstore.cli.top.top_layout import Style, render_frame
 from kvstore.client.admin.hot_keys import HotKey
 from kvstore.cluster.ids import PartitionId
-from kvstore.dashboard.moments import RateAndLatency
+from kvstore.dashboard.activity import RateAndLatency
 from kvstore.dashboard.verdict import HealthSummary, Severity
 
 

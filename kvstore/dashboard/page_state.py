@@ -14,8 +14,8 @@ from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
 from kvstore.cluster.errors import REJOINING
 from kvstore.cluster.ids import NodeId
 from kvstore.codec.text import to_cell
+from kvstore.dashboard.activity import OPERATION_KINDS, ClusterActivity, NodeActivity
 from kvstore.dashboard.event_log import ClusterEvent
-from kvstore.dashboard.moments import OPERATION_KINDS, ClusterActivity, NodeActivity
 from kvstore.dashboard.observer import PollResult
 from kvstore.dashboard.security import security_of
 from kvstore.dashboard.verdict import summarize_health

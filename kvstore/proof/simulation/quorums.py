@@ -16,9 +16,9 @@ from kvstore.cluster.ids import (
 )
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.partition.map import ClusterMap, PartitionInfo
+from kvstore.proof.simulation.cluster_machines import ClusterMachines
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.operator import SimulatedOperator
-from kvstore.proof.simulation.roster import ClusterMachines
 from kvstore.proof.simulation.runtime.machine import MachineState
 from kvstore.replica.replica import Replica
 from kvstore.storage.apply.meta_machine import MetaStateMachine
