@@ -24,7 +24,7 @@ _TTL_S: Final = 0.2
 _TTL_PAUSE_S: Final = 0.02
 
 Work = Callable[[Client, range], None]
-"""Handles the keys with these numbers."""
+"""A workload that uses the keys with the given numbers."""
 
 
 def job_key(number: int) -> str:
@@ -79,7 +79,9 @@ def costs_ms(age: Work, sample: Work, passed: Sequence[int], samples: int) -> li
 def main(arguments: Sequence[str]) -> int:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("aging", __doc__)
-    parser.add_argument("--passed", default="0,20000,100000,200000,300000", help="where to measure")
+    parser.add_argument(
+        "--passed", default="0,20000,100000,200000,300000", help="keys deleted so far"
+    )
     parser.add_argument("--samples", type=int, default=400, help="keys in each measurement")
     given = parser.parse_args(arguments)
     passed = sorted(map(int, given.passed.split(",")))

@@ -40,7 +40,7 @@ class Counts:
     def of(cls, status: ClusterStatus) -> Counts:
         """Sums the counters in `status`. Raises SystemExit if a node did not respond."""
         if not all(node.is_reachable for node in status.nodes):
-            raise SystemExit("a node does not answer")
+            raise SystemExit("a node is unreachable")
         return cls(
             sum(node.rounds or 0 for node in status.nodes),
             sum(node.messages_sent or 0 for node in status.nodes),

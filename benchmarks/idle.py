@@ -25,8 +25,10 @@ def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("idle", __doc__)
     parser.add_argument("--nodes", default="10,30,100", help="cluster sizes (10,30,100)")
-    parser.add_argument("--replicas-per-node", type=int, default=3, help="(3)")
-    parser.add_argument("--seconds", type=float, default=1.6, help="of simulated time (1.6)")
+    parser.add_argument(
+        "--replicas-per-node", type=int, default=3, help="replicas on each node (3)"
+    )
+    parser.add_argument("--seconds", type=float, default=1.6, help="simulated duration (1.6)")
     given = parser.parse_args(arguments)
     rows = [
         row

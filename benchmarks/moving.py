@@ -95,7 +95,7 @@ def run(
                 shape = client.status().shape
                 if shape is not None and shape.is_settled:
                     return
-            raise SystemExit("partitions still move")
+            raise SystemExit("partitions are still moving")
 
         yield from (load(THREE) for _ in range(_AT_REST))
         newcomer = cluster.add()

@@ -112,7 +112,7 @@ def compare(
         for side, cluster in zip(sides, clusters, strict=True):
             put_keys(cluster.endpoints, side.keys, side.value_bytes)
             if not settle(pids(cluster)):
-                print(f"{side.name}: the nodes still compact what was loaded", flush=True)
+                print(f"{side.name}: the nodes are still compacting the loaded keys", flush=True)
         found: dict[str, object] = {}
         for workload in comparison.workloads:
             runs: tuple[list[Mapping[str, Any]], list[Mapping[str, Any]]] = ([], [])

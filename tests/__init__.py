@@ -1,1 +1,1 @@
-"""To be described."""
+"""The tests of kvstore."""

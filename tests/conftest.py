@@ -1,4 +1,4 @@
-"""What tests of several folders share: one cluster of real nodes, and the command line."""
+"""Fixtures and helpers shared by several folders: a cluster of real nodes, and the CLI."""
 
 from __future__ import annotations
 
@@ -24,18 +24,18 @@ from tests.compat import released
 from tests.support import warm_nodes
 from tests.support.solo_time import SoloLoop
 
-# A shell has what it starts in the background ignore Ctrl-C, and commands would inherit that.
+# A shell makes its background jobs ignore SIGINT, and the commands under test would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# Tests run beside others, so how long an example takes says nothing.
+# Tests run in parallel, so the duration of an example is meaningless.
 settings.register_profile("kvstore", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("kvstore")
 
 
 @dataclass(frozen=True, slots=True)
 class Finished:
-    """A command that has run."""
+    """The exit code and output of a command."""
 
     code: int
     out: bytes
@@ -43,13 +43,13 @@ class Finished:
 
 
 def pytest_collection() -> None:
-    """Nothing that is collected becomes garbage, so nobody has to look for any meanwhile."""
+    """Disables the garbage collector while pytest collects tests, which produces no garbage."""
     gc.disable()
 
 
 def pytest_collection_finish() -> None:
-    """Modules and thousands of tests stay until the end. To look through them again and again
-    would take up to a tenth of the processor time."""
+    """Freezes the modules and thousands of test items, which live until the end. Scanning them in
+    every garbage collection would take up to a tenth of the CPU time."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(20_000)
@@ -68,7 +68,7 @@ def _has_real_nodes(item: pytest.Item) -> bool:
 
 
 class Command:
-    """Runs the command line in this process: what `kvstore …` prints, and its exit code."""
+    """Runs `kvstore …` in this process, and returns its output and exit code."""
 
     def __init__(self, capture: pytest.CaptureFixture[bytes]) -> None:
         self._capture = capture
@@ -86,7 +86,7 @@ def command(
     monkeypatch: pytest.MonkeyPatch,
     request: pytest.FixtureRequest,
 ) -> Command:
-    """The command line, untouched by the variables of whoever runs the tests."""
+    """The CLI, isolated from the environment variables of the user who runs the tests."""
     for name in ("ENDPOINTS", "TIMEOUT", "OUTPUT"):
         monkeypatch.delenv(f"KVSTORE_{name}", raising=False)
     if not _has_real_nodes(request.node):
@@ -96,8 +96,8 @@ def command(
 
 @pytest.fixture(scope="session", autouse=True)
 def ports_of_this_worker() -> Iterator[None]:
-    """Workers draw ports from shares of their own: else one could find a port free that the other
-    has just given to a node that does not listen yet."""
+    """Gives each worker its own share of the ports. Otherwise one could pick a port that another
+    has just assigned to a node that is not listening yet."""
     number = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
     free = [port for port in plan._outside_ephemeral() if port not in released.PORTS]
@@ -109,8 +109,8 @@ def ports_of_this_worker() -> Iterator[None]:
 
 @pytest.fixture(scope="session", autouse=True)
 def nodes_that_start_warm(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Local clusters start their nodes without loading all modules again. Not for long rounds of
-    faults, which want nodes as users have them."""
+    """Lets local clusters start their nodes without importing all modules again. Not for long chaos
+    runs, which need nodes started as in production."""
     is_short = any(each.get_closest_marker("chaos") is None for each in request.session.items)
     with warm_nodes.warm_nodes() if is_short else nullcontext():
         yield
@@ -125,8 +125,8 @@ def cold_nodes() -> Iterator[None]:
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """Three real nodes that tests share. Keys begin with the test's own prefix; nodes that a test
-    ends it starts again."""
+    """Three real nodes shared by all tests. A test must use its own key prefix, and restart any
+    node that it stops."""
     with LocalCluster(data_dir=tmp_path_factory.mktemp("cluster")) as running:
         yield running
 
@@ -147,11 +147,11 @@ def patient_short_commands(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def status_when(command: Command, holds: Callable[[Any], bool]) -> Any:
-    """What `kvstore status` says as soon as it does what is asked of it.
+    """Polls `kvstore status` until its JSON output satisfies `holds`, and returns that output.
 
-    No single answer is to be relied on: nodes are asked one beside the other, so that a partition
-    whose leadership moves just then (a node that comes back takes over what the map gives it) seems
-    to have no leader, and under load a node may not answer in time.
+    A single response is unreliable. Nodes are queried concurrently, so a partition appears
+    leaderless during a leadership transfer (a restarted node takes back the partitions that the map
+    assigns to it), and a node under load may not respond in time.
     """
     deadline_s = time.monotonic() + 30
     while True:
@@ -164,12 +164,13 @@ def status_when(command: Command, holds: Callable[[Any], bool]) -> Any:
 
 
 def is_healthy(status: Any) -> bool:
-    """All nodes answered, and all partitions have a leader."""
+    """Whether all nodes responded and all partitions have a leader."""
     return bool(status["healthy"])
 
 
 def one_sentence(finished: Finished) -> str:
-    """What an error said: exactly one line, without a traceback, and nothing as a result."""
+    """Returns the error message, after checking that it is exactly one line (so no traceback) and
+    that standard output is empty."""
     lines = finished.err.splitlines()
     assert len(lines) == 1, finished.err
     assert lines[0].startswith("kvstore: ")

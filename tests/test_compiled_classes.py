@@ -1,7 +1,7 @@
-"""What mypyc gets wrong, and says nothing of: the sources do without it.
+"""The sources avoid two constructs that mypyc miscompiles without a warning.
 
 - A class that stays interpreted inherits from a compiled one.
-- A compiled coroutine awaits in `finally`: it may end by raising what another one has caught.
+- A compiled coroutine awaits in `finally`: it may end by raising another coroutine's exception.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ _INHERITS = re.compile(r"^class \w+\(", re.MULTILINE)
 
 
 def compiled_modules() -> set[Path]:
-    """Those that `make wheel` compiles, as pyproject.toml names them."""
+    """Returns the modules that `make wheel` compiles, according to pyproject.toml."""
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
     hook = settings["tool"]["hatch"]["build"]["targets"]["wheel"]["hooks"]["mypyc"]
-    # Installed, cluster/ is in kvstore/; here, a link leads there, which patterns do not follow.
+    # When installed, cluster/ is in kvstore/. Here that is a symlink, which globs do not follow.
     patterns, excluded = (
         [each.removeprefix("/").replace("kvstore/cluster", "cluster") for each in hook[name]]
         for name in ("include", "exclude")
@@ -31,13 +31,13 @@ def compiled_modules() -> set[Path]:
 
 
 def name_of(path: Path) -> str:
-    """The module at `path`, as it is imported."""
+    """Returns the import name of the module at `path`."""
     name = ".".join(path.relative_to(ROOT).with_suffix("").parts)
     return name if name.startswith("kvstore.") else f"kvstore.{name}"
 
 
 def bases(tree: ast.Module) -> Iterator[tuple[str, str, str]]:
-    """Each class that inherits from an imported one: its name, and the module and name of that."""
+    """Yields (class name, base's module, base's name) for each imported base class."""
     imported = {
         name.asname or name.name: (node.module or "", name.name)
         for node in ast.walk(tree)

@@ -6,7 +6,7 @@ ROOT = Path(__file__).parents[1]
 FILES_MAX = 22
 
 
-def test_no_package_has_more_than_some_twenty_files():
+def test_no_package_exceeds_the_file_limit():
     packages = [
         init.parent for top in ("kvstore", "cluster") for init in (ROOT / top).rglob("__init__.py")
     ]

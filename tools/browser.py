@@ -108,10 +108,10 @@ class Browser:
                 (self._in,), (), (), max(0.0, deadline_s - time.monotonic())
             )
             if not ready:
-                raise TimeoutError("the browser does not answer")
+                raise TimeoutError("the browser does not respond")
             some = os.read(self._in, 1 << 20)
             if not some:
-                raise OSError("the browser has ended")
+                raise OSError("the browser has exited")
             self._heard += some
         first, _, self._heard = self._heard.partition(b"\0")
         message: dict[str, Any] = json.loads(first)
@@ -122,7 +122,7 @@ class Browser:
 
 
 class Page:
-    """One tab."""
+    """One browser tab, with the errors and requests that it has produced."""
 
     def __init__(self, browser: Browser, session: str) -> None:
         self._browser = browser
@@ -133,7 +133,7 @@ class Page:
         """All URLs that the page has requested."""
 
     def note(self, event: str, about: dict[str, Any]) -> None:
-        """Records a DevTools event."""
+        """Records the script error, log entry or requested URL of a DevTools event."""
         match event:
             case "Runtime.exceptionThrown":
                 self.complaints.append(json.dumps(about["exceptionDetails"])[:600])

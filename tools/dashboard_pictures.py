@@ -71,7 +71,7 @@ def main() -> None:
     """Writes the screenshots."""
     chromium = find_chromium()
     if chromium is None:
-        raise SystemExit("there is no chromium")
+        raise SystemExit("Chromium is not installed")
     FOLDER.mkdir(exist_ok=True)
     listen = [f"127.0.0.1:{port}" for port in free_ports("127.0.0.1", 2)]
     ended = Event()

@@ -146,7 +146,7 @@ ALIASES: Final = {
     "Labels": "a frozenset of a metric's label names with their values",
     "Histogram": "counts of durations by bucket",
 }
-"""The other names in signatures."""
+"""Descriptions of the remaining type names that appear in signatures."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,7 +42,7 @@ _FIRST: Final = {
 _ON_ONE_KEY: Final = frozenset(
     ("get", "exists", "get_record", "put", "delete", "increment", "append", "touch", "apply")
 )
-"""Methods that the calling thread may run itself."""
+"""Single-key methods, which the calling thread may run itself instead of the background loop."""
 _WORDS: Final = ((r"\bawait ", ""), (r"\basync (with|for)\b", r"\1"), ("aclosing", "closing"))
 """Substitutions that turn async examples in docstrings into blocking ones."""
 

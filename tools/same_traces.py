@@ -72,7 +72,7 @@ def compare(children: Sequence[subprocess.Popen[str]], seeds: range) -> int:
     for count, seed in enumerate(seeds, 1):
         said = [(child.stdout.readline() if child.stdout else "").strip() for child in children]
         if said[0] != said[1] or not said[0] or "breaks" in said[0]:
-            print(f"seed {seed}: {said[0] or 'no answer'} and {said[1] or 'no answer'}")
+            print(f"seed {seed}: {said[0] or 'no output'} and {said[1] or 'no output'}")
             return 1
         events += int(said[0].split()[1])
         if count % 20 == 0 or count == len(seeds):

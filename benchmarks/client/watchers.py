@@ -45,10 +45,10 @@ COLUMNS: Final = (
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("watchers", __doc__)
-    parser.add_argument("--watchers", type=int, default=10_000, help="how many (10000)")
-    parser.add_argument("--clients", choices=KINDS, action="append", help="of which kind (both)")
+    parser.add_argument("--watchers", type=int, default=10_000, help="watcher count (10000)")
+    parser.add_argument("--clients", choices=KINDS, action="append", help="client kind (both)")
     parser.add_argument("--rate", type=float, default=200.0, help="puts a second (200)")
-    parser.add_argument("--seconds", type=float, default=25.0, help="of each phase (25)")
+    parser.add_argument("--seconds", type=float, default=25.0, help="duration of a phase (25)")
     parser.add_argument("--faults", action="store_true", help="also kill a node, and restart it")
     given = parser.parse_args(arguments)
     about = facts() | {"watchers": given.watchers, "rate": given.rate, "seconds": given.seconds}
@@ -69,7 +69,7 @@ class WatcherProcess:
         self._turn = asyncio.Lock()
 
     async def ask(self, *request: object) -> Any:
-        """Calls a method of the process's `Watchers`, and returns the result."""
+        """Calls a method of the child process's `Watchers`, and returns the result."""
         requests, responses = self._process.stdin, self._process.stdout
         assert requests is not None
         assert responses is not None
@@ -97,7 +97,7 @@ async def watcher_process(kind: str, endpoints: str) -> AsyncIterator[WatcherPro
 
 @dataclass
 class Run:
-    """The phases of one kind of watchers on one cluster."""
+    """One run with one kind of watchers: a steady phase, then optionally a kill and a restart."""
 
     cluster: LocalCluster
     kind: str
@@ -170,7 +170,7 @@ class Run:
         return sum(await asyncio.gather(*puts))
 
     async def _newcomers(self) -> Counter[bool]:
-        """Has new clients start a watch and leave. Counts the accepted and the refused ones."""
+        """Lets new clients start a watch and leave. Counts the accepted and the refused ones."""
         outcomes: Counter[bool] = Counter()
         until_s = time.monotonic() + self.seconds - 1 / NEWCOMERS_PER_S
         while not outcomes or time.monotonic() < until_s:

@@ -30,7 +30,7 @@ class Via(Enum):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Case:
-    """One comparison."""
+    """One workload on which the stores are compared, with its callers and client processes."""
 
     name: str
     what: str

@@ -77,14 +77,14 @@ def main(arguments: Sequence[str]) -> None:
 def parser() -> argparse.ArgumentParser:
     """Returns the parser of the options."""
     made = parser_for("etcd", __doc__)
-    made.add_argument("--pairs", type=int, default=5, help="runs of each, alternately (5)")
-    made.add_argument("--seconds", type=float, default=10.0, help="of each run (10)")
-    made.add_argument("--warm-up", type=float, default=2.0, help="seconds before that (2)")
+    made.add_argument("--pairs", type=int, default=5, help="alternating runs per store (5)")
+    made.add_argument("--seconds", type=float, default=10.0, help="duration of a run (10)")
+    made.add_argument("--warm-up", type=float, default=2.0, help="seconds before each run (2)")
     made.add_argument("--only", default="", help=", ".join(case.name for case in CASES))
     made.add_argument("--no-valkey", action="store_true", help="compare with etcd only")
     made.add_argument("--keys", type=int, default=10_000)
     made.add_argument("--value-bytes", type=int, default=256)
-    made.add_argument("--dir", type=Path, help="for the temporary data")
+    made.add_argument("--dir", type=Path, help="directory for temporary data")
     return made
 
 

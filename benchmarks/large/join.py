@@ -15,7 +15,7 @@ from kvstore.cluster.ids import NodeId
 from kvstore.proof.bench.workloads import key_of
 
 KILLED_AT: Final = (0.3, 0.55, 0.8)
-"""The node is killed when it has been sent these parts of its share."""
+"""The node is killed when it has been sent these fractions of its share of the data."""
 PUTS_PER_STEP: Final = 100
 STEP_S: Final = 0.1
 _PROGRESS_S: Final = 10.0

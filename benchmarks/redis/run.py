@@ -49,8 +49,8 @@ _COLUMNS: Final = (
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("redis", __doc__)
-    parser.add_argument("--pairs", type=int, default=5, help="of runs for each case (5)")
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each run (5)")
+    parser.add_argument("--pairs", type=int, default=5, help="pairs of runs per case (5)")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of a run (5)")
     given = parser.parse_args(arguments)
     if missing := [name for name in ("go", "valkey-server") if not shutil.which(name)]:
         sys.exit(f"install {' and '.join(missing)} first")

@@ -24,7 +24,7 @@ def pids(cluster: LocalCluster) -> list[int]:
 
 
 def put_keys(endpoints: str, keys: int, value_bytes: int) -> None:
-    """Puts every key of a load."""
+    """Preloads the `keys` keys that a load will use, with values of `value_bytes` zeros."""
     value = bytes(value_bytes)
     at_once = max(1, min(1000, _BYTES_AT_ONCE // max(1, value_bytes)))
     with Client(endpoints, timeout_s=_TIMEOUT_S) as client:

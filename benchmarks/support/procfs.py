@@ -34,7 +34,7 @@ def peak_bytes(pid: int) -> int:
 
 
 def forget_peak(pid: int) -> None:
-    """Resets `peak_bytes` (proc(5), clear_refs)."""
+    """Resets the peak resident memory of a process (proc(5), clear_refs)."""
     Path(f"/proc/{pid}/clear_refs").write_text("5", encoding="ascii")
 
 
@@ -43,7 +43,7 @@ def _memory(pid: int, field: str) -> int:
         name, _, value = line.partition(":")
         if name == field:
             return int(value.split()[0]) * 1024
-    raise LookupError(f"process {pid} has no memory: it has ended")
+    raise LookupError(f"process {pid} has exited, so its memory cannot be read")
 
 
 def open_files(pid: int) -> int:

@@ -36,7 +36,7 @@ _SIMULATOR: Final = f"{os.sep}proof{os.sep}"
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """What one node does in a second."""
+    """The work that one idle node does per simulated second."""
 
     peers: int
     """The number of nodes that it sends messages to."""
@@ -72,7 +72,7 @@ class IdleCluster:
         self.cluster: Final = SimulatedCluster(self.kernel, shape, ())
 
     def wait(self, seconds: float) -> None:
-        """Lets `seconds` pass."""
+        """Advances the simulation by `seconds`."""
         self.kernel.run_until(self.kernel.now_ns + int(seconds * NS_PER_S))
 
     def until(self, condition: Callable[[], object]) -> float:

@@ -32,7 +32,7 @@ def start(partition: int, revision: int = 7) -> SectionStart:
 
 
 def chunks_of(data: Data, partition: int, partitions: int, rows: int = 3) -> Iterator[bytes]:
-    """The rows of one partition, some to a chunk; at least one chunk."""
+    """Yields the rows of one partition in chunks of `rows`; at least one chunk."""
     keys = sorted(k for k in data if partition_of_hash(key_hash(k), partitions) == partition)
     for first in range(0, max(1, len(keys)), rows):
         some = keys[first : first + rows]

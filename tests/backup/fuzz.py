@@ -1,4 +1,4 @@
-"""Random inputs to the reader, most of them close to a file: `python -m tests.backup.fuzz N`."""
+"""Fuzzes the backup reader, mostly with mutated valid files: `python -m tests.backup.fuzz N`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ from tests.backup.files import USERS, write_file
 
 
 def outcome(file: bytes) -> str:
-    """What came of reading `file`; anything but the two errors passes through."""
+    """Reads `file`, and returns "whole" or the normalized error message. Errors other than
+    ConfigurationError and CorruptionError propagate."""
     try:
         with BackupReader(io.BytesIO(file), "f") as reader:
             for _ in reader.chunks():
@@ -31,13 +32,13 @@ def outcome(file: bytes) -> str:
         assert text.startswith("f")
         text = re.sub(
             r"(its format|unpacked|unreadable): .*", r"\1", text
-        )  # other libraries' words
+        )  # messages of other libraries
         return re.sub(r"\d+|b'.*'|b\".*\"", "#", text)
     return "whole"
 
 
 def peak_and_outcome(file: bytes) -> tuple[int, str | None]:
-    """The most memory that reading `file` took, in bytes, and how it ended; None: well."""
+    """Returns the peak memory in bytes for reading `file`, and the error, or None on success."""
     tracemalloc.start()
     try:
         ended = outcome(file)
@@ -47,7 +48,7 @@ def peak_and_outcome(file: bytes) -> tuple[int, str | None]:
 
 
 def run(random: Random, count: int) -> Counter[str]:
-    """Outcomes of `count` inputs."""
+    """Reads `count` random inputs, and counts their outcomes."""
     with tempfile.TemporaryDirectory() as folder:
         seeds = []
         for number, compress in enumerate((False, True, False)):
@@ -101,7 +102,7 @@ def _damage(random: Random, file: bytearray) -> None:
 
 
 def _mend(file: bytearray) -> None:
-    """Makes checksums right again, so that what is behind them is reached."""
+    """Recomputes the checksums, so that the input reaches the code after their verification."""
     if len(file) < PROLOGUE_BYTES:
         return
     file[12:16] = google_crc32c.value(bytes(file[:12])).to_bytes(4, "little")
@@ -115,7 +116,7 @@ def _mend(file: bytearray) -> None:
 
 
 def main() -> None:
-    """Runs as many inputs as asked for, and prints what came of them."""
+    """Runs the requested number of inputs, and prints their outcomes."""
     started_s = time.monotonic()
     for text, times in run(Random(), int(sys.argv[1])).most_common():
         sys.stdout.write(f"{times:9}  {text}\n")

@@ -1,4 +1,4 @@
-"""The file: what is written is read, and whatever was not written is refused with advice."""
+"""Backup files round-trip, and any corruption is rejected with advice."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def whole(tmp_path: Path, request: pytest.FixtureRequest) -> bytes:
     st.integers(1, 5),
     st.booleans(),
 )
-def test_what_was_written_is_read(
+def test_a_backup_file_round_trips(
     tmp_path_factory: pytest.TempPathFactory,
     data: dict[bytes, bytes],
     partitions: int,
@@ -82,13 +82,13 @@ def test_records_keep_version_and_revisions(tmp_path: Path) -> None:
     assert (record.version, record.create_revision, record.mod_revision) == (2, 3, 4)
 
 
-def test_the_beginning_of_a_file_stays_as_documented() -> None:
+def test_the_prologue_and_frame_encodings_match_the_documentation() -> None:
     assert encode_prologue(1).hex() == "6b766261636b7570010000005c176f22"
     frame = encode_frame(FrameKind.ROWS, b"abc")
     assert frame.hex() == "0300000003000000df3185f8616263"
 
 
-# What is refused
+# Rejected files
 
 
 def test_every_truncation_is_refused_with_advice(whole: bytes) -> None:
@@ -118,12 +118,12 @@ def test_bytes_after_the_end_are_refused(whole: bytes) -> None:
 
 
 @pytest.mark.parametrize("file", [b"", b"\x1f\x8b\x08\0rest of a gzip file", b'{"key": "a"}\n'])
-def test_a_foreign_file_is_no_backup(file: bytes) -> None:
+def test_a_file_of_another_type_is_rejected(file: bytes) -> None:
     with pytest.raises(ConfigurationError, match="is not a kvstore backup"):
         read(file)
 
 
-def test_another_format_is_named_with_what_to_use() -> None:
+def test_a_newer_format_is_rejected_with_the_supported_formats() -> None:
     newer = bytearray(encode_prologue(1))
     newer[8] = 9
     newer[12:] = google_crc32c.value(bytes(newer[:12])).to_bytes(4, "little")
@@ -134,7 +134,7 @@ def test_another_format_is_named_with_what_to_use() -> None:
 
 
 def frames(file: bytes) -> list[bytes]:
-    """The frames of a file, each as it stands."""
+    """Splits a file into its raw frames."""
     found, at = [], PROLOGUE_BYTES
     while at < len(file):
         end = at + FRAME_HEADER_BYTES + int.from_bytes(file[at : at + 4], "little")
@@ -143,8 +143,8 @@ def frames(file: bytes) -> list[bytes]:
     return found
 
 
-def test_frames_that_are_lost_repeated_or_out_of_order_are_noticed(whole: bytes) -> None:
-    """Each is whole for itself: it takes the sums over all to see it."""
+def test_missing_duplicate_or_reordered_frames_are_detected(whole: bytes) -> None:
+    """Each frame is valid by itself, so only the checksums over all frames reveal the damage."""
     prologue, parts = whole[:PROLOGUE_BYTES], frames(whole)
     assert read(prologue + b"".join(parts)) == DATA
     for position in range(len(parts)):
@@ -158,8 +158,8 @@ def test_frames_that_are_lost_repeated_or_out_of_order_are_noticed(whole: bytes)
                     read(prologue + b"".join(changed))
 
 
-def test_the_sections_of_another_backup_do_not_pass(tmp_path: Path, whole: bytes) -> None:
-    """Same length, same places, every frame right: only the hash of all tells."""
+def test_sections_from_another_backup_are_rejected(tmp_path: Path, whole: bytes) -> None:
+    """Lengths and offsets match and every frame is valid, so only the overall hash differs."""
     other = {key: value.swapcase() for key, value in DATA.items()}
     write_file(tmp_path / "other", other)
     strange = (tmp_path / "other").read_bytes()
@@ -172,8 +172,8 @@ def test_the_sections_of_another_backup_do_not_pass(tmp_path: Path, whole: bytes
         read(mixed)
 
 
-def test_the_header_of_another_backup_does_not_pass(whole: bytes) -> None:
-    """It has no part in the sections: only the hash of the file tells."""
+def test_a_header_from_another_backup_is_rejected(whole: bytes) -> None:
+    """The sections do not cover the header, so only the hash of the file detects the swap."""
     other = encode_frame(FrameKind.HEADER, encode_header(replace(header(2), cluster_id="c2")))
     changed = whole[:PROLOGUE_BYTES] + other + b"".join(frames(whole)[1:])
     with pytest.raises(CorruptionError, match="the footer does not match"):
@@ -188,7 +188,7 @@ def test_the_header_of_another_backup_does_not_pass(whole: bytes) -> None:
         ([b""], "key b'' is out of order after b''"),
     ],
 )
-def test_keys_that_do_not_rise_are_refused(tmp_path: Path, keys: list[bytes], refusal: str) -> None:
+def test_keys_out_of_order_are_refused(tmp_path: Path, keys: list[bytes], refusal: str) -> None:
     rows = encode_rows(keys, [encode_record(b"", 1, 1, 1)] * len(keys))
     with BackupWriter(tmp_path / "a") as writer:
         writer.write_header(header(1))
@@ -214,7 +214,7 @@ def test_a_key_of_another_partition_is_refused(tmp_path: Path) -> None:
         read((tmp_path / "a").read_bytes())
 
 
-def test_a_frame_that_unpacks_to_more_than_a_frame_is_refused() -> None:
+def test_a_decompression_bomb_is_refused_within_bounded_memory() -> None:
     bomb = bytearray(encode_frame(FrameKind.ROWS, zlib.compress(bytes(64 << 20))))
     bomb[5] = 1  # compressed
     checksum = google_crc32c.extend(google_crc32c.value(bytes(bomb[:8])), bytes(bomb[12:]))
@@ -227,17 +227,17 @@ def test_a_frame_that_unpacks_to_more_than_a_frame_is_refused() -> None:
     assert peak < 48 << 20
 
 
-def test_whatever_the_bytes_reading_ends_with_a_sentence() -> None:
+def test_fuzzed_files_are_read_or_rejected_with_a_message() -> None:
     outcomes = fuzz.run(Random(1), 6000)
     assert sum(outcomes.values()) == 6000
-    # Inputs get deep enough: most kinds of refusals are seen, and whole files pass.
+    # The inputs reach deep enough: most kinds of errors occur, and intact files pass.
     assert len(outcomes) >= 12, outcomes
 
 
 # The writer
 
 
-def test_a_section_that_begins_again_leaves_no_trace(tmp_path: Path) -> None:
+def test_a_restarted_section_leaves_no_trace(tmp_path: Path) -> None:
     longer = {b"other-%d" % number: b"x" * 99 for number in range(200)}
     write_file(tmp_path / "straight", DATA)
     with BackupWriter(tmp_path / "again") as writer:
@@ -252,7 +252,7 @@ def test_a_section_that_begins_again_leaves_no_trace(tmp_path: Path) -> None:
     assert (tmp_path / "again").read_bytes() == (tmp_path / "straight").read_bytes()
 
 
-def test_a_file_has_its_name_only_when_it_is_complete(tmp_path: Path) -> None:
+def test_a_file_gets_its_final_name_only_when_it_is_complete(tmp_path: Path) -> None:
     path = tmp_path / "a"
     writer = BackupWriter(path)
     writer.write_header(header(1))
@@ -264,7 +264,7 @@ def test_a_file_has_its_name_only_when_it_is_complete(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == ["a"]
 
 
-def test_a_file_takes_its_name_when_it_is_on_the_disk(
+def test_a_file_is_synced_before_it_is_renamed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     steps = []
@@ -284,7 +284,7 @@ def test_a_file_takes_its_name_when_it_is_on_the_disk(
     assert steps == ["sync a.partial", "rename a.partial to a", f"sync {tmp_path.name}"]
 
 
-def test_a_writer_that_is_not_finished_leaves_nothing(tmp_path: Path) -> None:
+def test_an_unfinished_writer_leaves_no_file(tmp_path: Path) -> None:
     with BackupWriter(tmp_path / "a") as writer:
         writer.write_header(header(1))
     assert os.listdir(tmp_path) == []
@@ -298,7 +298,7 @@ def test_an_existing_file_is_not_touched(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == ["a"]
 
 
-def test_a_file_that_appears_meanwhile_is_not_touched_either(tmp_path: Path) -> None:
+def test_a_file_created_during_the_backup_is_not_overwritten(tmp_path: Path) -> None:
     path = tmp_path / "a"
     with BackupWriter(path) as writer:
         writer.write_header(header(1))
@@ -321,7 +321,7 @@ def test_a_file_is_replaced_only_by_a_complete_one(tmp_path: Path) -> None:
     assert read(path.read_bytes()) == {}
 
 
-def test_two_backups_to_one_file_do_not_meet(tmp_path: Path) -> None:
+def test_a_concurrent_backup_to_the_same_file_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "a"
     with BackupWriter(path, replace=True) as writer:
         with pytest.raises(

@@ -1,4 +1,4 @@
-"""Where backups go that do not go into a plain file of their own."""
+"""Backups written to pipes, standard output, symlinks and existing files."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def data_in(path: Path) -> dict[bytes, bytes]:
         return {key: record_value(record) for chunk in reader.chunks() for key, record in chunk}
 
 
-def test_a_pipe_gets_what_a_file_would_get_also_when_a_section_begins_anew(tmp_path: Path) -> None:
+def test_a_pipe_gets_the_same_bytes_as_a_file_even_if_a_section_restarts(tmp_path: Path) -> None:
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     got: list[bytes] = []
@@ -43,7 +43,7 @@ def test_a_pipe_gets_what_a_file_would_get_also_when_a_section_begins_anew(tmp_p
     assert got == [whole.read_bytes()]
 
 
-def test_standard_output_gets_a_backup(
+def test_a_backup_can_be_written_to_standard_output(
     tmp_path: Path, capfdbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     write_file(Path("-"), DATA)
@@ -52,7 +52,7 @@ def test_standard_output_gets_a_backup(
     assert data_in(path) == DATA
 
 
-def test_nobody_else_reads_a_file_before_it_is_complete(tmp_path: Path) -> None:
+def test_a_partial_file_is_readable_only_by_its_owner(tmp_path: Path) -> None:
     path = tmp_path / "a.backup"
     path.touch(mode=0o644)
     with BackupWriter(path, replace=True) as writer:
@@ -63,7 +63,7 @@ def test_nobody_else_reads_a_file_before_it_is_complete(tmp_path: Path) -> None:
     assert stat.S_IMODE(path.stat().st_mode) == 0o644
 
 
-def test_the_file_behind_a_link_is_replaced_and_keeps_its_mode(tmp_path: Path) -> None:
+def test_the_target_of_a_symlink_is_replaced_and_keeps_its_mode(tmp_path: Path) -> None:
     target = tmp_path / "there" / "real.backup"
     target.parent.mkdir()
     target.touch(mode=0o600)

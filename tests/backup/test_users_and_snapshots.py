@@ -24,7 +24,7 @@ DATA = {b"key-%d" % number: b"v" for number in range(9)}
 
 @pytest.mark.parametrize("users", [None, Access(), USERS])
 @pytest.mark.parametrize("is_snapshot", [False, True])
-def test_a_file_tells_what_it_has_and_needs_format_2_only_then(
+def test_only_a_file_with_users_or_a_snapshot_needs_format_2(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, users: Access | None, is_snapshot: bool
 ) -> None:
     monkeypatch.setattr(file_format, "USERS_FRAME_BYTES", 50)
@@ -35,7 +35,7 @@ def test_a_file_tells_what_it_has_and_needs_format_2_only_then(
     assert (tmp_path / "a").read_bytes()[8] == (1 if users is None and not is_snapshot else 2)
 
 
-def test_every_changed_byte_is_noticed(tmp_path: Path) -> None:
+def test_every_changed_byte_is_detected(tmp_path: Path) -> None:
     write_file(tmp_path / "a", {}, 1, users=USERS)
     file = (tmp_path / "a").read_bytes()
     for at in range(len(file)):
@@ -54,7 +54,7 @@ def test_users_beyond_the_limit_are_neither_written_nor_read(
 
 
 @pytest.mark.parametrize("is_stream", [False, True])
-def test_a_snapshot_that_starts_over_keeps_nothing_of_the_lost_moments(
+def test_a_restarted_snapshot_keeps_nothing_of_earlier_attempts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_stream: bool
 ) -> None:
     write_file(tmp_path / "expected", DATA, users=USERS, is_snapshot=True)

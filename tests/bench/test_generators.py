@@ -1,4 +1,4 @@
-"""Keys are drawn as often as the published distributions say."""
+"""Key generators follow the published distributions."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ def drawn(generator: KeyGenerator, draws: int = DRAWS) -> Counter[int]:
 
 
 def chi_square(found: Counter[int], expected: dict[int, float]) -> float:
-    """Per degree of freedom: about 1 where the draws follow what is expected."""
+    """Returns chi-square per degree of freedom: about 1 if the draws match `expected`."""
     total = found.total()
     terms = ((found[key] - total * share) ** 2 / (total * share) for key, share in expected.items())
     return sum(terms) / (len(expected) - 1)
 
 
-def test_the_hash_is_that_of_ycsb() -> None:
+def test_the_hash_matches_that_of_ycsb() -> None:
     # The names of its first two records: user6284781860667377211 and user8517097267634966620.
     assert [fnv1a_64(0), fnv1a_64(1)] == [6284781860667377211, 8517097267634966620]
 
@@ -46,12 +46,12 @@ def test_a_hash_has_no_sign_and_63_bits(number: int) -> None:
     assert 0 <= fnv1a_64(number) <= 2**63
 
 
-def test_zeta_is_a_sum_and_can_be_gone_on_with() -> None:
+def test_zeta_can_be_computed_incrementally() -> None:
     assert zeta(3, 0.99) == pytest.approx(1 + 2**-0.99 + 3**-0.99)
     assert zeta(1000, 0.99, 400, zeta(400, 0.99)) == pytest.approx(zeta(1000, 0.99))
 
 
-def test_the_given_zeta_is_that_of_ten_billion() -> None:
+def test_the_precomputed_zeta_is_that_of_ten_billion_items() -> None:
     theta, few, many = ZIPFIAN_CONSTANT, 10_000, generators._SCRAMBLED_ITEMS
     # Euler-Maclaurin from 10,000 on: the integral, and half of either end.
     rest = (many ** (1 - theta) - few ** (1 - theta)) / (1 - theta)
@@ -61,7 +61,9 @@ def test_the_given_zeta_is_that_of_ten_billion() -> None:
 
 @pytest.mark.parametrize("items", [1, 2, 3, 10, 1000])
 @pytest.mark.parametrize("make", [Zipfian, ScrambledZipfian, Uniform])
-def test_all_numbers_are_keys(make: type[Zipfian | ScrambledZipfian | Uniform], items: int) -> None:
+def test_drawn_numbers_are_within_the_key_range(
+    make: type[Zipfian | ScrambledZipfian | Uniform], items: int
+) -> None:
     assert set(drawn(make(items, Random(1)), 5_000)) <= set(range(items))
 
 
@@ -70,7 +72,7 @@ def test_uniform_keys_are_equally_frequent() -> None:
     assert chi_square(found, dict.fromkeys(range(100), 0.01)) < 1.5
 
 
-def test_zipfian_ranks_are_as_frequent_as_their_power() -> None:
+def test_zipfian_ranks_follow_the_power_law() -> None:
     items = 1000
     total = zeta(items, ZIPFIAN_CONSTANT)
     expected = {rank: (rank + 1) ** -ZIPFIAN_CONSTANT / total for rank in range(items)}
@@ -82,7 +84,7 @@ def test_zipfian_ranks_are_as_frequent_as_their_power() -> None:
         assert share == pytest.approx(sum(expected[r] for r in range(first, last)), rel=0.08)
 
 
-def test_zipfian_numbers_grow_as_if_there_had_been_as_many_before() -> None:
+def test_a_grown_zipfian_generator_equals_one_created_at_that_size() -> None:
     grown = Zipfian(10, Random(4))
     grown.grow(500)
     grown.grow(20)
@@ -91,7 +93,7 @@ def test_zipfian_numbers_grow_as_if_there_had_been_as_many_before() -> None:
     assert [grown() for _ in range(1000)] == [made() for _ in range(1000)]
 
 
-def test_scrambling_keeps_how_popular_keys_are_and_moves_them() -> None:
+def test_scrambling_moves_popular_keys_and_keeps_their_frequencies() -> None:
     items = 10_000
     found = drawn(ScrambledZipfian(items, Random(5)))
     (first, often), (second, less) = found.most_common(2)

@@ -1,4 +1,4 @@
-"""Quantiles from buckets against quantiles from all values."""
+"""Histogram quantiles, compared with exact ones."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvstore.proof.bench.outcome import LatencyHistogram
     st.lists(st.integers(0, 2**64 - 1), min_size=1),
     st.sampled_from([0.001, 0.5, 0.9, 0.99, 0.999, 1.0]),
 )
-def test_a_quantile_is_right_within_a_hundredth(values: list[int], fraction: float) -> None:
+def test_a_quantile_is_accurate_to_one_percent(values: list[int], fraction: float) -> None:
     histogram = LatencyHistogram()
     for value in values:
         histogram.record(value)
@@ -25,7 +25,7 @@ def test_a_quantile_is_right_within_a_hundredth(values: list[int], fraction: flo
 
 
 @pytest.mark.parametrize("fraction", [0.5, 0.999])
-def test_nothing_measured_has_quantile_zero(fraction: float) -> None:
+def test_the_quantiles_of_an_empty_histogram_are_zero(fraction: float) -> None:
     assert LatencyHistogram().quantile_ns(fraction) == 0
 
 
@@ -37,7 +37,9 @@ def test_count_and_maximum_are_exact() -> None:
 
 
 @given(st.lists(st.integers(0, 2**64 - 1)), st.lists(st.integers(0, 2**64 - 1)))
-def test_two_histograms_together_are_one_of_all(one: list[int], other: list[int]) -> None:
+def test_merging_two_histograms_equals_recording_all_values_in_one(
+    one: list[int], other: list[int]
+) -> None:
     each = [LatencyHistogram(), LatencyHistogram(), LatencyHistogram()]
     for values, into in ((one, each[0]), (other, each[1]), (one + other, each[2])):
         for value in values:

@@ -37,7 +37,7 @@ async def take_100_ms() -> None:
 
 
 class Stalling:
-    """A server that takes 1 ms, and stands still from second 4 to second 6."""
+    """A server that takes 1 ms, and stalls from second 4 to second 6."""
 
     def __init__(self) -> None:
         self.began_s: float | None = None
@@ -50,7 +50,7 @@ class Stalling:
         await asyncio.sleep(6.0 - into_s if 4.0 <= into_s < 6.0 else 0.001)
 
 
-def test_a_closed_loop_keeps_its_callers_busy_and_no_more() -> None:
+def test_a_closed_loop_has_one_call_in_flight_per_caller() -> None:
     outcome = measured(plan(4), take_100_ms)
     assert outcome.calls == pytest.approx(400, abs=4)
     assert outcome.operations_per_s == pytest.approx(40, rel=0.02)
@@ -67,39 +67,39 @@ def test_the_warm_up_is_not_measured() -> None:
 
 def test_a_closed_loop_hides_a_stall_and_an_open_one_does_not() -> None:
     closed = measured(plan(1), Stalling())
-    assert closed.latencies().quantile_ns(0.99) < 2e6, "one call waited, and nobody else asked"
+    assert closed.latencies().quantile_ns(0.99) < 2e6, "only one call saw the stall"
     opened = measured(plan(1000, rate=100.0), Stalling())
     assert opened.calls == 1000
-    # 200 of 1,000 were due while it stood still: they waited for up to two seconds.
+    # 200 of 1,000 were due during the stall: they waited for up to two seconds.
     assert opened.latencies().quantile_ns(0.79) < 10e6
     assert opened.latencies().quantile_ns(0.9) == pytest.approx(1.0e9, rel=0.03)
     assert opened.latencies().quantile_ns(0.999) == pytest.approx(2.0e9, rel=0.03)
 
 
-def test_one_caller_of_an_open_loop_comes_late_and_says_so() -> None:
+def test_an_open_loop_with_one_caller_reports_the_delay_of_a_stall() -> None:
     outcome = measured(plan(1, rate=100.0), Stalling())
     assert outcome.calls + outcome.overdue == 1000
     assert outcome.latencies().max_ns > 1.9e9
 
 
-def test_an_open_loop_is_measured_to_its_end_though_nothing_more_is_due() -> None:
+def test_an_open_loop_is_measured_to_its_end_even_if_no_more_calls_are_due() -> None:
     outcome = measured(plan(1, 0.9, rate=2.0), take_100_ms)
     assert (outcome.calls, outcome.elapsed_s) == (2, 0.9)
 
 
-def test_at_ten_times_what_can_be_done_latencies_grow_and_the_rest_is_counted() -> None:
+def test_at_tenfold_overload_latencies_grow_and_unsent_calls_count_as_overdue() -> None:
     outcome = measured(plan(4, rate=400.0, warm_up_s=1.0), take_100_ms)
     assert outcome.calls == pytest.approx(400, abs=8)
     assert outcome.overdue == pytest.approx(4400 - 440, abs=8)
     assert outcome.latencies().max_ns == pytest.approx(9.9e9, rel=0.02)
 
 
-def test_a_share_of_an_open_loop_is_due_between_those_of_others() -> None:
+def test_each_of_two_processes_gets_half_the_rate_of_an_open_loop() -> None:
     halves = [measured(plan(10, rate=10.0, processes=2), take_100_ms) for _ in range(2)]
     assert [each.calls for each in halves] == [50, 50]
 
 
-def test_failures_are_counted_by_kind_and_are_no_latencies() -> None:
+def test_failures_are_counted_by_kind_and_excluded_from_latencies() -> None:
     async def fail() -> None:
         await asyncio.sleep(0.1)
         raise Unavailable("as told")
@@ -109,7 +109,7 @@ def test_failures_are_counted_by_kind_and_are_no_latencies() -> None:
     assert outcome.summary()["p99_ms"] == 0
 
 
-def test_a_call_of_a_batch_is_as_many_operations() -> None:
+def test_a_batch_call_counts_as_one_operation_per_key() -> None:
     load_plan = LoadPlan(batch_workload(64), 1, 100, 8, 10.0)
     operation: NextOperation = lambda: (BenchOperation.BATCH, take_100_ms)  # noqa: E731
     outcome = run(LoadRunner(load_plan, clock_ns).run([operation]))
@@ -128,7 +128,7 @@ def test_a_batch_larger_than_the_key_space_is_refused() -> None:
     st.integers(1, 8),
     st.data(),
 )
-def test_as_many_are_due_before_a_time_as_have_a_due_time_before_it(
+def test_due_before_agrees_with_the_due_times(
     rate: float, started_ns: int, stride: int, data: st.DataObject
 ) -> None:
     first = data.draw(st.integers(0, stride - 1))

@@ -1,4 +1,4 @@
-"""What several processes did is what one would have done, and can be drawn."""
+"""Load results: merging those of several processes, and plotting them."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def outcome_of(latencies_ns: list[int], kind: BenchOperation = BenchOperation.RE
 
 
 @given(latencies, latencies)
-def test_outcomes_add_up_over_processes(one: list[int], other: list[int]) -> None:
+def test_results_add_up_over_processes(one: list[int], other: list[int]) -> None:
     said = [json.loads(json.dumps(outcome_of(each).to_wire())) for each in (one, other)]
     both = merge_results([LoadResult.from_wire(each) for each in said])
     alone = outcome_of(one + other)
@@ -42,7 +42,7 @@ def test_outcomes_add_up_over_processes(one: list[int], other: list[int]) -> Non
     )
 
 
-def test_failures_add_up_too() -> None:
+def test_failures_add_up_over_processes() -> None:
     each = [outcome_of([]), outcome_of([])]
     each[0].failures.update({"Unavailable": 2})
     each[1].failures.update({"Unavailable": 1, "OutcomeUnknown": 1})
@@ -51,27 +51,27 @@ def test_failures_add_up_too() -> None:
     assert (both.failures, both.overdue) == ({"Unavailable": 3, "OutcomeUnknown": 1}, 5)
 
 
-def test_a_histogram_takes_no_buckets_that_cannot_be() -> None:
+def test_a_histogram_rejects_invalid_buckets() -> None:
     for buckets in ({-1: 1}, {10**6: 1}, {5: -1}):
         with pytest.raises(ValueError, match="bucket"):
             LatencyHistogram.from_buckets(buckets, 0)
 
 
 @pytest.mark.parametrize("workload", [YCSB["ycsb-e"], batch_workload(7)])
-def test_a_plan_goes_to_another_process_as_it_is(workload: BenchWorkload) -> None:
+def test_a_plan_round_trips_through_json(workload: BenchWorkload) -> None:
     plan = LoadPlan(workload, 3, 50, 8, 1.5, 0.5, 20.0, 7, 4, 2)
     assert plan_from_json(json.loads(json.dumps(asdict(plan)))) == plan
 
 
 @given(st.lists(st.integers(0, 10**11), min_size=1, max_size=50))
-def test_the_curve_ends_with_the_largest_and_never_falls(values: list[int]) -> None:
+def test_the_percentile_curve_is_monotonic_and_ends_at_the_maximum(values: list[int]) -> None:
     points = percentiles(outcome_of(values).by_kind[BenchOperation.READ])
     assert points[-1] == (float(len(values)), max(values))
     assert points == sorted(points)
 
 
 @given(latencies, st.lists(st.integers(0, 10**7), min_size=1, max_size=5))
-def test_a_picture_is_svg_with_all_points_inside(values: list[int], timeline: list[int]) -> None:
+def test_a_plot_is_svg_with_all_points_inside(values: list[int], timeline: list[int]) -> None:
     outcome = outcome_of(values, BenchOperation.UPDATE)
     outcome.per_second = timeline
     outcome.elapsed_s = float(len(timeline))
@@ -87,7 +87,7 @@ def test_a_picture_is_svg_with_all_points_inside(values: list[int], timeline: li
     assert "<&> title" in [text.text for text in root.iter(f"{SVG}text")]
 
 
-def test_a_picture_names_each_kind_that_was_measured() -> None:
+def test_a_plot_names_each_operation_kind_that_was_measured() -> None:
     outcome = outcome_of([1_000_000], BenchOperation.READ)
     outcome.by_kind[BenchOperation.UPDATE].record(2_000_000)
     root = ElementTree.fromstring(plot("t", "n", outcome))

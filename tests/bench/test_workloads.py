@@ -1,4 +1,4 @@
-"""Workloads are the published mixes, and do what they say."""
+"""Benchmark workloads have the published mixes, and issue the matching calls."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from kvstore.proof.bench.workloads import (
 
 
 class Store:
-    """A client that notes what it is asked for."""
+    """A fake client that records its calls."""
 
     def __init__(self) -> None:
         self.asked: list[tuple[Any, ...]] = []
@@ -74,7 +74,9 @@ def operations(
         ("ycsb-f", {"read": 0.5, "read-modify-write": 0.5}, "zipfian"),
     ],
 )
-def test_ycsb_is_as_published_and_drawn_so(name: str, mix: dict[str, float], choice: str) -> None:
+def test_ycsb_workloads_draw_the_published_mixes(
+    name: str, mix: dict[str, float], choice: str
+) -> None:
     workload = YCSB[name]
     assert (workload.mix, workload.choice) == (mix, choice)
     drawing = operations(Store(), workload)
@@ -83,7 +85,7 @@ def test_ycsb_is_as_published_and_drawn_so(name: str, mix: dict[str, float], cho
         assert found[BenchOperation(kind)] / 20_000 == pytest.approx(share, abs=0.01)
 
 
-async def test_each_kind_asks_for_what_it_is_called() -> None:
+async def test_each_operation_kind_issues_the_matching_calls() -> None:
     store = Store()
     for workload, asked in (
         (PUT, ["put"]),
@@ -103,14 +105,14 @@ async def test_each_kind_asks_for_what_it_is_called() -> None:
             assert store.asked[0][1] == store.asked[1][1]
 
 
-async def test_a_batch_has_as_many_different_keys_as_it_says() -> None:
+async def test_a_batch_has_the_configured_number_of_distinct_keys() -> None:
     store = Store()
     drawing = operations(store, batch_workload(64), KeyCounter(64))
     await drawing.next()[1]()
     assert set(store.asked[0][1]) == {key_of(number) for number in range(64)}
 
 
-async def test_scans_are_of_one_to_a_hundred_entries_equally_often() -> None:
+async def test_scan_lengths_are_uniform_from_1_to_100() -> None:
     store = Store()
     workload = BenchWorkload("scans", {BenchOperation.SCAN: 1.0}, KeyDistribution.ZIPFIAN)
     drawing = operations(store, workload)
@@ -121,7 +123,7 @@ async def test_scans_are_of_one_to_a_hundred_entries_equally_often() -> None:
     assert max(lengths.values()) < 2 * 5_000 / SCAN_ENTRIES_MAX
 
 
-async def test_inserts_are_new_keys_also_after_one_that_failed() -> None:
+async def test_inserts_use_new_keys_even_after_a_failed_one() -> None:
     store = Store()
     keys = KeyCounter(10)
     drawing = operations(
@@ -140,6 +142,6 @@ def test_proportions_have_to_add_up() -> None:
         BenchWorkload("half", {BenchOperation.READ: 0.5}, KeyDistribution.UNIFORM)
 
 
-def test_only_what_writes_blindly_needs_no_keys_before() -> None:
+def test_only_write_only_workloads_need_no_preload() -> None:
     loaded = [w.name for w in (PUT, GET, batch_workload(2), *YCSB.values()) if w.needs_preload]
     assert loaded == ["get", *YCSB]

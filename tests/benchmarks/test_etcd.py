@@ -1,4 +1,4 @@
-"""The comparison with etcd asks both for the same, and says what it needs."""
+"""The comparison with etcd gives both stores the same load, and names missing packages."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def test_cases_are_chosen_by_name_in_their_own_order() -> None:
         chosen("put-256,put-7")
 
 
-def test_what_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_packages_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shutil.which", lambda name: None if name == "go" else name)
     monkeypatch.setattr(build, "_LIBRARY", Path("/nonexistent"))
     assert build.missing_packages() == ["golang-go", "golang-etcd-server-dev"]
@@ -31,7 +31,7 @@ def test_what_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
         main(["--only", "put-1"])
 
 
-def test_the_load_generator_is_told_the_size() -> None:
+def test_the_load_generator_gets_the_size_as_arguments() -> None:
     line = go_line(Path("/p"), "a:1,b:2", SIZE, ("-op", "put"))
     assert line == [
         *("/p", "-endpoints", "a:1,b:2", "-seconds", "10.0", "-warm-up", "2.0"),
@@ -39,14 +39,14 @@ def test_the_load_generator_is_told_the_size() -> None:
     ]
 
 
-def test_both_have_the_same_buckets_and_keys() -> None:
+def test_the_go_load_generator_uses_the_same_buckets_and_keys() -> None:
     source = (Path(build.__file__).with_name("load.go")).read_text()
     assert "const bucketBits = 7" in source
     assert 'Sprintf("bench/%08d", number)' in source
 
 
 @pytest.mark.process
-def test_the_floor_is_measured_beside_both(tmp_path: Path) -> None:
+def test_the_baseline_costs_of_echo_sync_engine_and_await_are_measured(tmp_path: Path) -> None:
     echo_us, sync_us, engine_us, await_us = floor_us(tmp_path, keys=100, value_bytes=256).values()
     assert 0 < engine_us < echo_us
     assert 0 < await_us < echo_us

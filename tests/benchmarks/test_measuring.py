@@ -1,4 +1,4 @@
-"""What the measurements make of what they see."""
+"""How the benchmarks turn their observations into figures."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from kvstore.cluster.ids import GroupId
 NOBODY = cast("Client", None)
 
 
-# At rest
+# Waiting until nodes are idle
 
 
 @pytest.mark.parametrize(
@@ -37,7 +37,7 @@ NOBODY = cast("Client", None)
         ([1.0] * 5, 5, False),
     ],
 )
-def test_nodes_rest_once_they_take_next_to_no_processor_time(
+def test_nodes_count_as_idle_once_they_use_almost_no_cpu(
     spent: list[float], looks: int, rests: bool
 ) -> None:
     total, slept = [0.0], []
@@ -61,23 +61,23 @@ def not_flat(values: list[float], field: str = "memory_mib") -> list[str]:
     return [trend.field for trend in trends(samples(values, field)) if not trend.is_flat]
 
 
-def test_what_grew_in_the_first_third_only_is_flat() -> None:
+def test_growth_in_only_the_first_third_counts_as_flat() -> None:
     assert not_flat([10, 50, 90, 100, 101, 99, 100, 102, 100]) == []
 
 
-def test_what_goes_on_growing_is_not() -> None:
+def test_continued_growth_does_not_count_as_flat() -> None:
     assert not_flat([10, 20, 30, 40, 50, 60, 70, 80, 90]) == ["memory_mib"]
 
 
 @pytest.mark.parametrize("field", LIMITS)
-def test_each_figure_has_its_limit(field: str) -> None:
+def test_each_soak_metric_has_its_own_growth_limit(field: str) -> None:
     more = 100 * (1 + LIMITS[field])
     slack = 3.0 if "files" in field else 0.0
     assert not_flat([100.0] * 4 + [more + slack] * 2, field) == []
     assert not_flat([100.0] * 4 + [more + slack + 0.1] * 2, field) == [field]
 
 
-def test_a_trend_needs_samples() -> None:
+def test_a_trend_needs_a_minimum_number_of_samples() -> None:
     with pytest.raises(ValueError, match=f"needs {SAMPLES_MIN}"):
         trends(samples([1.0] * (SAMPLES_MIN - 1)))
 
@@ -86,7 +86,7 @@ def test_a_trend_needs_samples() -> None:
 
 
 class Puts:
-    """Puts that take as long as they are told, on a clock of their own."""
+    """Fake puts with scripted latencies, on a fake clock."""
 
     def __init__(self, takes_ms: Iterator[float | None]) -> None:
         self.now_s = 0.0
@@ -111,24 +111,24 @@ def recovered(*takes_ms: float | None, then: float | None) -> float | None:
     return recover(NOBODY, 10_000_000, puts.put, puts.clock_s)
 
 
-def test_normal_again_is_from_the_first_of_many_quick_puts_on() -> None:
+def test_recovery_time_ends_at_the_first_of_many_fast_puts_in_a_row() -> None:
     assert recovered(then=5.0) == 0.0
     assert recovered(500.0, None, then=5.0) == pytest.approx(1.5)
     quick = [5.0] * (IN_A_ROW - 1)
     assert recovered(*quick, 500.0, then=5.0) == pytest.approx(0.595)
 
 
-def test_what_never_gets_normal_is_given_up() -> None:
+def test_there_is_no_recovery_time_if_puts_never_become_fast() -> None:
     assert recovered(then=500.0) is None
     assert recovered(then=None) is None
     assert RECOVERY_S_MAX < 600
 
 
-def test_delivered_is_what_ended_while_it_was_offered() -> None:
+def test_the_delivered_rate_counts_only_calls_completed_while_load_was_offered() -> None:
     assert delivered([10, 20, 30, 500], 3.5) == 20
 
 
-def test_elections_are_terms_that_began() -> None:
+def test_elections_are_counted_as_term_increases() -> None:
     def status(*terms_of: int | None) -> ClusterStatus:
         meta, *others = (GroupStatus(GroupId(n), (), None, t) for n, t in enumerate(terms_of))
         return ClusterStatus("c", 1, (), meta, tuple(others))
@@ -149,7 +149,7 @@ def test_ratios_are_of_pairs_and_not_of_medians() -> None:
     assert (found["ratio_min"], found["ratio_max"]) == (2, 3)
 
 
-def test_there_is_no_ratio_to_nothing() -> None:
+def test_there_is_no_ratio_to_zero() -> None:
     found = Pairs([{"x": 2}], [{"x": 0}]).summary(["x"])["x"]
     assert (found["ratios"], found["ratio"]) == ([], 0)
 
@@ -158,7 +158,7 @@ def test_a_table_is_markdown() -> None:
     assert markdown_table(("a", "b"), [(1, 2)]) == "| a | b |\n| --- | --- |\n| 1 | 2 |\n"
 
 
-def test_each_comparison_differs_in_one_thing() -> None:
+def test_each_comparison_differs_in_one_parameter() -> None:
     assert list(comparisons(10**6)) == ["partitions", "partitions-peak", "keys", "values"]
     for each in comparisons(10**6).values():
         first, second = each.first, each.second
@@ -169,10 +169,10 @@ def test_each_comparison_differs_in_one_thing() -> None:
         assert differing.count(True) == 1
 
 
-# What the system says
+# System statistics
 
 
-def test_processor_time_memory_and_files_of_a_process() -> None:
+def test_procfs_reports_the_cpu_time_memory_and_open_files_of_a_process() -> None:
     me = os.getpid()
     before_s = procfs.cpu_seconds(me)
     deadline_s = time.process_time() + 0.1
@@ -184,7 +184,7 @@ def test_processor_time_memory_and_files_of_a_process() -> None:
         assert procfs.open_files(me) >= 1
 
 
-def test_usage_counts_all_files_below(tmp_path: Path) -> None:
+def test_disk_usage_counts_files_recursively(tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
     (tmp_path / "a" / "one").write_bytes(bytes(10_000))
     (tmp_path / "two").write_bytes(b"")
@@ -229,7 +229,7 @@ def test_clients_are_measured_from_outside_and_added_up() -> None:
     assert found["client_cpu_s_per_1000"] == pytest.approx(measured.client_cpu_s / 2, abs=1e-4)
 
 
-def test_a_client_that_ends_early_is_an_error() -> None:
+def test_a_client_that_exits_early_is_an_error() -> None:
     with pytest.raises(ClientFailed, match="ended"):
         measure([script("print('{\"ready\": true}')")], 0.0, 1.0)
     with pytest.raises(ClientFailed, match="not get ready"):

@@ -1,6 +1,6 @@
-"""`kvstore chaos` with all faults and all workloads, run after run; and that it can find a bug.
+"""Repeated runs of `kvstore chaos` with all faults and workloads, and one that must find a bug.
 
-KVSTORE_CHAOS_ROUNDS says how many runs of two minutes; KVSTORE_CHAOS_SEED the first one's seed.
+KVSTORE_CHAOS_ROUNDS sets the number of two-minute runs, and KVSTORE_CHAOS_SEED the first seed.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ pytestmark = [
 
 
 def run(report: Path, *words: str, mistake: str = "") -> tuple[int, dict[str, Any], str]:
-    """A run in a process of its own: its exit code, its figures, and what it said."""
+    """Runs `kvstore chaos` in a subprocess. Returns its exit code, JSON summary and stderr."""
     planted = [sys.executable, "-m", "tools.mutants", mistake, "--"] if mistake else []
     chaos = [sys.executable, "-m", "kvstore", "--output", "json", "chaos", "--report", report]
     done = subprocess.run(
@@ -47,7 +47,7 @@ def run(report: Path, *words: str, mistake: str = "") -> tuple[int, dict[str, An
     return done.returncode, json.loads(done.stdout or "{}"), done.stderr
 
 
-def test_all_faults_and_all_workloads_break_no_promise(tmp_path: Path) -> None:
+def test_all_faults_and_all_workloads_violate_no_guarantee(tmp_path: Path) -> None:
     faults: Counter[str] = Counter()
     totals: Counter[str] = Counter()
     begin_ms: list[float] = []
@@ -71,8 +71,8 @@ def test_all_faults_and_all_workloads_break_no_promise(tmp_path: Path) -> None:
         assert set(faults) == {kind.name for kind in select_fault_kinds(LocalTarget(), None)}
 
 
-def test_a_bug_that_is_planted_in_the_nodes_is_found_and_shown(tmp_path: Path) -> None:
-    """Writes that are sent again are applied again; resets of connections make clients do so."""
+def test_a_bug_injected_into_the_nodes_is_detected_and_reported(tmp_path: Path) -> None:
+    """The mutant applies retried writes again, and connection resets make clients retry."""
     words = ("--seed", "4", "--duration", "45", "--faults", "drop,leader-kill")
     report = tmp_path / "report"
     code, figures, said = run(report, *words, "--workload", "counter,append", mistake=PLANTED)

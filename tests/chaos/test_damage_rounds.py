@@ -1,10 +1,13 @@
-"""Damage to the files of real nodes under load: no wrong read, nothing acknowledged lost, and each
-damage does no harm or is found and mended without help.
+"""File damage on real nodes under load causes no wrong read and loses no acknowledged
+write.
 
-A round damages one file of one node, killed or at work. Whatever the node makes of it, in the end
-all nodes vote, a scrub finds their states the same, and all that was acknowledged is read. Files
-are as small as they may be, so that logs and tables turn over. `KVSTORE_CHAOS_SEED` repeats a run's
-choices, `KVSTORE_CHAOS_ROUNDS` says how many rounds there are.
+Each round damages one file of a killed or running node. The damage must be harmless, or be detected
+and repaired automatically: in the end all nodes vote, a scrub finds the replicas equal, and every
+acknowledged write is read back. Files have their minimum size, so that log segments and tables are
+replaced often.
+
+`KVSTORE_CHAOS_SEED` reproduces a run's choices, and `KVSTORE_CHAOS_ROUNDS` sets the number of
+rounds.
 """
 
 from __future__ import annotations
@@ -47,7 +50,7 @@ SETTINGS = {
 }
 PARTITIONS = 4
 STARTS_MAX: Final = 4
-"""By a supervisor, of a node that ends by itself."""
+"""How often a supervisor starts a node that keeps exiting."""
 WEIGHTS: Final = {
     Place.OLD_SEGMENT: 4,
     Place.LAST_SEGMENT: 4,
@@ -61,19 +64,19 @@ WEIGHTS: Final = {
 
 @unique
 class Outcome(StrEnum):
-    """What became of a damage."""
+    """The outcome of damaging a file."""
 
     REBUILT = "rebuilt"
     HARMLESS = "harmless"
     CUT = "never acknowledged"
-    """The end of the log was lost, and nobody had been told of it."""
+    """The tail of the log was lost, but it had not been acknowledged."""
     REFUSED = "refused"
     """The node does not start without help."""
 
 
 @dataclass
 class Campaign:
-    """Rounds of damage on one cluster, and what came of them."""
+    """Runs rounds of damage on one cluster, and counts their outcomes."""
 
     cluster: LocalCluster
     client: AsyncClient
@@ -86,7 +89,7 @@ class Campaign:
     _fillers: dict[bytes, bytes] = field(default_factory=dict)
 
     async def fill(self, count: int) -> None:
-        """Writes some of the large values anew."""
+        """Overwrites `count` of the large values."""
         numbers = self.random.sample(range(FILLERS), count)
         values = {
             b"filler/%03d" % number: self.random.randbytes(FILLER_BYTES) for number in numbers
@@ -97,7 +100,7 @@ class Campaign:
         self._fillers |= values
 
     async def round(self) -> None:
-        """Damages one file of one node, and waits until all is well again."""
+        """Damages one file of one node, and waits until the cluster has recovered."""
         began_s = time.monotonic()
         random = self.random
         await self.load.acknowledges_more(random.randrange(1, 8) * REGISTERS)
@@ -131,7 +134,7 @@ class Campaign:
         print(f"{took_s:5.1f} s  {node} {state:7}  {place}: {what}: {outcome}", flush=True)
 
     async def verify(self) -> None:
-        """All that was acknowledged is there."""
+        """Asserts that every acknowledged write can be read."""
         await self.load.verify()
         keys = list(self._fillers)
         values = await asyncio.gather(*(self.client.get(key, timeout_s=30.0) for key in keys))
@@ -149,7 +152,7 @@ class Campaign:
     async def _damage_stopped(self, node: str) -> tuple[Place, Kind, str]:
         place, kind, _path = self._choose(node)
         if place is Place.LOG_END:
-            # All of the log is acknowledged then.
+            # After the pause, the whole log is acknowledged.
             await self.load.pause()
             await asyncio.sleep(0.3)
         self.cluster.kill(node)
@@ -163,11 +166,11 @@ class Campaign:
         return place, kind, damage(path, kind, self.random, within)
 
     async def _damage_running(self, node: str) -> tuple[Place, Kind, str]:
-        """What is not noticed at once is looked for by a scrub, and by a start."""
+        """Damages a running node. A scrub and a restart look for damage that it has not noticed."""
         place, kind, path = self._choose(node, but=(Place.LOG_END,))
         try:
             what = damage(path, kind, self.random)
-        except FileNotFoundError:  # let go of in this moment
+        except FileNotFoundError:  # the node has just deleted it
             what = f"{path.name} was gone"
         await self.load.acknowledges_more(2 * REGISTERS)
         if place in (Place.TABLE, Place.OLD_SEGMENT):
@@ -179,8 +182,11 @@ class Campaign:
         return place, kind, what
 
     async def _start(self, node: str, what: str) -> bool:
-        """As a supervisor does: anew, where the node stops itself. Where it refuses to start, an
-        operator gives its data up; whether that was not needed."""
+        """Starts the node, and restarts it if it exits, as a supervisor does.
+
+        If it refuses to start, wipes it and lets it rejoin, as an operator would. Returns whether
+        it started without that help.
+        """
         for _ in range(STARTS_MAX):
             try:
                 await asyncio.to_thread(self.cluster.start, node)
@@ -209,7 +215,7 @@ class Campaign:
         return next(each.replica for each in status.nodes if each.node_id == node)
 
     def table(self) -> Iterator[str]:
-        """Kind of damage by file, and how often what came of it."""
+        """Yields the lines of a table that counts the outcomes by file and kind of damage."""
         outcomes = list(Outcome)
         yield f"{'file':22} {'damage':16}" + "".join(f"{outcome:>20}" for outcome in outcomes)
         for place in Place:

@@ -1,5 +1,6 @@
-"""Damage to the data of all nodes, or of most: the cluster says so and serves nothing it would have
-to guess. Where those that are sound are a majority after all, it serves, and only what was written.
+"""Damage to the data of most or all nodes: the cluster reports it and never serves wrong data.
+
+If the undamaged nodes are still a majority, the cluster keeps serving the values that were written.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ def harm(path: Path, kind: Kind, random: Random, within: tuple[int, int] | None 
 
 
 def void(_result: object) -> None:
-    """For what has a result that nobody wants."""
+    """Discards a result."""
 
 
 def old_log(data: Path, random: Random) -> Undo:
@@ -70,7 +71,7 @@ def identity(data: Path, random: Random) -> Undo:
 
 
 async def starts(cluster: LocalCluster, node: str) -> bool:
-    """Whether it serves soon."""
+    """Starts a node, and returns whether it becomes ready in time."""
     try:
         await asyncio.to_thread(cluster.start, node)
     except Unavailable:
@@ -79,7 +80,7 @@ async def starts(cluster: LocalCluster, node: str) -> bool:
 
 
 async def read_nothing_wrong(endpoints: str) -> int:
-    """How many values can be read; each is what was written."""
+    """Reads a sample of the keys, checks their values, and returns how many were readable."""
     count = 0
     async with AsyncClient(endpoints) as client:
         for key, value in list(VALUES.items())[::40]:
@@ -93,7 +94,7 @@ async def read_nothing_wrong(endpoints: str) -> int:
 
 
 async def command(cluster: LocalCluster, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """`kvstore …`, pointed to the cluster."""
+    """Runs a `kvstore` command against the cluster."""
     line = [sys.executable, "-m", "kvstore", *arguments]
     line += ["--endpoints", cluster.endpoints, "--timeout", "3"]
     return await asyncio.to_thread(
@@ -103,10 +104,10 @@ async def command(cluster: LocalCluster, *arguments: str) -> subprocess.Complete
 
 @pytest.mark.parametrize("harmed", [3, 2])
 @pytest.mark.parametrize("how", [old_log, log_end, manifest, identity])
-async def test_nodes_whose_data_nobody_else_has_wait_and_touch_nothing(
+async def test_damaged_nodes_without_a_healthy_majority_wait_and_keep_their_data(
     tmp_path: Path, how: Callable[[Path, Random], Undo], harmed: int
 ) -> None:
-    """One that is sound is no majority either. Once the files are restored, all is there."""
+    """One healthy node is not a majority. Once the files are restored, all data is readable."""
     folder = tmp_path / "cluster"
     random = Random(harmed)
     with LocalCluster(partitions=2, data_dir=folder, settings=SETTINGS) as cluster:
@@ -140,11 +141,14 @@ async def test_nodes_whose_data_nobody_else_has_wait_and_touch_nothing(
             await all_agree(client, cluster.addresses)
 
 
-async def test_tables_that_are_damaged_on_all_nodes_are_never_read_as_something_else(
+async def test_sstables_damaged_on_all_nodes_never_yield_wrong_values(
     tmp_path: Path,
 ) -> None:
-    """Each node notices when it reads them. The first may be given a place, but there is nobody to
-    get the data from; those that are left are no majority, or keep what can be read."""
+    """Each node detects the damage when it reads the tables.
+
+    The first may get a new replica id, but has no healthy peer to rebuild from. The others are not
+    a majority, or keep the data that is still readable.
+    """
     folder = tmp_path / "cluster"
     random = Random(5)
     with LocalCluster(partitions=2, data_dir=folder, settings=SETTINGS) as cluster:
@@ -168,10 +172,10 @@ async def test_tables_that_are_damaged_on_all_nodes_are_never_read_as_something_
         assert "this node's data are damaged and will not be used" in said
 
 
-async def test_damage_to_different_partitions_of_two_nodes_is_mended_as_long_as_one_is_whole(
+async def test_two_nodes_that_are_damaged_one_after_the_other_both_rebuild(
     tmp_path: Path,
 ) -> None:
-    """One after the other: each is given a place only where the others have what it had."""
+    """A node gets a new replica id only if the other nodes have all the data that it had."""
     folder = tmp_path / "cluster"
     random = Random(6)
     with LocalCluster(partitions=2, data_dir=folder, settings=SETTINGS) as cluster:

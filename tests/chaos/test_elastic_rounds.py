@@ -30,20 +30,20 @@ SEED = int(os.environ.get("KVSTORE_CHAOS_SEED") or 1)
 CLIENTS = 16
 RATE = 600.0
 OPERATION_S_MAX = 30.0
-"""A client repeats what was not answered for so long. An election takes two."""
+"""How long a client retries an operation. An election takes two seconds."""
 DOWN_S = 2.0
 SETTLED_S_MAX = 300.0
 WORKLOAD_NAMES = ("register", "counter", "scan", "lock")
 RECORDS = 40_000
 VALUE_BYTES = 1000
-"""More than the nodes keep in their logs, so that whole states move."""
+"""The total exceeds what the nodes keep in their logs, so moves need snapshots."""
 SETTINGS = {"commit_log_segment_bytes": 8 << 20}
 
 pytestmark = [pytest.mark.chaos, pytest.mark.process, pytest.mark.timeout(900)]
 
 
 class Cluster:
-    """A cluster whose nodes come, go and die."""
+    """Adds, drains, removes and kills the nodes of a local cluster."""
 
     def __init__(self, nodes: LocalCluster, client: AsyncClient, random: Random) -> None:
         self._nodes = nodes
@@ -79,7 +79,7 @@ class Cluster:
                     return
 
     async def forget(self) -> None:
-        """Removes those that have left."""
+        """Removes the drained nodes."""
         for node in self._delayed_failure:
             await asyncio.to_thread(self._nodes.remove, node)
 
@@ -89,7 +89,7 @@ class Cluster:
             group.create_task(change())
             await self._until(lambda shape: shape.moves > 0)
             await asyncio.sleep(self._random.uniform(0, 3))
-            # A second view of the cluster: the first is busy in another thread.
+            # Attach a second handle, because the first is busy in another thread.
             nodes = LocalCluster.attach(self._nodes.data_dir)
             victim = self._random.choice(self._serving)
             tell(f"{victim} dies")
@@ -113,7 +113,7 @@ def records(seed: int) -> dict[bytes, bytes]:
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + PASSES))
-async def test_three_nodes_become_six_and_three_again_and_clients_notice_nothing(
+async def test_scaling_from_three_nodes_to_six_and_back_fails_no_operation(
     seed: int, tmp_path: Path
 ) -> None:
     stored = records(seed)

@@ -1,5 +1,7 @@
-"""Many rounds of lost answers, kills, pauses and restarts: no increment is applied twice, none that
-was acknowledged is lost. Prints what it measured."""
+"""No increment is duplicated or lost in rounds of lost responses, kills, pauses and restarts.
+
+The tests print their measurements.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +48,7 @@ async def test_ten_thousand_forced_retries_make_no_duplicate(tmp_path: Path) -> 
             assert duplicates == 0
 
 
-async def test_rounds_of_kills_pauses_and_restarts_with_lost_answers_count_once(
+async def test_increments_apply_once_despite_lost_responses_kills_pauses_and_restarts(
     tmp_path: Path,
 ) -> None:
     random, cuts = Random(1), Cuts(0.2, Random(2))

@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.chaos, pytest.mark.process, pytest.mark.timeout(900 + 
 
 
 async def resumes_after_s(client: AsyncClient, keys: list[bytes]) -> float:
-    """Until each key was written once; a write that is refused or left open is tried again."""
+    """Returns how long it takes to write each key once, retrying writes that fail or time out."""
     started = time.monotonic()
 
     async def write(key: bytes) -> None:
@@ -67,7 +67,7 @@ async def test_writes_resume_about_one_election_timeout_after_a_leaders_death(
     assert p99_s <= 3 * ELECTION_TIMEOUT_S_MAX
 
 
-async def test_blackouts_under_load_lose_nothing(tmp_path: Path) -> None:
+async def test_killing_all_nodes_at_once_under_load_loses_nothing(tmp_path: Path) -> None:
     with LocalCluster(data_dir=tmp_path / "cluster") as cluster:
         async with AsyncClient(cluster.endpoints) as client:
             load = Workload(client, REGISTERS)

@@ -1,6 +1,6 @@
 """Near caches while nodes die: no read is older than its level allows.
 
-KVSTORE_CHAOS_READS says how many reads the long form does.
+KVSTORE_CHAOS_READS says how many reads the long test makes.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(1800)]
 
 
 async def break_nodes(cluster: LocalCluster, random: Random) -> None:
-    """Kills or freezes one node after the other, and lets it come back."""
+    """Repeatedly kills or pauses a random node, and then restarts or resumes it."""
     while True:
         await asyncio.sleep(random.uniform(0, ROUND_S))
         node = random.choice(cluster.node_ids)

@@ -32,8 +32,10 @@ pytestmark = [pytest.mark.chaos, pytest.mark.process, pytest.mark.timeout(900)]
 
 @dataclass
 class Callers:
-    """For each key one that writes 1, 2, 3, … and reads each back, with the client's defaults; used
-    with `async with`."""
+    """One task per key, which writes 1, 2, 3, … and reads each value back.
+
+    The tasks use the client's default settings, and run during an `async with` block.
+    """
 
     client: AsyncClient
     calls: int = 0
@@ -47,7 +49,7 @@ class Callers:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Also where the test has failed: the client is about to be closed."""
+        """Stops the tasks even if the test has failed, because the client is about to be closed."""
         self.is_over = True
         await asyncio.gather(*self.tasks)
 
@@ -74,7 +76,7 @@ class Callers:
         self.longest_s = max(self.longest_s, time.monotonic() - begun_s)
 
 
-async def test_a_node_cut_off_for_a_minute_is_noticed_for_one_election_alone(
+async def test_isolating_a_node_for_a_minute_delays_clients_for_only_one_election(
     tmp_path: Path,
 ) -> None:
     target = LocalTarget()
@@ -90,7 +92,7 @@ async def test_a_node_cut_off_for_a_minute_is_noticed_for_one_election_alone(
             await mesh.cut([pair for other in others for pair in both_ways(victim, other)])
             await asyncio.sleep(CUT_OFF_S)
             cut_s = callers.longest_s
-            # Else the map would have the node lead again what it has caught up with.
+            # Otherwise the node would regain its leaderships once it has caught up.
             placed = await client.gather_leaders(others[0])
             assert not placed.unsettled
             callers.longest_s = 0.0
@@ -136,6 +138,6 @@ def leaderships(status: ClusterStatus) -> dict[GroupId, tuple[str | None, int | 
 
 
 def lag_of(node: str, status: ClusterStatus) -> int | None:
-    """Entries that `node` misses; None while one of its groups has no answer."""
+    """Returns how many entries `node` lags behind, or None if a group has not reported it."""
     lags = [None if g.lag is None else g.lag.get(NodeId(node)) for g in status.partitions]
     return None if None in lags else sum(lag or 0 for lag in lags)

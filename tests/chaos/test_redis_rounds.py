@@ -33,7 +33,7 @@ Client = Callable[[int, redis.Redis, Random], bool]
 
 
 def connect(port: int) -> redis.Redis:
-    """Such a client never sends a command again."""
+    """Returns a Redis client that never retries a command."""
     return redis.Redis.from_url(f"redis://{HOST}:{port}", socket_timeout=150)
 
 

@@ -1,8 +1,7 @@
-"""kill -9 while commit logs turn over, tables are flushed and states are streamed: nothing is lost.
+"""SIGKILL during log rotation, flushes and snapshot transfers loses nothing.
 
-The files are as small as they may be and values large, so that in most rounds a node dies in the
-middle of a segment's end, a flush, a release or a snapshot. `KVSTORE_CHAOS_SEED` repeats a run's
-choices.
+Files have their minimum size and values are large, so in most rounds a node dies during a segment
+rollover, a flush, a segment release or a snapshot. `KVSTORE_CHAOS_SEED` reproduces a run's choices.
 """
 
 from __future__ import annotations
@@ -39,8 +38,10 @@ def make_random() -> Random:
 
 
 def log_segments(cluster: LocalCluster) -> tuple[int, int]:
-    """How many segments all nodes together have begun since the first start, and let go of. They
-    are named by numbers that only rise."""
+    """Returns how many log segments all nodes have created, and how many they have released.
+
+    Both follow from the file names, which are increasing numbers.
+    """
     begun = released = 0
     for node in cluster.node_ids:
         files = sorted((cluster.data_dir / node).rglob("*.segment"))
@@ -59,7 +60,7 @@ async def test_kills_of_one_node_under_load_lose_nothing(tmp_path: Path) -> None
             for _ in range(KILLS):
                 await load.acknowledges_more(random.randrange(1, 40) * REGISTERS)
                 cluster.kill(random.choice(cluster.node_ids))
-                # At times long enough that the others let go of what the dead one lacks.
+                # Sometimes long enough for the others to compact entries that the dead node needs.
                 await load.acknowledges_more(random.choice([1, 1, 1, 80]) * REGISTERS)
                 began_s = time.monotonic()
                 await asyncio.to_thread(cluster.up)
@@ -72,7 +73,7 @@ async def test_kills_of_one_node_under_load_lose_nothing(tmp_path: Path) -> None
         f" {median(took_s):.1f} s (median), {max(took_s):.1f} s at most;"
         f" {begun} segments begun, {released} let go of"
     )
-    assert released > KILLS / 10, "logs did not turn over: the rounds do not show what they should"
+    assert released > KILLS / 10, "too few segments were released to exercise log rotation"
 
 
 async def test_kills_of_all_nodes_under_load_lose_nothing(tmp_path: Path) -> None:

@@ -1,1 +1,1 @@
-"""kvstore chaos by its parts; runs on real clusters are in tests/process and tests/chaos."""
+"""Unit tests of `kvstore chaos`. Runs on real clusters are in tests/process and tests/chaos."""

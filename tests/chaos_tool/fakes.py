@@ -1,4 +1,4 @@
-"""A cluster that is none: it notes what is done to it."""
+"""A fake chaos target that records what is done to it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from kvstore.proof.chaos.target import ChaosTarget, ClockMove, ClusterPart
 
 
 class FakeTarget(ChaosTarget):
-    """Three nodes; `fails_at` is what is not done, but raises Unavailable."""
+    """Three nodes. The action named by `fails_at` raises Unavailable."""
 
     name = "local"
     endpoints = "127.0.0.1:1"

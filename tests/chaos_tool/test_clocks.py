@@ -1,4 +1,4 @@
-"""The clock fault: how clocks are moved, whose, and that they are set right again."""
+"""The clock fault: how it skews clocks, on which nodes, and how it is healed."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_monotonic_clocks_jump_ahead_by_some_election_timeouts_up_to_minutes() -
     assert 200 < max(ahead_s) <= 300
 
 
-def test_or_run_half_as_fast_to_twice_as_fast_but_not_both() -> None:
+def test_monotonic_clocks_either_jump_or_run_at_half_to_double_speed() -> None:
     rates = [move.rate for move in MOVES if move.rate != 1.0]
     assert 0.5 <= min(rates) < 0.6
     assert 1.8 < max(rates) <= 2.0
@@ -52,12 +52,12 @@ def test_wall_clocks_jump_in_both_directions() -> None:
     assert 0.0 in wall_s
 
 
-def test_what_was_moved_is_said() -> None:
+def test_a_clock_move_is_described_in_text() -> None:
     assert ClockMove(ahead_s=4.25, wall_s=-30).text() == "4.2 s ahead, wall clock -30 s"
     assert ClockMove(rate=0.5).text() == "at 0.50 of its rate"
 
 
-async def test_it_meets_one_node_or_each_in_its_own_way_and_is_healed() -> None:
+async def test_the_clock_fault_hits_one_node_or_each_node_differently_and_is_healed() -> None:
     met = set()
     for number in range(20):
         target = FakeTarget()
@@ -80,12 +80,12 @@ async def test_the_same_round_moves_the_same_clocks_the_same_way() -> None:
     assert first.moves == second.moves
 
 
-def test_clocks_are_moved_by_default_in_a_cluster_of_its_own() -> None:
+def test_the_clock_fault_is_enabled_by_default_for_a_local_cluster() -> None:
     assert MovedClocks in select_fault_kinds(LocalTarget(), None)
     assert parse_fault_kinds("clock") == (MovedClocks,)
 
 
-def test_of_a_running_cluster_they_are_not_within_reach() -> None:
+def test_the_clock_fault_is_refused_for_a_running_cluster() -> None:
     target = RunningTarget("127.0.0.1:1", owned=True, data_dir=None)
     with pytest.raises(
         ConfigurationError, match=r"clock cannot be injected here: .* clocks or data"
@@ -93,7 +93,9 @@ def test_of_a_running_cluster_they_are_not_within_reach() -> None:
         select_fault_kinds(target, [MovedClocks])
 
 
-def test_nor_those_of_containers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_clock_fault_is_refused_for_containers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     file = tmp_path / "docker-compose.yml"
     file.touch()
     monkeypatch.setattr(compose_target, "_compose_command", lambda: ["docker", "compose"])
@@ -105,7 +107,7 @@ def test_nor_those_of_containers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
         select_fault_kinds(target, [MovedClocks])
 
 
-def test_each_node_has_a_file_of_its_own_which_goes_with_the_run(tmp_path: Path) -> None:
+def test_each_node_has_its_own_clock_file_which_is_removed_after_the_run(tmp_path: Path) -> None:
     clocks = NodeClocks()
     paths = clocks.create_files(NODES, tmp_path / "clocks")
     readers = {node: MovedClock(path) for node, path in paths.items()}

@@ -1,4 +1,4 @@
-"""Workloads of writes that happen only if nobody has written since: by revision, and by a fence."""
+"""Workloads of conditional writes: by revision, and by fencing token."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ CONDITIONS = {"revision": "if_revision", "lock": "fence"}
 
 
 async def left_by(workload: str, folder: Path) -> History:
-    """What a few clients leave that share a cluster in this process."""
+    """Returns the history of a few clients that share an in-process cluster."""
     load, recorder = WORKLOADS[workload](b""), ChaosRecorder(folder)
 
     async def work(endpoints: str, number: int) -> None:
@@ -48,7 +48,9 @@ async def left_by(workload: str, folder: Path) -> History:
 
 
 @pytest.mark.parametrize("workload", CONDITIONS)
-async def test_writes_that_somebody_came_before_are_refused(workload: str, tmp_path: Path) -> None:
+async def test_conditional_writes_that_lose_a_race_are_rejected(
+    workload: str, tmp_path: Path
+) -> None:
     history = await left_by(workload, tmp_path)
     writes = [each for each in history.operations if each.op is OpKind.CAS]
     refused = [each for each in writes if each.outcome is OpOutcome.FAIL or each.applied is False]
@@ -58,7 +60,7 @@ async def test_writes_that_somebody_came_before_are_refused(workload: str, tmp_p
 
 
 @pytest.mark.parametrize(("workload", "condition"), CONDITIONS.items())
-async def test_a_cluster_that_ignores_the_condition_is_found_out(
+async def test_ignoring_the_condition_is_judged_a_violation(
     workload: str, condition: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     put = AsyncClient.put

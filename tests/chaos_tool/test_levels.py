@@ -1,4 +1,4 @@
-"""At which levels the workloads read, and which revisions they record."""
+"""The consistency levels at which workloads read, and the revisions that they record."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from kvstore.proof.workloads.session import WorkloadSession
 
 
 class Told(AsyncClient):
-    """A client of no cluster, which holds one value under every key and notes what is asked."""
+    """A fake client that has one value for all keys, and counts reads by consistency level."""
 
     def __init__(self) -> None:
         super().__init__("127.0.0.1:1")
@@ -31,9 +31,9 @@ class Told(AsyncClient):
         self.value: bytes | None = None
         self.revision = 0
         self.age_s = 0.0
-        """Of each answer."""
+        """The staleness that each read reports."""
         self.last_at_answer = 0
-        """How far the state that answers a write is ahead of the write itself."""
+        """How far the revision in a write's receipt is ahead of the write's own revision."""
 
     async def get(self, key: Any, **_more: Any) -> bytes | None:
         self.levels["plain"] += 1
@@ -79,7 +79,7 @@ def recorder(tmp_path: Path) -> Iterator[ChaosRecorder]:
 def asked(
     recorder: ChaosRecorder, folder: Path, client: Told, workload: str, steps: int
 ) -> list[Operation]:
-    """What `steps` of a workload leave in the history."""
+    """Runs `steps` steps of a workload, and returns the recorded operations."""
 
     async def work() -> None:
         load, random = WORKLOADS[workload](b""), Random(1)
@@ -93,7 +93,7 @@ def asked(
 
 
 @pytest.mark.parametrize("workload", ["register", "counter", "append"])
-def test_a_share_of_the_reads_of_single_keys_asks_for_less(
+def test_a_share_of_single_key_reads_uses_weaker_consistency_levels(
     recorder: ChaosRecorder, tmp_path: Path, workload: str
 ) -> None:
     client = Told()
@@ -109,16 +109,14 @@ def test_a_share_of_the_reads_of_single_keys_asks_for_less(
     assert recorder.reads == levels
     bounds = {each.max_staleness_s for each in client.levels if isinstance(each, Stale)}
     assert len(bounds) > 1
-    # The way of those who want no receipt is another one, and is used as well.
+    # Reads without a receipt take a different code path, which is exercised too.
     assert client.levels["plain"] > len(reads) / 3
     with_receipt = [each for each in reads if each.receipt is not None]
     assert len(with_receipt) == len(reads) - client.levels["plain"]
 
 
-def test_of_a_write_the_revision_is_recorded_that_it_was_given(
-    recorder: ChaosRecorder, tmp_path: Path
-) -> None:
-    """Not that of the state that answered, which may have more in it than the session has seen."""
+def test_a_write_is_recorded_with_its_own_revision(recorder: ChaosRecorder, tmp_path: Path) -> None:
+    """The receipt's revision may include later writes that the session has not seen."""
     client = Told()
     client.last_at_answer = 5
     operations = asked(recorder, tmp_path, client, "register", 300)
@@ -128,14 +126,16 @@ def test_of_a_write_the_revision_is_recorded_that_it_was_given(
     assert revisions == list(range(1, client.revision + 1))
 
 
-def test_a_write_that_was_refused_has_seen_nothing(recorder: ChaosRecorder, tmp_path: Path) -> None:
+def test_a_rejected_cas_is_recorded_without_a_receipt(
+    recorder: ChaosRecorder, tmp_path: Path
+) -> None:
     operations = asked(recorder, tmp_path, Told(), "register", 300)
     refused = [each for each in operations if each.op is OpKind.CAS and each.applied is False]
     assert refused
     assert all(each.receipt is None for each in refused)
 
 
-def test_an_answer_that_is_older_than_was_asked_for_is_found(recorder: ChaosRecorder) -> None:
+def test_a_read_staler_than_its_bound_is_found(recorder: ChaosRecorder) -> None:
     client = Told()
     client.age_s = 0.2
     session = WorkloadSession(1, client, recorder, Told)

@@ -1,4 +1,4 @@
-"""Clocks that follow a file: how far they are moved, that they never go back; timers by them."""
+"""Clocks controlled by a file: jumps, rates, monotonicity, and the timers that use them."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def writer(tmp_path: Path) -> ClockWriter:
     return ClockWriter(tmp_path / "clock")
 
 
-def test_a_file_that_was_just_made_moves_nothing(writer: ClockWriter) -> None:
+def test_a_new_clock_file_leaves_the_clock_unchanged(writer: ClockWriter) -> None:
     assert MovedClock(writer.path).state == ClockState()
     clock = MovedClock(writer.path)
     before_s = time.monotonic()
@@ -40,7 +40,7 @@ def test_a_file_that_was_just_made_moves_nothing(writer: ClockWriter) -> None:
     assert abs(clock.wall_ms() - time.time_ns() // 1_000_000) < 10_000
 
 
-def test_a_jump_is_there_at_once_and_stays_when_the_next_move_makes_none(
+def test_a_jump_takes_effect_at_once_and_survives_the_next_move(
     writer: ClockWriter,
 ) -> None:
     clock = MovedClock(writer.path)
@@ -51,7 +51,7 @@ def test_a_jump_is_there_at_once_and_stays_when_the_next_move_makes_none(
 
 
 @pytest.mark.parametrize(("rate_ppm", "expected_ns"), [(MILLION // 2, 2 * S), (2 * MILLION, 8 * S)])
-def test_at_another_rate_it_goes_on_from_where_it_was(rate_ppm: int, expected_ns: int) -> None:
+def test_a_rate_change_continues_from_the_current_time(rate_ppm: int, expected_ns: int) -> None:
     state = ClockState().moved(100 * S, ahead_ns=5 * S, rate_ppm=rate_ppm, wall_offset_ns=0)
     assert state.monotonic_ns(100 * S) == 105 * S
     assert state.monotonic_ns(104 * S) - 105 * S == expected_ns
@@ -79,10 +79,10 @@ def test_the_monotonic_clock_never_goes_back_however_it_is_moved(writer: ClockWr
     assert shown[-1] > shown[0]
 
 
-def test_a_slower_clock_does_not_show_less_than_it_did_before_it_was_read(
+def test_a_backdated_slowdown_does_not_make_the_clock_go_back(
     writer: ClockWriter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A reader may have used the state before a little longer than it was valid."""
+    """A reader may have used the previous state slightly longer than it was valid."""
     clock = MovedClock(writer.path)
     now_ns = time.monotonic_ns()
     monkeypatch.setattr(time, "monotonic_ns", lambda: now_ns)
@@ -104,7 +104,7 @@ def test_a_slower_clock_does_not_show_less_than_it_did_before_it_was_read(
         ({"rate_ppm": 100_000_001}, "rate_ppm is 100000001; the limit is"),
     ],
 )
-def test_a_move_that_no_clock_makes_is_refused(
+def test_an_invalid_move_is_rejected(
     writer: ClockWriter, move: dict[str, int], sentence: str
 ) -> None:
     before = writer.path.read_bytes()
@@ -124,7 +124,7 @@ def test_a_move_that_no_clock_makes_is_refused(
     ],
     ids=["none", "empty", "short", "foreign", "damaged"],
 )
-def test_a_file_that_is_none_is_refused_in_a_sentence(
+def test_an_invalid_clock_file_is_rejected_with_a_clear_error(
     tmp_path: Path, content: bytes | None, sentence: str
 ) -> None:
     path = tmp_path / "clock"
@@ -134,7 +134,7 @@ def test_a_file_that_is_none_is_refused_in_a_sentence(
         MovedClock(path)
 
 
-def test_what_is_half_written_is_passed_over(writer: ClockWriter) -> None:
+def test_a_partially_written_clock_state_is_ignored(writer: ClockWriter) -> None:
     reader = MovedClock(writer.path)
     moved = writer.move(ahead_ns=S)
     assert reader.state == moved
@@ -152,7 +152,7 @@ def test_what_is_half_written_is_passed_over(writer: ClockWriter) -> None:
 
 
 @pytest.mark.parametrize("is_moved", [False, True])
-def test_clock_and_loop_of_a_node_go_by_its_file_or_by_the_machine(
+def test_the_clock_and_event_loop_of_a_node_follow_its_clock_file_if_it_has_one(
     writer: ClockWriter, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_moved: bool
 ) -> None:
     async def ahead_s(_settings: NodeSettings, clock: Clock, *_: object) -> int:
@@ -211,7 +211,7 @@ def test_a_timer_follows_the_rate_that_is_set_while_it_waits(
     assert runner.run(slept(0.05, MILLION // 10)) > 0.3
 
 
-def test_a_deadline_in_progress_ends_early_by_a_jump_and_a_later_one_does_not(
+def test_a_jump_expires_a_timeout_within_it_but_not_a_later_timer(
     runner: asyncio.Runner, writer: ClockWriter
 ) -> None:
     async def waits() -> None:
@@ -227,7 +227,7 @@ def test_a_deadline_in_progress_ends_early_by_a_jump_and_a_later_one_does_not(
     runner.run(waits())
 
 
-def test_timers_that_are_equal_run_both_and_one_that_is_cancelled_does_not(
+def test_identical_timers_both_fire_and_a_cancelled_one_does_not(
     runner: asyncio.Runner, writer: ClockWriter
 ) -> None:
     ran: list[str] = []

@@ -1,4 +1,4 @@
-"""The mesh of network namespaces, without root: what is in force, and that nothing is left."""
+"""The network namespace mesh, with fake commands instead of root: active rules and cleanup."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.conftest import one_sentence
 
 
 class Machine:
-    """`ip` and `iptables` that note what is run; `fails_at` fails."""
+    """Fake `ip` and `iptables` that record commands. One that contains `fails_at` fails."""
 
     def __init__(self) -> None:
         self.lines: list[str] = []
@@ -79,10 +79,10 @@ def make_mesh(tell: Callable[[str], None] = lambda _sentence: None) -> Namespace
     return NamespaceMesh(("n1", "n2", "n3"), tell)
 
 
-async def test_what_was_cut_is_cleared_in_part_and_as_a_whole(machine: Machine) -> None:
+async def test_cuts_are_cleared_selectively_or_all_at_once(machine: Machine) -> None:
     mesh = make_mesh()
     await mesh.open()
-    assert not machine.in_force(), "rules are tried, and not left"
+    assert not machine.in_force(), "the probe rules are removed again"
     await mesh.cut([("n1", "n2"), ("n3", "n2")])
     await mesh.cut([("n1", "n2")])
     assert len(machine.in_force()) == 1
@@ -94,7 +94,7 @@ async def test_what_was_cut_is_cleared_in_part_and_as_a_whole(machine: Machine) 
     assert [line.split()[3][-2:] for line in machine.in_force()] == ["n2"]
 
 
-async def test_a_rule_that_could_not_be_made_is_not_taken_back(machine: Machine) -> None:
+async def test_a_rule_that_failed_to_install_is_not_deleted(machine: Machine) -> None:
     mesh = make_mesh()
     await mesh.open()
     machine.fails_at = "n3 iptables"
@@ -104,7 +104,7 @@ async def test_a_rule_that_could_not_be_made_is_not_taken_back(machine: Machine)
     assert not machine.in_force()
 
 
-async def test_a_reset_ends_by_itself_and_when_it_is_broken_off(
+async def test_a_reset_rule_is_removed_after_its_duration_or_on_cancellation(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mesh = make_mesh()
@@ -124,7 +124,7 @@ async def test_a_reset_ends_by_itself_and_when_it_is_broken_off(
     assert not machine.in_force()
 
 
-async def test_nothing_is_left_and_what_was_killed_is_swept_up(machine: Machine) -> None:
+async def test_the_mesh_cleans_up_after_itself_and_after_killed_runs(machine: Machine) -> None:
     machine.namespaces = ["other", "kvchaos-7-hub", "kvchaos-7-n1", "kvchaos-8-n1"]
     machine.links = ["lo", "kvchaos-7", "kvchaos-8"]
     machine.alive.add(8)
@@ -140,7 +140,7 @@ async def test_nothing_is_left_and_what_was_killed_is_swept_up(machine: Machine)
     assert machine.links == ["lo", "kvchaos-8"]
 
 
-async def test_a_network_that_was_made_in_part_is_taken_away(machine: Machine) -> None:
+async def test_a_partially_created_network_is_torn_down(machine: Machine) -> None:
     mesh = make_mesh()
     machine.fails_at = "-n2 link set lo up"
     with pytest.raises(Unavailable, match="link set lo up` failed: no"):
@@ -149,7 +149,7 @@ async def test_a_network_that_was_made_in_part_is_taken_away(machine: Machine) -
     assert (machine.namespaces, machine.links) == ([], ["lo"])
 
 
-async def test_after_the_end_nothing_is_made_any_more(machine: Machine) -> None:
+async def test_a_closed_mesh_cannot_be_opened(machine: Machine) -> None:
     mesh = make_mesh()
     mesh.close_now()
     with pytest.raises(Unavailable, match="torn down"):
@@ -157,7 +157,7 @@ async def test_after_the_end_nothing_is_made_any_more(machine: Machine) -> None:
     assert not machine.namespaces
 
 
-def test_what_takes_delay_or_new_nodes_is_refused(machine: Machine) -> None:
+def test_faults_that_need_link_delays_or_new_nodes_are_refused(machine: Machine) -> None:
     target = LocalTarget(network=NetworkKind.NAMESPACES)
     refused = [
         part
@@ -175,7 +175,7 @@ def test_what_takes_delay_or_new_nodes_is_refused(machine: Machine) -> None:
         (0, "iptables", "there is no iptables command: install it"),
     ],
 )
-def test_where_there_can_be_no_namespaces_a_sentence_says_what_is_missing(
+def test_the_error_names_what_is_missing_for_namespaces(
     monkeypatch: pytest.MonkeyPatch, euid: int, lacks: str, sentence: str
 ) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: euid)
@@ -187,20 +187,20 @@ def test_where_there_can_be_no_namespaces_a_sentence_says_what_is_missing(
 @pytest.mark.parametrize(
     "named", [("--endpoints", "127.0.0.1:1"), ("--compose", "docker-compose.yml")]
 )
-def test_the_network_of_a_cluster_that_is_named_is_not_made(named: tuple[str, str]) -> None:
+def test_namespaces_are_refused_for_an_external_cluster(named: tuple[str, str]) -> None:
     typed = parser_of("chaos").read((*named, "--network", "namespaces"))
     with pytest.raises(ConfigurationError, match="--network namespaces is for a cluster of proc"):
         choose_target(typed, Options())
 
 
-def test_a_command_that_fails_is_named_with_its_last_line() -> None:
+def test_a_failed_command_is_reported_with_its_last_line_of_stderr() -> None:
     with pytest.raises(Unavailable, match="`sh -c echo one >&2; echo two >&2; exit 3` failed: two"):
         commands.run(("sh", "-c", "echo one >&2; echo two >&2; exit 3"))
     with pytest.raises(Unavailable, match="`no-such-command-here x` failed: "):
         commands.run(("no-such-command-here", "x"))
 
 
-def test_a_run_that_ended_and_was_not_waited_for_is_gone() -> None:
+def test_a_zombie_process_does_not_count_as_running() -> None:
     assert commands.is_running(os.getpid())
     with subprocess.Popen(["sleep", "3600"]) as process:
         assert commands.is_running(process.pid)
@@ -212,7 +212,7 @@ def test_a_run_that_ended_and_was_not_waited_for_is_gone() -> None:
     assert not commands.is_running(process.pid)
 
 
-def test_the_command_that_repeats_a_run_does_the_same() -> None:
+def test_the_reproduce_command_keeps_the_options_of_the_run() -> None:
     words = ("--seed", "7", "--duration", "1m", "--network", "namespaces", "--rate", "0.5")
     typed = parser_of("chaos").read(words)
     program, name, *again = reproduce_command(typed, ["bank"], [])
@@ -224,7 +224,7 @@ def test_the_command_that_repeats_a_run_does_the_same() -> None:
     }
 
 
-def test_without_root_the_command_says_what_is_missing_before_anything_is_begun(
+def test_without_root_the_command_fails_before_it_creates_anything(
     command: Typed, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.chdir(tmp_path)

@@ -1,4 +1,4 @@
-"""Networks of namespaces: which commands are run for what, where, and with which addresses."""
+"""The plan of a namespace network: its commands, their namespaces, and its addresses."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def texts(
 @pytest.mark.parametrize(
     ("pairs", "lines"),
     [
-        # One way: where it comes in.
+        # One direction: dropped at the receiver.
         ([("n1", "n2")], [f"{IN_N2} -A INPUT -s 10.192.7.1 -j DROP"]),
         (
             [("n1", "n2"), ("n1", "n3")],
@@ -53,7 +53,7 @@ def texts(
                 f"{IN_N3} -A INPUT -s 10.192.7.1 -j DROP",
             ],
         ),
-        # Of the clients: both directions at the node.
+        # To and from the clients: both directions at the node.
         (
             list(both_ways("n1", CLIENTS)),
             [
@@ -63,7 +63,7 @@ def texts(
         ),
     ],
 )
-def test_a_cut_is_these_commands_and_their_inverse(
+def test_a_cut_adds_and_deletes_matching_drop_rules(
     pairs: list[SenderReceiver], lines: list[str]
 ) -> None:
     rules = PLAN.drop_rules(pairs)
@@ -79,7 +79,7 @@ def test_a_cut_is_these_commands_and_their_inverse(
         ((CLIENTS, "n1"), f"{IN_N1} -A INPUT -s 10.192.7.254 {RESET}"),
     ],
 )
-def test_a_reset_is_at_one_node_and_never_in_the_tools_own_namespace(
+def test_a_reset_rule_is_at_one_node_and_never_in_the_tools_own_namespace(
     pair: SenderReceiver, line: str
 ) -> None:
     rules = PLAN.reset_rules(*pair)
@@ -87,7 +87,7 @@ def test_a_reset_is_at_one_node_and_never_in_the_tools_own_namespace(
     assert texts(rules, PLAN.delete_command) == [line.replace(" -A ", " -D ")]
 
 
-def test_a_network_is_a_namespace_for_each_node_and_one_for_the_bridge() -> None:
+def test_setup_creates_a_namespace_for_each_node_and_one_for_the_bridge() -> None:
     plan = NetworkPlan(4194304, ("n1",), IPv4Network("10.192.7.0/24"))
     hub, own = "kvchaos-4194304-hub", "kvchaos-4194304-n1"
     assert [" ".join(command) for command in plan.setup_commands()] == [
@@ -105,10 +105,10 @@ def test_a_network_is_a_namespace_for_each_node_and_one_for_the_bridge() -> None
         "ip address add 10.192.7.254/24 dev kvchaos-4194304",
         "ip link set kvchaos-4194304 up",
     ]
-    assert len(plan.link) <= 15, "links have no longer names"
+    assert len(plan.link) <= 15, "interface names have at most 15 characters"
 
 
-def test_what_there_is_of_runs_is_known_by_its_name_alone() -> None:
+def test_leftovers_of_runs_are_recognized_by_name_alone() -> None:
     found = group_leftovers(
         ["kvchaos-42-hub", "mine", "kvchaos-7-n1", "kvchaos-42-n1", "kvchaos-x-n1"],
         ["lo", "eth0", "kvchaos-42", "kvchaos-"],
@@ -124,7 +124,7 @@ def test_what_there_is_of_runs_is_known_by_its_name_alone() -> None:
     ]
 
 
-def test_the_names_of_a_network_are_all_found_again() -> None:
+def test_every_name_in_a_plan_is_recognized_as_a_leftover() -> None:
     made = [PLAN.namespace(name) for name in ("hub", *PLAN.nodes)]
     assert group_leftovers(made, [PLAN.link]) == [RunLeftovers(42, tuple(made), (PLAN.link,))]
 
@@ -141,11 +141,11 @@ def test_the_names_of_a_network_are_all_found_again() -> None:
         (["10.0.0.0/8", "172.16.0.0/12"], "192.168.3.0/24"),
     ],
 )
-def test_addresses_are_in_no_route_of_the_machine(routes: list[str], subnet: str) -> None:
+def test_the_chosen_subnet_overlaps_no_route_of_the_machine(routes: list[str], subnet: str) -> None:
     assert free_subnet([{"dst": dst} for dst in routes], pid=3) == IPv4Network(subnet)
 
 
-def test_where_every_address_is_in_a_route_that_is_said() -> None:
+def test_having_no_free_subnet_is_an_error() -> None:
     routes = [{"dst": dst} for dst in ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")]
     with pytest.raises(ConfigurationError, match="no private /24 is free"):
         free_subnet(routes, pid=3)

@@ -1,4 +1,4 @@
-"""The fault proxy between real sockets: what is cut, late, throttled or broken, and which way."""
+"""The fault proxy on real sockets: cuts, delays, throttling and resets, per direction."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ async def until(condition: Callable[[], bool]) -> None:
 
 
 class Peer:
-    """Somebody who listens, keeps what it hears, and can answer on every connection."""
+    """A server that stores the bytes it receives, and can respond on every connection."""
 
     def __init__(self) -> None:
         self.heard = bytearray()
@@ -98,7 +98,7 @@ async def test_bytes_go_through_in_both_directions_and_in_order(world: World) ->
     assert await reader.readexactly(6) == b"answer"
 
 
-async def test_each_dialler_has_a_way_of_its_own_to_each_other_node(world: World) -> None:
+async def test_each_dialler_has_its_own_route_to_each_other_node(world: World) -> None:
     ports = [
         way for dialler in (*NODES, CLIENTS) for way in world.mesh.routes_from(dialler).values()
     ]
@@ -118,7 +118,7 @@ async def test_one_direction_is_cut_and_the_other_is_not(world: World) -> None:
     assert bytes(world.peers["b"].heard) == b"1"
 
 
-async def test_what_was_held_arrives_when_the_way_is_mended(world: World) -> None:
+async def test_buffered_bytes_arrive_when_the_cut_is_healed(world: World) -> None:
     _, writer = await world.dial("a", "b")
     world.mesh.directions["a", "b"].cut()
     writer.write(b"late")
@@ -126,15 +126,17 @@ async def test_what_was_held_arrives_when_the_way_is_mended(world: World) -> Non
     await until(lambda: bytes(world.peers["b"].heard) == b"late")
 
 
-async def test_a_cut_holds_for_connections_of_either_side_and_for_new_ones(world: World) -> None:
+async def test_a_cut_applies_to_connections_opened_by_either_side_and_to_new_ones(
+    world: World,
+) -> None:
     back_reader, _ = await world.dial("b", "a")
     await until(lambda: len(world.peers["a"].writers) == 1)
     world.mesh.directions["a", "b"].cut()
-    # What a says on the connection that b opened is said by a to b all the same.
+    # Bytes from a on the connection that b opened still travel from a to b.
     world.peers["a"].writers[0].write(b"held")
     _, writer = await world.dial("a", "b")
     writer.write(b"new")
-    # A third way is open: by the time its bytes have arrived, the others' could have.
+    # A third route is open: by the time its bytes have arrived, the others' could have.
     _, other = await world.dial("a", "c")
     other.write(b"open")
     await until(lambda: bytes(world.peers["c"].heard) == b"open")
@@ -147,7 +149,7 @@ async def test_a_cut_holds_for_connections_of_either_side_and_for_new_ones(world
     await until(lambda: bytes(world.peers["b"].heard) == b"new")
 
 
-async def test_bytes_are_late_by_what_was_asked_for_and_keep_their_order(world: World) -> None:
+async def test_bytes_are_delayed_as_configured_and_keep_their_order(world: World) -> None:
     reader, writer = await world.dial("a", "b")
     world.mesh.directions["b", "a"].slow(delay_s=0.2)
     writer.write(b"x")
@@ -161,18 +163,18 @@ async def test_bytes_are_late_by_what_was_asked_for_and_keep_their_order(world: 
     assert loop.time() - began_s >= 0.2
 
 
-async def test_a_throttled_direction_carries_no_more_than_it_may(world: World) -> None:
+async def test_a_throttled_direction_respects_its_bandwidth_limit(world: World) -> None:
     _, writer = await world.dial("a", "b")
     world.mesh.directions["a", "b"].slow(bytes_per_s=256 << 10)
     loop = asyncio.get_running_loop()
     began_s = loop.time()
     writer.write(bytes(128 << 10))
     await until(lambda: len(world.peers["b"].heard) == 128 << 10)
-    # The first piece waits for nothing.
+    # The first chunk is not delayed.
     assert loop.time() - began_s >= 0.4
 
 
-async def test_a_delay_that_is_taken_away_ends_at_once(world: World) -> None:
+async def test_clearing_a_delay_releases_bytes_at_once(world: World) -> None:
     _, writer = await world.dial("a", "b")
     world.mesh.directions["a", "b"].slow(delay_s=3600)
     writer.write(b"soon")
@@ -180,7 +182,7 @@ async def test_a_delay_that_is_taken_away_ends_at_once(world: World) -> None:
     await until(lambda: bytes(world.peers["b"].heard) == b"soon")
 
 
-async def test_connections_are_broken_for_both_sides_and_new_ones_are_not(world: World) -> None:
+async def test_a_reset_breaks_open_connections_on_both_sides_but_not_new_ones(world: World) -> None:
     reader, writer = await world.dial("a", "b")
     writer.write(b"1")
     await until(lambda: bytes(world.peers["b"].heard) == b"1")
@@ -193,7 +195,7 @@ async def test_connections_are_broken_for_both_sides_and_new_ones_are_not(world:
     await until(lambda: bytes(world.peers["b"].heard) == b"12")
 
 
-async def test_the_end_of_one_side_is_told_to_the_other_but_not_across_a_cut(world: World) -> None:
+async def test_a_close_reaches_the_other_side_only_after_the_cut_is_healed(world: World) -> None:
     _, writer = await world.dial("a", "b")
     writer.write(b"1")
     await until(lambda: bytes(world.peers["b"].heard) == b"1")
@@ -207,7 +209,7 @@ async def test_the_end_of_one_side_is_told_to_the_other_but_not_across_a_cut(wor
     await until(lambda: world.peers["b"].ended == 1)
 
 
-async def test_a_node_that_does_not_listen_refuses_through_the_proxy_too(world: World) -> None:
+async def test_the_proxy_closes_a_connection_to_a_node_that_is_not_listening(world: World) -> None:
     await world.peers["b"].close()
     reader, _ = await world.dial("a", "b")
     with contextlib.suppress(ConnectionResetError):
@@ -231,7 +233,7 @@ async def test_a_sender_waits_when_the_receiver_does_not_read(world: World) -> N
     assert written < 256 << 20
 
 
-async def test_more_connections_than_a_link_takes_are_turned_away(
+async def test_connections_above_the_limit_of_a_link_are_rejected(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(proxy, "_CONNECTIONS_MAX", 2)

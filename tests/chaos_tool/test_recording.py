@@ -1,4 +1,4 @@
-"""What clients ask and hear, as it comes to stand in the files of a run."""
+"""How the operations of clients and their results are recorded in the files of a run."""
 
 from __future__ import annotations
 
@@ -52,13 +52,13 @@ def session_of(recorder: ChaosRecorder) -> WorkloadSession:
 
 
 def fail(session: WorkloadSession, problem: KVStoreError, kind: OpKind = OpKind.PUT) -> None:
-    """An operation that ends with `problem`."""
+    """Records an operation that fails with `problem`."""
     value = None if kind is OpKind.GET else b"v"
     with pytest.raises(type(problem)), session.recording(kind, b"key", value):
         raise problem
 
 
-async def test_an_operation_stands_in_the_file_once_it_has_ended(
+async def test_an_operation_is_written_to_the_history_once_it_has_ended(
     recorder: ChaosRecorder, tmp_path: Path
 ) -> None:
     session = session_of(recorder)
@@ -77,7 +77,7 @@ async def test_an_operation_stands_in_the_file_once_it_has_ended(
     ("problem", "ending"),
     [(Unavailable("no"), OpOutcome.FAIL), (OutcomeUnknown("perhaps"), OpOutcome.UNKNOWN)],
 )
-async def test_an_error_says_whether_it_may_have_been_applied(
+async def test_the_error_type_decides_between_a_failed_and_an_unknown_outcome(
     recorder: ChaosRecorder, tmp_path: Path, problem: KVStoreError, ending: OpOutcome
 ) -> None:
     fail(session_of(recorder), problem)
@@ -87,13 +87,13 @@ async def test_an_error_says_whether_it_may_have_been_applied(
     assert recorder.errors == {type(problem).__name__: 1}
 
 
-async def test_the_refusal_of_a_fence_is_no_error_of_the_cluster(recorder: ChaosRecorder) -> None:
+async def test_a_fenced_write_does_not_count_as_a_cluster_error(recorder: ChaosRecorder) -> None:
     fail(session_of(recorder), Fenced("a later holder has written"))
     assert recorder.errors == {}
     assert recorder.outcomes == {OpOutcome.FAIL: 1}
 
 
-async def test_a_condition_that_fails_is_the_answer_to_a_cas(
+async def test_a_failed_condition_is_recorded_as_a_cas_that_was_not_applied(
     recorder: ChaosRecorder, tmp_path: Path
 ) -> None:
     with session_of(recorder).recording(OpKind.CAS, b"key", b"2", expected=b"1"):
@@ -103,7 +103,7 @@ async def test_a_condition_that_fails_is_the_answer_to_a_cas(
     assert recorder.errors == {}
 
 
-async def test_an_operation_that_its_caller_gave_up_is_unknown(
+async def test_a_cancelled_operation_has_an_unknown_outcome(
     recorder: ChaosRecorder, tmp_path: Path
 ) -> None:
     with (
@@ -115,14 +115,14 @@ async def test_an_operation_that_its_caller_gave_up_is_unknown(
     assert operation.outcome is OpOutcome.UNKNOWN
 
 
-async def test_a_load_that_breaks_a_rule_is_a_mistake_and_no_error_of_the_cluster(
+async def test_an_invalid_argument_from_a_workload_is_a_violation(
     recorder: ChaosRecorder,
 ) -> None:
     with pytest.raises(Violation, match="the load breaks no rule"):
         fail(session_of(recorder), InvalidArgument("empty"))
 
 
-async def test_a_key_with_a_ttl_may_end_at_any_time_from_its_write_on(
+async def test_a_put_with_a_ttl_also_records_a_delete_of_unknown_outcome(
     recorder: ChaosRecorder, tmp_path: Path
 ) -> None:
     with session_of(recorder).recording(OpKind.PUT, b"key", b"v", ttl_s=1.0):
@@ -135,17 +135,19 @@ async def test_a_key_with_a_ttl_may_end_at_any_time_from_its_write_on(
     )
 
 
-async def test_values_are_never_written_twice(recorder: ChaosRecorder) -> None:
+async def test_generated_values_are_unique(recorder: ChaosRecorder) -> None:
     session = session_of(recorder)
     assert len({session.new_value() for _ in range(100)}) == 100
 
 
-def test_no_two_times_are_the_same(recorder: ChaosRecorder) -> None:
+def test_timestamps_strictly_increase(recorder: ChaosRecorder) -> None:
     times = [recorder.now_ns() for _ in range(1000)]
     assert sorted(set(times)) == times
 
 
-async def test_errors_are_told_once_each_by_kind(recorder: ChaosRecorder, tmp_path: Path) -> None:
+async def test_error_counts_are_logged_once_per_kind(
+    recorder: ChaosRecorder, tmp_path: Path
+) -> None:
     session = session_of(recorder)
     for _ in range(2):
         fail(session, Unavailable("no"), OpKind.GET)
@@ -176,7 +178,9 @@ def receipt(revision: int, level: Consistency) -> Receipt:
     return Receipt("n2", 5, 3, revision, 40, level, None)
 
 
-async def test_a_receipt_stands_with_its_operation(recorder: ChaosRecorder, tmp_path: Path) -> None:
+async def test_a_receipt_is_recorded_with_its_operation(
+    recorder: ChaosRecorder, tmp_path: Path
+) -> None:
     session = session_of(recorder)
     with session.recording(OpKind.PUT, b"key", b"value") as answer:
         answer.receipt = receipt(17, Consistency.LINEARIZABLE)
@@ -187,7 +191,7 @@ async def test_a_receipt_stands_with_its_operation(recorder: ChaosRecorder, tmp_
     assert (get.node, get.partition, get.receipt) == ("n2", 5, Told(18, 3, "session"))
 
 
-async def test_reads_that_were_answered_are_counted_by_level(recorder: ChaosRecorder) -> None:
+async def test_successful_reads_are_counted_by_consistency_level(recorder: ChaosRecorder) -> None:
     session = session_of(recorder)
     levels = (None, Consistency.LINEARIZABLE, Consistency.SESSION, Consistency.STALE)
     for level in levels:

@@ -1,4 +1,4 @@
-"""A round: what is broken is healed, whatever happens on the way."""
+"""Fault rounds: an injected fault is always healed, even after an error."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.chaos_tool.fakes import FakeTarget
 
 
 class AtOnce(RecoveryProber):
-    """All partitions take writes at any time."""
+    """A prober for which all partitions accept writes immediately."""
 
     def __init__(self) -> None:
         super().__init__(AsyncClient("127.0.0.1:1"), [b"key"])
@@ -41,7 +41,7 @@ class AtOnce(RecoveryProber):
 
 
 class Whole(LeaderMonitor):
-    """A cluster in which nothing is missing, and n2 leads all."""
+    """A monitor of a healthy cluster in which n2 leads all groups."""
 
     async def poll(self) -> ClusterStatus | None:
         nodes: Any = [NodeStatus(n, 1, "127.0.0.1:1") for n in ("n1", "n2", "n3")]  # type: ignore[arg-type]
@@ -89,7 +89,7 @@ def failing(tmp_path: Path) -> Iterator[list[World]]:
         world.recorder.close()
 
 
-async def test_a_round_is_told_from_its_beginning_to_the_recovery(world: World) -> None:
+async def test_a_round_is_recorded_from_injection_to_recovery(world: World) -> None:
     await world.run(Kill)
     assert world.target.done == ["kill n3", "start n3"]
     told = {each["event"]: each for each in world.events()}
@@ -104,12 +104,12 @@ async def test_a_round_is_told_from_its_beginning_to_the_recovery(world: World) 
     assert world.summary.faults == {"kill": 1}
 
 
-async def test_a_fault_for_the_leader_meets_the_node_that_leads_most(world: World) -> None:
+async def test_a_leader_fault_hits_the_node_that_leads_the_most_groups(world: World) -> None:
     await world.run(LeaderPause)
     assert world.target.done == ["pause n2", "resume n2"]
 
 
-async def test_what_was_begun_in_part_is_healed(tmp_path: Path, failing: list[World]) -> None:
+async def test_a_partially_injected_fault_is_healed(tmp_path: Path, failing: list[World]) -> None:
     world = World(tmp_path, FakeTarget(fails_at="kill n1"))
     failing.append(world)
     with pytest.raises(Unavailable, match="kill n1 did not work"):
@@ -119,13 +119,13 @@ async def test_what_was_begun_in_part_is_healed(tmp_path: Path, failing: list[Wo
     assert world.target.done[-1] == "start all"
 
 
-async def test_what_is_healed_is_not_healed_again(world: World) -> None:
+async def test_a_fault_is_healed_only_once(world: World) -> None:
     await world.run(Pause)
     await world.rounds.heal()
     assert world.target.done == ["pause n3", "resume n3"]
 
 
-async def test_a_node_that_ended_by_itself_ends_the_wait_for_a_whole_cluster(
+async def test_a_node_that_exited_unexpectedly_raises_an_error(
     world: World,
 ) -> None:
     world.target.fell = "n1 exited although no fault stopped it"
@@ -137,7 +137,7 @@ async def test_a_node_that_ended_by_itself_ends_the_wait_for_a_whole_cluster(
     ("leader", "term", "count"),
     [("n2", 1, 0), ("n2", 2, 1), ("n3", 2, 1), ("n1", 2, 0), (None, None, 0)],
 )
-def test_an_election_in_calm_is_needless_unless_it_gives_the_lead_back(
+def test_an_election_without_a_fault_is_needless_unless_the_preferred_leader_wins(
     leader: Any, term: int | None, count: int
 ) -> None:
     names: Any = ("n1", "n2", "n3")
@@ -147,7 +147,7 @@ def test_an_election_in_calm_is_needless_unless_it_gives_the_lead_back(
     assert count_needless_elections([], [now]) == 0
 
 
-async def test_only_a_cluster_that_is_whole_is_in_calm(world: World) -> None:
+async def test_the_cluster_is_calm_only_while_healthy_and_without_a_fault(world: World) -> None:
     seen = [world.watcher.is_calm]
     await world.rounds.wait_until_healthy()
     seen.append(world.watcher.is_calm)
@@ -159,7 +159,7 @@ async def test_only_a_cluster_that_is_whole_is_in_calm(world: World) -> None:
     assert [*seen, world.watcher.is_calm] == [False, True, False, True]
 
 
-def test_quantiles_are_values_that_were_there() -> None:
+def test_quantiles_are_observed_values() -> None:
     assert quantile([], 0.5) is None
     assert quantile([3.0], 0.99) == 3.0
     assert quantile([1.0, 2.0, 3.0, 4.0], 0.5) == 3.0

@@ -1,4 +1,4 @@
-"""What is broken and when: drawn from the seed, and from nothing else."""
+"""The fault schedule, which depends only on the seed."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ def rounds(seed: int, count: int = 100, kinds: tuple[type[Fault], ...] = ALL) ->
     return list(islice(draw_rounds(seed, kinds, NODES, 1.2), count))
 
 
-def test_the_same_seed_gives_the_same_rounds_and_another_one_others() -> None:
+def test_the_same_seed_gives_the_same_rounds_and_another_seed_different_ones() -> None:
     assert rounds(7) == rounds(7)
     assert rounds(7) != rounds(8)
 
 
-def test_a_seed_with_the_same_kinds_means_the_same_from_release_to_release() -> None:
+def test_the_schedule_of_a_seed_is_stable_across_releases() -> None:
     kinds = parse_fault_kinds(
         "kill,pause,leader-kill,leader-pause,partition,one-way,isolate,bridge,slow,drop,disk-full,"
         "restart-all,rolling-restart,wipe"
@@ -37,7 +37,7 @@ def test_a_seed_with_the_same_kinds_means_the_same_from_release_to_release() -> 
     ]
 
 
-def test_every_kind_comes_once_before_any_comes_again() -> None:
+def test_every_fault_kind_occurs_once_before_any_repeats() -> None:
     drawn = [each.kind for each in rounds(3, 3 * len(ALL))]
     for first in range(0, len(drawn), len(ALL)):
         assert sorted(drawn[first : first + len(ALL)], key=ALL.index) == list(ALL)
@@ -62,12 +62,12 @@ def test_without_kinds_there_are_no_rounds() -> None:
     assert rounds(1, kinds=()) == []
 
 
-def test_kinds_are_named_once_each_or_not_at_all() -> None:
+def test_parsing_fault_kinds_drops_duplicates_and_accepts_none() -> None:
     assert parse_fault_kinds("kill, pause,kill") == (Kill, Pause)
     assert parse_fault_kinds("kill; pause,") == (Kill, Pause)
     assert parse_fault_kinds("none") == ()
 
 
-def test_an_unknown_kind_is_named_with_those_that_there_are() -> None:
+def test_an_unknown_fault_kind_is_rejected_with_the_valid_ones_listed() -> None:
     with pytest.raises(ConfigurationError, match=r"'flood'; it must be one of .*kill, "):
         parse_fault_kinds("kill,flood")

@@ -1,4 +1,4 @@
-"""Which faults a target allows, and that a cluster of others is not harmed."""
+"""Which faults each target allows. An external cluster is not harmed without permission."""
 
 from __future__ import annotations
 
@@ -32,17 +32,17 @@ def choose(*words: str) -> ChaosTarget:
     return choose_target(parser_of("chaos").read(words), Options())
 
 
-def test_a_cluster_of_others_is_only_loaded_by_default() -> None:
+def test_an_external_cluster_gets_no_faults_by_default() -> None:
     assert select_fault_kinds(choose(*OTHERS), None) == ()
 
 
 @pytest.mark.parametrize("kind", FAULTS.values())
-def test_a_fault_in_a_cluster_of_others_is_refused_without_leave(kind: type[Fault]) -> None:
+def test_a_fault_in_an_external_cluster_is_refused_without_permission(kind: type[Fault]) -> None:
     with pytest.raises(ConfigurationError, match="faults need --i-own-this-cluster"):
         select_fault_kinds(choose(*OTHERS), [kind])
 
 
-def test_with_leave_only_processes_that_are_known_may_be_harmed() -> None:
+def test_even_with_permission_only_known_processes_may_be_harmed() -> None:
     target = choose(*OTHERS, "--i-own-this-cluster")
     assert select_fault_kinds(target, None) == ()
     with pytest.raises(ConfigurationError, match="give --data-dir"):
@@ -51,23 +51,23 @@ def test_with_leave_only_processes_that_are_known_may_be_harmed() -> None:
         select_fault_kinds(target, [Wipe])
 
 
-def test_a_folder_of_another_cluster_is_no_leave(tmp_path: Path) -> None:
+def test_a_data_dir_without_a_local_cluster_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match="there is no local cluster in"):
         RunningTarget("127.0.0.1:1", owned=True, data_dir=tmp_path)
 
 
 @pytest.mark.parametrize("words", [("--i-own-this-cluster",), ("--data-dir", "folder")])
-def test_leave_is_for_a_cluster_that_is_named(words: tuple[str, ...]) -> None:
+def test_ownership_options_require_a_running_cluster(words: tuple[str, ...]) -> None:
     with pytest.raises(ConfigurationError, match=f"{words[0]} is for a running cluster"):
         choose(*words)
 
 
-def test_one_cluster_is_named_and_not_two() -> None:
+def test_endpoints_and_compose_are_mutually_exclusive() -> None:
     with pytest.raises(ConfigurationError, match="give one"):
         choose(*OTHERS, "--compose", "docker-compose.yml")
 
 
-def test_a_cluster_of_its_own_allows_everything_to_root(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_local_cluster_allows_every_fault_as_root(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     assert select_fault_kinds(LocalTarget(), None) == tuple(FAULTS.values())
 
@@ -85,7 +85,7 @@ def test_faults_that_need_more_nodes_say_how_many() -> None:
         select_fault_kinds(LocalTarget(nodes=2), [BridgePartition])
 
 
-def test_without_docker_containers_are_refused_with_what_to_do(
+def test_without_docker_the_compose_target_is_refused_with_advice(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     file = tmp_path / "docker-compose.yml"
@@ -95,7 +95,7 @@ def test_without_docker_containers_are_refused_with_what_to_do(
         ComposeTarget(file, 1)
 
 
-def test_an_engine_that_does_not_answer_is_said_with_its_own_words(
+def test_an_unresponsive_docker_daemon_is_reported_with_its_own_error(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     def answers_nothing(*_arguments: object) -> str:
@@ -109,7 +109,7 @@ def test_an_engine_that_does_not_answer_is_said_with_its_own_words(
         ComposeTarget(file, 1)
 
 
-def test_a_node_is_found_in_what_docker_says_of_its_container() -> None:
+def test_a_node_is_parsed_from_the_output_of_docker_inspect() -> None:
     found = {
         "Id": "4f",
         "Config": {
@@ -137,7 +137,7 @@ def test_a_node_is_found_in_what_docker_says_of_its_container() -> None:
         (("--compose", "nowhere.yml"), "there is no such file"),
     ],
 )
-def test_a_wrong_command_line_is_said_in_a_sentence_before_anything_is_begun(
+def test_an_invalid_command_line_fails_in_one_sentence_before_anything_is_created(
     command: Command,
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
@@ -151,7 +151,7 @@ def test_a_wrong_command_line_is_said_in_a_sentence_before_anything_is_begun(
     assert not list(tmp_path.iterdir())
 
 
-def test_a_folder_with_something_in_it_is_not_written_to(command: Command, tmp_path: Path) -> None:
+def test_a_non_empty_report_folder_is_refused(command: Command, tmp_path: Path) -> None:
     (tmp_path / "mine").write_text("kept")
     done = command("chaos", "--report", str(tmp_path))
     assert done.code == 2

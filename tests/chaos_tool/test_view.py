@@ -1,4 +1,4 @@
-"""What is seen of a run while it goes on."""
+"""The progress output and the report folder of a chaos run."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def a_run(folder: Path) -> ChaosRun:
     return ChaosRun(plan, FakeTarget())
 
 
-async def test_a_line_tells_what_changes(
+async def test_a_progress_line_is_printed_when_the_phase_changes(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(chaos_run, "_POLL_S", 0.001)
@@ -47,6 +47,6 @@ async def test_a_line_tells_what_changes(
     assert "3 errors (3 Unavailable), 60 s left" in said
 
 
-def test_reports_of_one_seed_stand_beside_each_other(tmp_path: Path) -> None:
+def test_repeated_runs_of_a_seed_get_separate_report_folders(tmp_path: Path) -> None:
     names = [create_run_folder(tmp_path, 7).name for _ in range(3)]
     assert names == ["chaos-7", "chaos-7-2", "chaos-7-3"]

@@ -28,7 +28,7 @@ def kvstore(command: Command, background: Background, monkeypatch: pytest.Monkey
 
 @pytest.fixture
 def standard_input(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[bytes], None]]:
-    """Has the command read what it is called with."""
+    """Returns a function that sets the content of standard input."""
     with TemporaryFile() as file:
 
         def give(data: bytes) -> None:

@@ -1,7 +1,7 @@
 """Random files and options for import: `python -m tests.cli.fuzz --seconds 600`.
 
-A file is read or refused with a short message, in little time. Whatever was read, an export and an
-import with the same options give back.
+A file is read or refused with a short message, in little time. Whatever was read must survive an
+export and an import with the same options.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ def check_export(random: Random, path: Path, rows: list[tuple[bytes, bytes, int]
         for row in rows:
             writer.write(*row)
     assert rows_in(path, layout) == rows
-    try:  # values as rows of their own, which they may not be
+    try:  # treat values as JSON objects, which they may not be
         with row_writer(path, replace(layout, key="k")) as writer:
             for row in rows:
                 writer.write(*row)

@@ -1,4 +1,4 @@
-"""A terminal with a shell, for commands that draw: what stands on it, and what is typed."""
+"""A terminal emulator with a shell, to type into full-screen commands and read their screen."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from contextlib import contextmanager
 PROMPT = "ready>"
 _PIECE = re.compile(r"\x1b\[(?P<private>\??)(?P<numbers>[0-9;]*)(?P<verb>[A-Za-z])|[^\x1b]")
 _BEGUN = re.compile(r"(\x1b(\[\??[0-9;]*)?)?")
-"""Half of a sequence."""
+"""Matches an incomplete escape sequence."""
 _CURSOR, _ALTERNATE = "25", "1049"
 _HARMLESS_MODES = ("7", "2004", "2026")
 
@@ -30,7 +30,7 @@ class LiveTerminal:
         self.has_cursor = True
         self.is_alternate = False
         self.sent = b""
-        """All that has come."""
+        """All bytes that the terminal has received."""
         self._descriptor = descriptor
         self._decoder = getincrementaldecoder("utf-8")()
         self._unread = ""
@@ -40,20 +40,20 @@ class LiveTerminal:
         self.resize(columns, lines)
 
     def resize(self, columns: int, lines: int) -> None:
-        """Tells the foreground process, too."""
+        """Resizes the terminal, which also signals the foreground process."""
         self.columns, self.lines = columns, lines
         fcntl.ioctl(self._descriptor, termios.TIOCSWINSZ, struct.pack("4H", lines, columns, 0, 0))
 
     @property
     def modes(self) -> list[object]:
-        """Whether it echoes, has lines or keys, and the like."""
+        """The termios attributes: echo, canonical mode and so on."""
         return termios.tcgetattr(self._descriptor)
 
     def type(self, keys: str) -> None:
         os.write(self._descriptor, keys.encode())
 
     def text(self) -> str:
-        """What stands on it."""
+        """Returns the text on the screen."""
         rows = (
             "".join(self._cells.get((line, column), " ") for column in range(self.columns))
             for line in range(self.lines)
@@ -61,11 +61,11 @@ class LiveTerminal:
         return "\n".join(row.rstrip() for row in rows)
 
     def shows(self, wanted: str | Callable[[str], bool], within_s: float = 60.0) -> str:
-        """Waits until `wanted` stands on it, and returns all that does."""
+        """Waits until the screen contains or satisfies `wanted`, and returns the screen's text."""
         deadline_s = time.monotonic() + within_s
         while not (wanted in self.text() if isinstance(wanted, str) else wanted(self.text())):
             left_s = deadline_s - time.monotonic()
-            assert left_s > 0, f"{wanted!r} did not come, but\n{self.text()}"
+            assert left_s > 0, f"{wanted!r} did not appear; the screen shows:\n{self.text()}"
             if select.select([self._descriptor], [], [], left_s)[0]:
                 self._take(os.read(self._descriptor, 65536))
         return self.text()
@@ -81,7 +81,7 @@ class LiveTerminal:
                 self._write(found[0])
             place = found.end()
         self._unread = text[place:]
-        assert _BEGUN.fullmatch(self._unread), f"no sequence: {self._unread!r}"
+        assert _BEGUN.fullmatch(self._unread), f"invalid escape sequence: {self._unread!r}"
 
     def _write(self, character: str) -> None:
         line, column = self._at
@@ -129,10 +129,10 @@ class LiveTerminal:
 def shell(
     environment: Mapping[str, str], columns: int = 80, lines: int = 24
 ) -> Iterator[LiveTerminal]:
-    """An interactive shell at a terminal, as people have one: with Ctrl-Z and fg."""
+    """Runs an interactive shell on a terminal, with job control (Ctrl-Z and fg)."""
     ours, theirs = pty.openpty()
     terminal = LiveTerminal(ours, columns, lines)
-    # Who leads a session, and opens a terminal, controls its jobs.
+    # A session leader that opens a terminal makes it the controlling terminal.
     line = ("sh", "-c", 'exec <> "$0" >&0 2>&1; exec sh -i', os.ttyname(theirs))
     own = {**os.environ, "PS1": PROMPT, "ENV": "", "TERM": "xterm", **environment}
     with subprocess.Popen(line, env=own, start_new_session=True) as process:
@@ -141,5 +141,5 @@ def shell(
             yield terminal
         finally:
             os.close(theirs)
-            os.close(ours)  # hangs up, which ends all that runs there
+            os.close(ours)  # hangs up, which stops all processes on the terminal
             process.kill()

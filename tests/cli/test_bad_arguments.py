@@ -1,4 +1,4 @@
-"""What breaks a rule on the command line: one sentence, its exit code, and nothing is done."""
+"""Invalid arguments give a one-line error and the right exit code, and have no effect."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.conftest import Command, one_sentence
 Case = tuple[tuple[str, ...], str, int]
 USAGE, REFUSED = 2, 5
 
-# With all arguments that they need, the key aside.
+# Single-key commands, with their required arguments other than the key.
 SINGLE: dict[str, tuple[str, ...]] = {
     "put": ("v",),
     "get": (),
@@ -131,7 +131,7 @@ def background() -> Iterator[Background]:
 @pytest.mark.parametrize(
     ("arguments", "words", "code"), CASES, ids=[f"{n}-{each[0][0]}" for n, each in enumerate(CASES)]
 )
-def test_it_is_refused_in_one_sentence_and_changes_nothing(
+def test_an_invalid_argument_is_a_one_line_error_and_changes_nothing(
     command: Command,
     background: Background,
     monkeypatch: pytest.MonkeyPatch,

@@ -1,4 +1,4 @@
-"""Options that stand in the user's file."""
+"""Options from the user's config file, client.toml."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.conftest import Command, one_sentence
 
 @pytest.fixture
 def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: Command) -> Path:
-    """Where the file is looked for; `command` has cleared the variables."""
+    """The default path of the config file; `command` has cleared the environment variables."""
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     (tmp_path / "kvstore").mkdir()
     return tmp_path / "kvstore" / "client.toml"
@@ -23,7 +23,9 @@ def found() -> Options:
     return options_from_environment(parser_of(""))
 
 
-def test_the_file_has_what_nobody_types(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_file_supplies_options_and_variables_override_it(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert found() == Options()
     file.write_text(
         'endpoints = "10.0.0.1:7001"\ntimeout = "2m"\ntls_ca = "/etc/kvstore/ca.pem"\n'
@@ -42,7 +44,7 @@ def test_the_file_has_what_nobody_types(file: Path, monkeypatch: pytest.MonkeyPa
     assert (options.token_file, options.token) == (None, "secret")
 
 
-def test_another_file_can_be_named(
+def test_a_variable_selects_another_config_file(
     file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file.write_text('endpoints = "10.0.0.1:7001"')
@@ -59,14 +61,16 @@ def test_another_file_can_be_named(
         ("timeout", "client.toml is not TOML"),
     ],
 )
-def test_a_mistake_in_it_is_named(file: Path, command: Command, text: str, said: str) -> None:
+def test_an_error_in_the_config_file_is_reported(
+    file: Path, command: Command, text: str, said: str
+) -> None:
     file.write_text(text)
     finished = command("get", "a")
     assert finished.code == 2
     assert said in one_sentence(finished)
 
 
-def test_a_file_that_was_named_has_to_be_there(
+def test_an_explicitly_named_config_file_must_exist(
     command: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KVSTORE_CLIENT_CONFIG", "/nowhere/client.toml")

@@ -42,7 +42,7 @@ NOBODY = "127.0.0.1:1"
 NAMES = [name for name in COMMANDS if not is_group(name)]
 
 
-def test_ctrl_c_while_an_import_makes_a_dataclass_ends_like_any_other(tmp_path: Path) -> None:
+def test_ctrl_c_while_an_import_creates_a_dataclass_is_exit_code_130(tmp_path: Path) -> None:
     (tmp_path / "interrupted.py").write_text(
         "import sys\n"
         "from kvstore.cli.exits import run_reporting_errors\n"
@@ -56,7 +56,7 @@ def test_ctrl_c_while_an_import_makes_a_dataclass_ends_like_any_other(tmp_path: 
     assert finished.returncode == ExitCode.INTERRUPTED
 
 
-def test_ctrl_c_while_modules_load_ends_like_any_other(tmp_path: Path) -> None:
+def test_ctrl_c_while_modules_load_is_exit_code_130(tmp_path: Path) -> None:
     (tmp_path / "textwrap.py").write_text("raise KeyboardInterrupt\n")
     finished = subprocess.run(
         (*KVSTORE, "--version"),
@@ -147,7 +147,7 @@ def test_every_error_has_its_exit_code(problem: KVStoreError, code: int) -> None
     assert exit_code_of(problem) == code
 
 
-def test_exit_codes_stay_what_scripts_know() -> None:
+def test_exit_codes_are_stable() -> None:
     assert [(code.name, code.value) for code in ExitCode] == [
         ("DONE", 0),
         ("NO", 1),
@@ -171,13 +171,13 @@ def test_exit_codes_stay_what_scripts_know() -> None:
         *(("leaders", "spread"), ("bench", "put"), ("bench", "connections")),
     ],
 )
-def test_nobody_there_is_exit_code_3(command: Command, verb: tuple[str, ...]) -> None:
+def test_an_unreachable_cluster_is_exit_code_3(command: Command, verb: tuple[str, ...]) -> None:
     finished = command("--endpoints", NOBODY, "--timeout", "0.2", *verb)
     one_sentence(finished)
     assert finished.code == 3
 
 
-def test_health_of_nobody_is_exit_code_3(command: Command) -> None:
+def test_health_of_an_unreachable_node_is_exit_code_3(command: Command) -> None:
     finished = command("health", NOBODY, "--timeout", "0.2")
     assert one_sentence(finished) == f"{NOBODY} does not serve"
     assert finished.code == 3
@@ -193,12 +193,14 @@ def test_options_after_the_command_win_over_those_before_it_and_the_environment(
     assert "'wrong-3'" in after.err
 
 
-def test_a_wrong_variable_is_named(command: Command, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_invalid_variable_is_named_in_the_error(
+    command: Command, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("KVSTORE_OUTPUT", "yaml")
     assert "KVSTORE_OUTPUT" in one_sentence(command("get", "a"))
 
 
-def test_a_misspelt_variable_is_named_before_the_command_goes_elsewhere(
+def test_a_misspelt_variable_gets_a_warning(
     command: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("KVSTORE_ENDPOINTS", raising=False)
@@ -236,7 +238,7 @@ def test_the_version_is_printed(command: Command) -> None:
     assert re.fullmatch(rb"kvstore \d+\.\d+\.\d+\n", command("--version").out)
 
 
-def test_the_end_of_a_pipe_is_no_error() -> None:
+def test_a_closed_pipe_prints_no_error() -> None:
     reader = "import sys; sys.stdin.buffer.read(1)"
     line = f"{sys.executable} -m kvstore --help | {sys.executable} -c '{reader}'; exit 0"
     finished = subprocess.run(line, shell=True, capture_output=True, check=True)
@@ -249,7 +251,7 @@ def test_ctrl_c_ends_a_command_without_a_traceback() -> None:
         mute = f"127.0.0.1:{listener.getsockname()[1]}"
         line = (*KVSTORE, "--endpoints", mute, "--timeout", "60", "get", "a")
         with subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
-            # Who has connected is at work, and waits for an answer.
+            # Once it has connected, the command is running and waits for a response.
             connection, _address = listener.accept()
             with connection:
                 assert connection.recv(1)
@@ -297,14 +299,14 @@ def test_a_node_that_starts_loads_neither_rich_nor_grpc(tmp_path: Path) -> None:
     assert not {name.split(".")[0] for name in loaded} & {"rich", "grpc"}
 
 
-def test_the_collector_works_again_once_all_is_loaded(command: Command) -> None:
+def test_the_garbage_collector_is_enabled_again_after_loading(command: Command) -> None:
     for arguments in (("--version",), ("serve", "--help")):
         command(*arguments)
         assert gc.isenabled()
     with gc_disabled():
         assert not gc.isenabled()
         command("--version")
-        assert not gc.isenabled(), "by somebody else"
+        assert not gc.isenabled(), "the caller had disabled it"
 
 
 def _modules_after(*arguments: str) -> set[str]:

@@ -1,4 +1,4 @@
-"""What shells ask when somebody presses Tab."""
+"""Tab completion for shells."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.conftest import Command, one_sentence
         ("kvstore get a --output=js", ["--output=json"]),
     ],
 )
-def test_a_shell_is_told_what_may_follow(
+def test_each_shell_gets_the_possible_completions(
     command: Command, monkeypatch: pytest.MonkeyPatch, line: str, expected: list[str]
 ) -> None:
     monkeypatch.setenv("COMP_WORDS", line)
@@ -57,7 +57,7 @@ def test_bash_completes_with_the_script_that_is_installed(
     assert finished.stdout == b"scan scrub\njson\n"
 
 
-def test_a_shell_without_a_script_is_named(
+def test_an_unsupported_shell_is_reported(
     command: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SHELL", "/bin/tcsh")

@@ -1,4 +1,4 @@
-"""What people are told: the right command, how to begin, and nothing that takes over a terminal."""
+"""Messages for users: command suggestions, hints for starting, and escaped control codes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from tests.conftest import Command, one_sentence
         (("snapshot", "save", "a"), "backup"),
     ],
 )
-def test_words_of_other_tools_lead_to_the_command(
+def test_commands_of_other_tools_get_a_suggestion(
     command: Command, arguments: tuple[str, ...], command_meant: str
 ) -> None:
     finished = command(*arguments)
@@ -42,7 +42,9 @@ def test_words_of_other_tools_lead_to_the_command(
     assert finished.code == 2
 
 
-def test_choices_are_named(command: Command, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_invalid_choice_lists_the_valid_ones(
+    command: Command, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for arguments in (("--output", "yaml", "get", "a"), ("get", "a", "--output", "yaml")):
         said = one_sentence(command(*arguments))
         assert all(choice in said for choice in ("'yaml'", "simple", "table", "json"))
@@ -51,14 +53,14 @@ def test_choices_are_named(command: Command, monkeypatch: pytest.MonkeyPatch) ->
     assert said.startswith("KVSTORE_OUTPUT is 'yaml'; it must be one of simple, table, json")
 
 
-def test_where_no_node_runs_the_error_says_how_to_start_some(command: Command) -> None:
+def test_an_unreachable_local_endpoint_suggests_starting_a_cluster(command: Command) -> None:
     finished = command("--endpoints", "127.0.0.1:1", "--timeout", "0.2", "get", "a")
     assert one_sentence(finished).endswith("no node runs here: kvstore local up starts a cluster")
     finished = command("--endpoints", "127.0.0.1:1,127.0.0.2:1", "--timeout", "0.2", "get", "a")
     assert "kvstore local up" not in one_sentence(finished)
 
 
-def test_a_long_argument_is_quoted_in_part(command: Command) -> None:
+def test_a_long_argument_is_truncated_in_the_error(command: Command) -> None:
     said = one_sentence(command("k" * 100_000))
     assert said.startswith("no such command 'kkk")
     assert said.endswith("(see kvstore --help)")
@@ -66,7 +68,7 @@ def test_a_long_argument_is_quoted_in_part(command: Command) -> None:
 
 
 @given(st.text())
-def test_an_object_is_one_line(text: str) -> None:
+def test_a_json_object_is_one_line(text: str) -> None:
     line = json_line({"value": text})
     assert line.endswith(b"\n")
     assert line.count(b"\n") == 1
@@ -124,7 +126,7 @@ def test_get_prints_no_control_codes_to_a_terminal(cluster: LocalCluster) -> Non
 
 
 @pytest.mark.process
-def test_long_commands_tell_on_standard_error_how_far_they_are(
+def test_long_commands_report_progress_on_standard_error(
     at_cluster: Command, cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     with Client(cluster.endpoints, timeout_s=20) as kv:

@@ -1,4 +1,4 @@
-"""How the words after a command are read."""
+"""Parsing of a command's options and arguments."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ DEFAULTS = {"words": ["a"], "lines": None, "follow": False, "tag": [], "kind": N
         ("--log -f a", {"log": "yes", "follow": True}),
     ],
 )
-def test_options_stand_anywhere_and_take_any_value(
+def test_options_may_appear_anywhere_and_take_any_value(
     parser: Parser, line: str, changes: dict[str, object]
 ) -> None:
     assert parser.read(line.split()) == Namespace(**{**DEFAULTS, **changes})
@@ -62,7 +62,7 @@ def test_options_stand_anywhere_and_take_any_value(
         ("a --kind odd", "--kind is 'odd'; it must be one of big, small"),
     ],
 )
-def test_a_mistake_is_named_with_what_to_type(parser: Parser, line: str, sentence: str) -> None:
+def test_a_usage_error_says_what_to_type(parser: Parser, line: str, sentence: str) -> None:
     with pytest.raises(ConfigurationError) as caught:
         parser.read(line.split())
     assert sentence in str(caught.value)
@@ -88,7 +88,7 @@ def test_times_sizes_and_numbers_have_units_and_bounds() -> None:
 
 
 @pytest.mark.parametrize(("columns", "widest"), [(0, 99), (50, 49), (5, 40), (300, 99)])
-def test_help_fits_the_terminal_but_is_never_a_column_of_words(
+def test_help_fits_the_terminal_within_a_minimum_and_maximum_width(
     monkeypatch: pytest.MonkeyPatch, columns: int, widest: int
 ) -> None:
     monkeypatch.setattr("os.get_terminal_size", lambda _descriptor: os.terminal_size((columns, 9)))
@@ -96,6 +96,6 @@ def test_help_fits_the_terminal_but_is_never_a_column_of_words(
     assert widest - 5 < max(map(len, text.splitlines())) <= widest
 
 
-def test_any_bytes_can_be_typed() -> None:
+def test_arguments_may_contain_any_bytes() -> None:
     assert argument_bytes("grüße") == "grüße".encode()
     assert argument_bytes(b"\xff\x00".decode(errors="surrogateescape")) == b"\xff\x00"

@@ -1,4 +1,4 @@
-"""How often a long command says how far it is."""
+"""How often a long command reports its progress."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from kvstore.cli import progress
 
 
-def test_lines_become_rare_where_nobody_watches(
+def test_progress_lines_back_off_without_a_terminal(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     now_s = 0

@@ -1,4 +1,4 @@
-"""What the README shows is run: every block that is marked with <!-- run -->."""
+"""Runs every block of the README that is marked with <!-- run -->."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ pytestmark = pytest.mark.process
 ROOT = Path(__file__).parents[2]
 _BLOCK = re.compile(r"<!-- run -->\n```(console|python)\n(.*?)```", re.DOTALL)
 BLOCKS: list[tuple[str, str]] = _BLOCK.findall((ROOT / "README.md").read_text())
-# The README names no folder and no ports, as a reader would type it: both are given here.
+# The README specifies no folder and no ports, so the test supplies both.
 _UP = "kvstore local up"
 
 
 @pytest.fixture
 def environment(tmp_path: Path) -> Iterator[dict[str, str]]:
-    """A user without a cluster, whose first one gets ports of its own."""
+    """The environment of a user without a cluster; a new cluster gets its own ports."""
     variables = {k: v for k, v in os.environ.items() if not k.startswith("KVSTORE_")}
     variables["XDG_STATE_HOME"] = str(tmp_path)
     variables["PATH"] = f"{Path(sys.executable).parent}:{variables['PATH']}"
@@ -33,7 +33,7 @@ def environment(tmp_path: Path) -> Iterator[dict[str, str]]:
 
 
 def run(line: str, environment: dict[str, str], folder: Path = ROOT) -> str:
-    """What the shell prints for `line`, which must succeed."""
+    """Runs `line` in a shell, checks that it succeeds, and returns its output."""
     finished = subprocess.run(
         line, shell=True, cwd=folder, env=environment, capture_output=True, text=True, check=False
     )
@@ -60,7 +60,7 @@ def run_commands(environment: dict[str, str], folder: Path = ROOT) -> None:
             continue
         printed = run(line, environment, folder)
         if expected:
-            # On a terminal, as in the README, a value is followed by an end of line.
+            # On a terminal, as in the README, a value is followed by a newline.
             assert printed.rstrip("\n") == expected.rstrip("\n"), line
             shown += 1
     assert shown >= 4

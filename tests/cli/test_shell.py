@@ -1,4 +1,4 @@
-"""The shell: lines from a pipe, and what somebody types at a terminal."""
+"""`kvstore shell`, with piped input and on a terminal."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ Shell = Callable[..., Finished]
 
 @pytest.fixture
 def shell(kvstore: Command, monkeypatch: pytest.MonkeyPatch) -> Shell:
-    """Gives lines to a shell of the fake cluster by a pipe."""
+    """Pipes lines into a shell that is connected to the fake cluster."""
 
     def run(*lines: str | bytes, options: tuple[str, ...] = ()) -> Finished:
         data = b"".join((x.encode() if isinstance(x, str) else x) + b"\n" for x in lines)
@@ -58,7 +58,7 @@ def test_each_result_is_a_line(shell: Shell) -> None:
     assert lines[3:] == ["x y", "1", "2"]
 
 
-def test_a_script_may_be_saved_by_windows(shell: Shell) -> None:
+def test_a_script_may_have_windows_encodings_and_line_endings(shell: Shell) -> None:
     assert shell("\ufeffput a 1\r", "get a\r").out.splitlines()[-1] == b"1"
     finished = shell("put ä 2\r\nget ä\r\n# end".encode("utf-16"))
     assert (finished.out.splitlines()[-1], finished.err) == (b"2", "")
@@ -126,14 +126,14 @@ def test_all_commands_share_one_connection(shell: Shell, background: Background)
     assert sum(node.map_calls for node in background.cluster.nodes.values()) == 1
 
 
-def test_shared_options_hold_for_all_and_may_be_given_to_one(shell: Shell) -> None:
+def test_shared_options_apply_to_all_commands_and_can_be_overridden(shell: Shell) -> None:
     finished = shell("put a 1", "get a", "get a --output simple", options=("--output", "json"))
     first, second, third = finished.out.splitlines()
     assert json.loads(first)["key"] == json.loads(second)["key"] == "a"
     assert third == b"1"
 
 
-def test_bytes_of_any_kind_go_in_and_come_out(shell: Shell, background: Background) -> None:
+def test_arbitrary_bytes_round_trip(shell: Shell, background: Background) -> None:
     finished = shell(b"put k\xff 'gr\xc3\xbc\xc3\x9fe\xfe'", b"get k\xff")
     assert finished.out.splitlines()[1] == b"gr\xc3\xbc\xc3\x9fe\xfe"
     assert background.cluster.data == {b"k\xff": b"gr\xc3\xbc\xc3\x9fe\xfe"}
@@ -153,19 +153,19 @@ def test_timing_says_how_long_each_command_took(shell: Shell) -> None:
     assert "took" in shell("timing", "count").err
 
 
-def test_quit_ends_it(shell: Shell, background: Background) -> None:
+def test_quit_ends_the_shell(shell: Shell, background: Background) -> None:
     assert shell("quit", "put a 1").code == 0
     assert background.cluster.data == {}
 
 
-def test_a_line_without_end_is_refused(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_overlong_line_is_refused(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shell_module, "_LINE_BYTES_MAX", 100)
     finished = shell("count", "put a " + "x" * 100, "count")
     assert (finished.code, finished.out) == (2, b"0\n")
     assert finished.err == "kvstore: a line is longer than 100 bytes\n"
 
 
-def test_who_reads_the_output_may_go_away() -> None:
+def test_a_closed_output_pipe_is_exit_code_141() -> None:
     lines = b"help\n" * 2000
     reader = f"{sys.executable} -c 'import sys; sys.stdin.buffer.read(1)'"
     line = f"{' '.join(KVSTORE)} shell | {reader}; exit ${{PIPESTATUS[0]}}"
@@ -200,7 +200,7 @@ def test_completion_knows_commands_options_and_choices(
 
 
 class Terminal:
-    """A shell that somebody sits at."""
+    """An interactive `kvstore shell` on a pseudo-terminal."""
 
     def __init__(self, descriptor: int, process: subprocess.Popen[bytes]) -> None:
         self._descriptor = descriptor
@@ -211,8 +211,8 @@ class Terminal:
         os.write(self._descriptor, text.encode())
 
     def interrupt_prompt(self) -> None:
-        """Ctrl-C, until there is a new prompt: Python's readline notices one that comes while it
-        has not yet begun to wait for a key only with the next."""
+        """Sends Ctrl-C until a new prompt appears. If the signal arrives before Python's readline
+        waits for a key, readline notices it only with the next one."""
         for _ in range(60):
             self.type("\x03")
             with suppress(AssertionError):
@@ -221,11 +221,11 @@ class Terminal:
         raise AssertionError(f"no prompt after Ctrl-C, but {self._shown!r}")
 
     def shows(self, text: str, within_s: float = 60.0) -> None:
-        """Waits until `text` has come since what was last waited for."""
+        """Waits until `text` appears in the output after the previous match."""
         deadline_s = time.monotonic() + within_s
         while text not in self._shown:
             left_s = deadline_s - time.monotonic()
-            assert left_s > 0, f"{text!r} did not come, but {self._shown!r}"
+            assert left_s > 0, f"{text!r} did not appear in {self._shown!r}"
             if select.select([self._descriptor], [], [], left_s)[0]:
                 self._shown += os.read(self._descriptor, 4096).decode()
         self._shown = self._shown.partition(text)[2]
@@ -235,7 +235,7 @@ class Terminal:
 def terminal(*arguments: str, state: Path) -> Iterator[Terminal]:
     ours, theirs = pty.openpty()
     environment = {**os.environ, "XDG_STATE_HOME": str(state), "TERM": "dumb"}
-    # Who leads a session, and opens a terminal, is sent its Ctrl-C.
+    # A session leader that opens a terminal receives its Ctrl-C.
     at = ("sh", "-c", 'exec <> "$0" >&0 2>&1; exec "$@"', os.ttyname(theirs))
     line = (*at, *KVSTORE, "shell", *arguments)
     with subprocess.Popen(line, env=environment, start_new_session=True) as process:
@@ -281,7 +281,7 @@ def test_at_a_terminal_tab_completes_ctrl_c_ends_the_command_and_ctrl_d_the_shel
 
 
 @pytest.mark.process
-def test_a_pipe_of_commands_against_real_nodes(cluster: LocalCluster) -> None:
+def test_piped_commands_run_against_real_nodes(cluster: LocalCluster) -> None:
     script = (
         "put shell/a 1 --ttl 1h\nappend shell/a 2\nget shell/a --consistency session\n"
         "touch shell/a --no-ttl\nscan --prefix shell/a\ndelete shell/a --previous\n"

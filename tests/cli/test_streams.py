@@ -1,4 +1,4 @@
-"""Standard streams as they come: full, closed, cut off, without Unicode."""
+"""Standard streams that are full, closed, broken or not Unicode."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def shell(cluster: LocalCluster, tmp_path: Path) -> Shell:
         ("import rows.jsonl", "full/import", b"1"),
     ],
 )
-def test_a_write_whose_result_cannot_be_printed_is_said_to_be_done(
+def test_a_write_whose_result_cannot_be_printed_is_reported_as_done(
     shell: Shell, cluster: LocalCluster, tmp_path: Path, command: str, key: str, value: bytes | None
 ) -> None:
     (tmp_path / "rows.jsonl").write_text('{"key": "full/import", "value": "1"}\n')
@@ -73,14 +73,14 @@ def test_a_write_whose_result_cannot_be_printed_is_said_to_be_done(
     )
 
 
-def test_a_write_whose_reader_has_gone_is_said_to_be_done(shell: Shell) -> None:
+def test_a_write_with_a_broken_output_pipe_is_reported_as_done(shell: Shell) -> None:
     # The pipe has no reader any more when the command begins.
     finished = shell("(sleep 0.2; exec $KVSTORE increment gone/number) | true; exit ${PIPESTATUS}")
     assert finished.returncode == 8
     assert "done, but the result could not be written to standard output" in finished.stderr
 
 
-def test_a_read_whose_reader_has_gone_ends_as_by_sigpipe(shell: Shell) -> None:
+def test_a_read_with_a_broken_output_pipe_exits_as_on_sigpipe(shell: Shell) -> None:
     finished = shell("(sleep 0.2; exec $KVSTORE scan --output table) | true; exit ${PIPESTATUS}")
     assert (finished.returncode, finished.stderr) == (141, "")
 
@@ -109,15 +109,13 @@ def test_a_closed_stream_is_like_dev_null(shell: Shell, cluster: LocalCluster, c
         assert kv.get(f"closed/{closed}") == b"1"
 
 
-def test_nothing_typed_to_a_closed_standard_input_is_an_empty_value(
-    shell: Shell, cluster: LocalCluster
-) -> None:
+def test_a_closed_standard_input_is_an_empty_value(shell: Shell, cluster: LocalCluster) -> None:
     assert shell("$KVSTORE put closed/b - <&-").returncode == 0
     with Client(cluster.endpoints, timeout_s=20) as kv:
         assert kv.get("closed/b") == b""
 
 
-def test_a_command_goes_on_when_nobody_can_hear_it(shell: Shell) -> None:
+def test_a_command_succeeds_when_standard_error_is_full(shell: Shell) -> None:
     assert shell("$KVSTORE put heard 1 --receipt 2> /dev/full").returncode == 0
 
 

@@ -1,4 +1,4 @@
-"""Users' text stays text in tables, in messages and on a terminal, and unchanged in a pipe."""
+"""Control codes in user data are escaped in tables, messages and on terminals, not in pipes."""
 
 from __future__ import annotations
 
@@ -43,7 +43,9 @@ def test_tables_show_other_text_as_it_is(capsys: Capture, text: str) -> None:
 
 
 @pytest.mark.parametrize(("control", "shown"), CONTROLS.items())
-def test_a_terminal_gets_escapes(terminal: Capture, control: str, shown: str) -> None:
+def test_control_codes_are_escaped_on_a_terminal(
+    terminal: Capture, control: str, shown: str
+) -> None:
     write(control.encode())
     assert terminal.readouterr().out == shown
     write_json({"key": control})

@@ -1,4 +1,4 @@
-"""Every operation with every kind of argument that breaks a rule, and the words of the error."""
+"""Invalid arguments for every client operation, each with the expected error message."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ K: Final = "{t}key"
 TOO_LARGE: Final = bytes((1 << 20) + 1)
 HUGE: Final = 10**5000
 
-# With all arguments that they must have, the key aside.
+# The single-key operations, with the arguments that they require besides the key.
 SINGLE: Final[dict[str, tuple[Any, ...]]] = {
     "put": ("v",),
     "get": (),
@@ -144,12 +144,13 @@ BAD_PLACES: Final = (
 
 
 def _named(names: Iterable[str], option: str, table: tuple[tuple[Any, str], ...]) -> list[Case]:
-    """One case for each of these operations, which need nothing else, and each bad `option`."""
+    """Returns a case for each operation in `names`, which need no other arguments, and each bad
+    value of `option`."""
     return [(name, (), {option: bad}, words) for name in names for bad, words in table]
 
 
 def _with(names: str, option: str, table: tuple[tuple[Any, str], ...]) -> list[Case]:
-    """One case for each of the operations `names` and each bad `option`."""
+    """Returns a case for each single-key operation in `names` and each bad value of `option`."""
     return [
         (name, (K, *SINGLE[name]), {option: bad}, words)
         for name in names.split()
@@ -221,7 +222,7 @@ CASES: Final[list[Case]] = [
     *_with("put delete increment append touch", "receipts", BAD_RECEIPTS),
     ("put_many", ({K: "v"},), {"receipts": ()}, BAD_RECEIPTS[0][1]),
     ("transaction", ([], [Get(K)]), {"receipts": ()}, BAD_RECEIPTS[0][1]),
-    # Reads at a level, and what a session has seen.
+    # Consistency levels and session tokens.
     *_with("get get_record", "consistency", BAD_LEVELS),
     *(("read", (key,), {}, words) for key, words in BAD_KEYS),
     *(("read", (K,), {"consistency": bad}, words) for bad, words in BAD_LEVELS),
@@ -264,7 +265,7 @@ CASES: Final[list[Case]] = [
     *_named(["snapshot"], "timeout_s", BAD_TIMEOUTS),
     ("unpin", (BAD_CURSORS[3][0],), {}, "the cursor does not belong to a pinned consistent scan"),
     ("scan", (), {"cursor": _place("fake-cluster", {0: 1})}, "it is a watch cursor"),
-    # Changes.
+    # Watches.
     *((name, (key,), {}, words) for name in WATCHES for key, words in BAD_KEYS if key is not None),
     *((name, (), {part: bad}, words) for name in WATCHES for part, bad, words in BAD_RANGES),
     *((name, (K,), {"prefix": K}, "give one of the two") for name in WATCHES),

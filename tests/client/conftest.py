@@ -41,7 +41,7 @@ async def kv(cluster: FakeCluster) -> AsyncIterator[AsyncClient]:
 
 @pytest.fixture
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No call is ever overdue, so that what waits behind it waits however slow the machine is."""
+    """No call ever counts as overdue, so operations stay queued behind it on a slow machine too."""
     monkeypatch.setattr(lane, "OVERDUE_S_MIN", 60.0)
     monkeypatch.setattr(lane, "OVERDUE_S_MAX", 60.0)
     monkeypatch.setattr(direct, "TIMEOUT_S", 60.0)
@@ -49,6 +49,6 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def background() -> Iterator[Background]:
-    """The same, on an event loop in another thread."""
+    """A fake cluster on an event loop in another thread."""
     with in_background() as background:
         yield background

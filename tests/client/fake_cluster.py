@@ -1,5 +1,5 @@
-"""A cluster that speaks the protocol over real connections, keeps its data in a dict, and fails
-exactly as it is told to."""
+"""A fake cluster that speaks the protocol over real connections, keeps its data in a dict, and
+fails exactly as a test tells it to."""
 
 from __future__ import annotations
 
@@ -45,20 +45,20 @@ Context = grpc.aio.ServicerContext[Any, Any]
 Fault = Callable[
     ["FakeNode", kv_pb2.BatchRequest, Context], Coroutine[Any, Any, kv_pb2.BatchResponse]
 ]
-"""Answers a Batch call in place of the node."""
+"""Handles a Batch call in place of the node."""
 Backup = Callable[["FakeNode", "FakePartition", Context], Coroutine[Any, Any, None]]
-"""Answers a Backup call."""
+"""Handles a Backup call."""
 
 
 async def until(condition: Callable[[], bool], within_s: float = 10.0) -> None:
-    """Returns as soon as `condition` holds; fails the test when it does not `within_s`."""
+    """Returns as soon as `condition` holds; fails the test if that takes more than `within_s`."""
     async with asyncio.timeout(within_s):
         while not condition():
             await asyncio.sleep(0.001)
 
 
 def dispatcher_of(kv: AsyncClient) -> Dispatcher:
-    """The heart of a client that has begun."""
+    """Returns the dispatcher of a client that has already been used."""
     assert kv._core.dispatcher is not None
     return kv._core.dispatcher
 
@@ -81,13 +81,13 @@ def free_port() -> tuple[int, socket.socket]:
 class FakePartition(FakeState):
     leader: int = 0
     since: int | None = 0
-    """Later changes are kept; None: none are."""
+    """The history holds the changes after this revision; None if there is no history."""
     index: int = 0
     sessions: FakeSessions = field(default_factory=FakeSessions)
     scans: list[Scan] = field(default_factory=list)
-    """Asked for so far."""
+    """The scan requests received so far."""
     views: dict[int, tuple[dict[bytes, bytes], int]] = field(default_factory=dict)
-    """What was there when they were opened, and at which revision."""
+    """The data and the revision of each open view, by view id."""
 
     def write(self, body: bytes) -> bytes:
         command = decode_command(body)
@@ -100,7 +100,7 @@ class FakePartition(FakeState):
         return encode_optional_list([self.data.get(key) for key in keys])
 
     def chunks(self) -> list[admin_pb2.BackupChunk]:
-        """Of a backup, two rows to a chunk."""
+        """Returns the chunks of a backup, with two rows each."""
         keys = sorted(self.data)
         digest = xxhash.xxh3_64()
         chunks = []
@@ -115,7 +115,7 @@ class FakePartition(FakeState):
         return chunks
 
     def scan(self, body: bytes, page_keys_max: int) -> bytes | None:
-        """None: the view is gone."""
+        """Returns an encoded page, or None if the view is gone."""
         scan = decode_scan(body)
         self.scans.append(scan)
         data, revision = self.data, 0
@@ -148,7 +148,8 @@ class FakePartition(FakeState):
 
 
 class FakeNode:
-    """One server. `faults` are used up one per Batch call; then `always`, then honest answers."""
+    """One fake node. Each Batch call consumes one of `faults`; after those, `always` handles the
+    calls if it is set, and otherwise the node responds correctly."""
 
     def __init__(self, cluster: FakeCluster, replica: int) -> None:
         self.cluster = cluster
@@ -159,25 +160,25 @@ class FakeNode:
         self.map_calls = 0
         self.faults: deque[Fault] = deque()
         self.on_write: Fault | None = None
-        """Used up by the next call that carries writes."""
+        """A fault that the next call with writes consumes."""
         self.always: Fault | None = None
         self.map_fault: Callable[[Context], Coroutine[Any, Any, None]] | None = None
         self.on_backup: Backup = honest_backup
-        """What it does with Backup calls."""
+        """The handler of Backup calls."""
         self.backups: list[int] = []
-        """The partitions that were asked for."""
+        """The partitions whose backup was requested."""
         self.questions: list[kv_pb2.EventsRequest] = []
-        """All that it was asked about changes."""
+        """All Events requests received so far."""
         self.on_events: OnEvents = honest_events
-        """What it does with such a question."""
+        """The handler of Events requests."""
         self.is_behind = False
         self.is_of_f8b6424 = False
-        """Whether it serves no reads but as a leader."""
+        """Whether the node acts like release 0.1.0, which does not know TTL queries."""
         self.stale_age_ms = 7
         self.unapplied = 0
-        """Entries that it says to have not yet applied."""
+        """The number of entries that the node reports as not yet applied."""
         self.release = asyncio.Event()
-        """Ends what hangs."""
+        """Set this to let hanging calls continue."""
         self.server: grpc.aio.Server | None = None
 
     @property
@@ -207,11 +208,11 @@ class FakeNode:
 
     @property
     def has_fault(self) -> bool:
-        """Whether one of those that are used up is left."""
+        """Whether a one-shot fault has not been consumed yet."""
         return bool(self.faults) or self.on_write is not None
 
     def sections(self, kind: int | None = None) -> int:
-        """How many sections it was sent."""
+        """Returns the number of sections that the node has received, of `kind` if given."""
         return sum(sum(kind in (None, each) for each in call.kinds) for call in self.calls)
 
     async def batch(self, request: kv_pb2.BatchRequest, context: Context) -> kv_pb2.BatchResponse:
@@ -361,9 +362,9 @@ class FakeCluster:
         self.cluster_id = CLUSTER_ID
         self.limits = Limits(value_bytes_max=1 << 20)
         self.tell_leaders = True
-        """Whether maps say who leads."""
+        """Whether cluster maps name the leaders."""
         self.tell_partitions = True
-        """False: a cluster that is still starting."""
+        """Whether cluster maps list the partitions. False imitates a cluster that is starting."""
         self.page_keys_max = 1 << 30
         self.page_events_max = 1 << 30
 
@@ -448,7 +449,7 @@ async def running(nodes: int = 3, partitions: int = 4) -> AsyncIterator[FakeClus
 
 
 def every_section(status: int, detail: str = "as told", leader: int = 0) -> Fault:
-    """All sections are answered with `status`; nothing is applied."""
+    """Returns a fault that responds to all sections with `status` and applies nothing."""
 
     async def answer(
         node: FakeNode, request: kv_pb2.BatchRequest, context: Context
@@ -467,7 +468,7 @@ def every_section(status: int, detail: str = "as told", leader: int = 0) -> Faul
 async def hang(
     node: FakeNode, request: kv_pb2.BatchRequest, context: Context
 ) -> kv_pb2.BatchResponse:
-    """Answers honestly, once `release` is set."""
+    """Responds correctly, but only once `release` is set."""
     await node.release.wait()
     return node.honest(request)
 
@@ -487,7 +488,7 @@ def hang_partitions(partitions: Iterable[int]) -> Fault:
 
 
 def drop(*, applied: bool) -> Fault:
-    """Cuts the connection instead of answering, after or before the request was applied."""
+    """Returns a fault that drops the connection, after or before it applies the request."""
 
     async def answer(
         node: FakeNode, request: kv_pb2.BatchRequest, context: Context
@@ -504,13 +505,13 @@ def drop(*, applied: bool) -> Fault:
 async def unanswered(
     node: FakeNode, request: kv_pb2.BatchRequest, context: Context
 ) -> kv_pb2.BatchResponse:
-    """Applies all of it, and ends the call without saying so."""
+    """Applies the request, and then fails the call with INTERNAL instead of responding."""
     node.honest(request)
     await context.abort(grpc.StatusCode.INTERNAL, "as told")
 
 
 def writes_only(fault: Fault) -> Fault:
-    """`fault` for calls that carry writes; others are answered honestly."""
+    """Limits `fault` to calls that carry writes; other calls get correct responses."""
 
     async def answer(
         node: FakeNode, request: kv_pb2.BatchRequest, context: Context

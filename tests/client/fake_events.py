@@ -1,4 +1,4 @@
-"""Nodes of the fake cluster tell of changes as soon as there is something to tell."""
+"""How the nodes of the fake cluster serve Events requests, the long polls of watches."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ if TYPE_CHECKING:
 OnEvents = Callable[["FakeNode", pb.EventsRequest, Any], Coroutine[Any, Any, pb.EventsResponse]]
 
 RECORD_EVENTS = 3
-"""As one log entry has several operations."""
+"""Events per encoded record, to imitate a log entry with several operations."""
 
 
 async def honest_events(
     node: FakeNode, request: pb.EventsRequest, context: Any
 ) -> pb.EventsResponse:
-    """Waits for a first event, as it was asked to."""
+    """Responds at the first event or error, or when the request's wait time has elapsed."""
     loop = asyncio.get_running_loop()
     until_s = loop.time() + request.wait_ms / 1000
     while True:
@@ -34,7 +34,7 @@ async def honest_events(
 
 
 def told(node: FakeNode, request: pb.EventsRequest) -> pb.EventsResponse:
-    """What there is to tell now."""
+    """Returns the response to `request` with the events that are available now."""
     response = pb.EventsResponse()
     for number, after in zip(request.partition_ids, request.after_revisions, strict=True):
         partition = node.cluster.partitions[number]

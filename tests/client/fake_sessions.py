@@ -20,17 +20,18 @@ class FakeSession:
 
 @dataclass
 class FakeSessions:
-    """Of one partition. `applied` has every stamp under which something was applied, in order."""
+    """The write sessions of one partition. `applied` lists the request ids of all applied commands,
+    in order."""
 
     by_client: dict[bytes, FakeSession] = field(default_factory=dict)
     forgotten_at: int = 0
     applied: list[RequestId] = field(default_factory=list)
     repeated: int = 0
-    """How often a result was given again."""
+    """How often a stored result was returned for a retry."""
 
     def apply(self, request_id: RequestId | None, index: int, do: Callable[[], bytes]) -> bytes:
-        """The result of the command of `request_id` at `index`; calls `do` at most once for a
-        stamp."""
+        """Returns the result of the command with `request_id` at `index`. Calls `do` at most once
+        per request id."""
         if request_id is None:
             return do()
         session = self.by_client.get(request_id.client)

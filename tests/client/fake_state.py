@@ -1,5 +1,5 @@
-"""What a partition makes of commands: a small model of changes and transactions, written from
-docs/format-command.md and apart from the state machine."""
+"""A small model of a partition's state machine, with conditional writes and transactions. It is
+written from docs/format-command.md, independently of the real state machine."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _NEEDS_KEY = (Action.DELETE, Action.TOUCH)
 
 
 class Happened(NamedTuple):
-    """A change, and the record that was there before."""
+    """An entry of the change history, with the previous record of its key."""
 
     revision: int
     kind: OperationKind
@@ -49,7 +49,7 @@ class Happened(NamedTuple):
 
 
 class Refused(Exception):
-    """A change of a transaction was refused."""
+    """An operation of a transaction was rejected."""
 
     def __init__(self, answer: ChangeResult) -> None:
         super().__init__(answer.status.name)
@@ -58,7 +58,7 @@ class Refused(Exception):
 
 @dataclass
 class FakeState:
-    """The data of one partition. `clock_ms` is moved by tests alone."""
+    """The data of one partition. Only tests advance `clock_ms`."""
 
     data: dict[bytes, bytes] = field(default_factory=dict)
     revision: int = 0
@@ -69,7 +69,7 @@ class FakeState:
     """All changes, in order."""
 
     def expire(self) -> None:
-        """Removes what has expired by now."""
+        """Removes the keys that have expired."""
         for key in [key for key, record in self.data.items() if self._is_over(record)]:
             self._note(OperationKind.EXPIRE, key)
             del self.data[key]
@@ -78,11 +78,11 @@ class FakeState:
         return 0 < decode_record(record).expiry_ms <= self.clock_ms
 
     def write(self, body: bytes) -> bytes:
-        """Applies a command, as often as it comes, and gives its results."""
+        """Applies an encoded command, without deduplication, and returns its results."""
         return self.apply(decode_command(body))
 
     def apply(self, command: Command) -> bytes:
-        """The same, decoded."""
+        """Applies a decoded command and returns its results."""
         self.expire()
         self.room = BYTES_MAX
         results = [
@@ -128,7 +128,7 @@ class FakeState:
         return self.revision
 
     def _note(self, kind: OperationKind, key: bytes, value: bytes = b"") -> None:
-        """The next revision does this."""
+        """Advances the revision and appends the change to the history."""
         self.revision += 1
         self.happened.append(Happened(self.revision, kind, key, value, self.data.get(key)))
 
@@ -165,7 +165,7 @@ class FakeState:
         return self._store(key, value, expiry_ms), answer
 
     def _refusal(self, old: Record | None, change: Mutation) -> ChangeResult | None:
-        """Why `change` is not done."""
+        """Returns the result that rejects `change`, or None if it can be applied."""
         if change.fence is not None and change.fence.token < self.fences.get(change.fence.lock, 0):
             return ChangeResult(ChangeStatus.FENCED, self.fences[change.fence.lock])
         revision = 0 if old is None else old.mod_revision

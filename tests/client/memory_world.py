@@ -1,7 +1,7 @@
-"""A client and a fake cluster in one process and in virtual time, with a fate for each Batch call.
+"""A client and a fake cluster in virtual time, with a scripted fault for each Batch call.
 
-What a call carries may be applied before, after or long after its caller is told something else,
-and twice: as it is with entries that a deposed leader left in the logs of others.
+A write may be applied before, after or long after its call has failed, and even twice. The same
+happens to entries that a deposed leader has left in the logs of other replicas.
 """
 
 from __future__ import annotations
@@ -26,46 +26,46 @@ from tests.client.fake_cluster import FakeCluster, FakeNode
 WRITE = kv_pb2.SECTION_KIND_WRITE
 RUN_S_MAX = 600
 LATE_S = 3.0
-"""How long after a call what it carried may be applied."""
+"""The longest delay with which a write may be applied after its call."""
 
 
 @unique
 class Fate(Enum):
-    """Of one Batch call."""
+    """What happens to one Batch call that carries writes."""
 
     ANSWERED = auto()
     REFUSED = auto()
-    """Definite; nothing is applied."""
+    """A transient, definite rejection; nothing is applied."""
     INVALID = auto()
-    """Definite, for good."""
+    """A permanent, definite rejection."""
     UNKNOWN = auto()
-    """The node says that it does not know; applied."""
+    """Applied, but the node reports an unknown outcome."""
     NOT_RECEIVED = auto()
-    """The connection is lost before."""
+    """The connection is lost before the request arrives."""
     LOST = auto()
     """Applied, and then the connection is lost."""
     LATE = auto()
     """The connection is lost, and then it is applied."""
     TWICE = auto()
-    """Answered, and what was done is applied once more later."""
+    """Succeeds, and the accepted sections are applied once more later."""
     SLOW = auto()
-    """Applied late, and answered."""
+    """Succeeds after a delay."""
     HANGS = auto()
-    """Applied, and never answered."""
+    """Applied, but the response never comes."""
     MOVED = auto()
     """The partitions have another leader now."""
     FORGOTTEN = auto()
-    """The partitions forget all sessions before; answered."""
+    """The partitions expire all sessions before they handle the call."""
     FULL = auto()
-    """The partitions keep too many results of this client."""
+    """The partitions report that the client's window of stored results is full."""
     GIVEN_UP = auto()
-    """The partitions say that the client had given it up."""
+    """The partitions report that the client has already abandoned the write."""
     LOST_AND_FORGOTTEN = auto()
-    """Applied, then the connection is lost and all sessions are forgotten."""
+    """Applied, then the connection is lost and all sessions expire."""
 
 
 class MemoryChannel:
-    """See Channel: always connected."""
+    """An in-memory `Channel` that is always connected."""
 
     def __init__(self, world: World, node: FakeNode) -> None:
         self._environment = world
@@ -91,7 +91,7 @@ class MemoryChannel:
 
 
 class World:
-    """A client and a cluster in memory. Calls beyond the last fate are answered."""
+    """A client and a cluster in memory. After the last scripted fault, all calls succeed."""
 
     def __init__(self, fates: Iterator[Fate], seed: int = 0, nodes: int = 3) -> None:
         self.cluster = FakeCluster(nodes)
@@ -102,7 +102,7 @@ class World:
         self.sent: list[kv_pb2.BatchRequest] = []
         """All Batch calls with writes."""
         self.timeouts_s: list[float] = []
-        """Of each of them."""
+        """The timeout of each call in `sent`."""
         self.forced = 0
         """Sections that were applied although their call failed."""
         self._nodes = {node.address: node for node in self.cluster.nodes.values()}
@@ -119,10 +119,10 @@ class World:
         )
 
     def run(self, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Runs `main` to its end, and everything that happens late."""
+        """Runs `main` to completion, and then applies the delayed writes."""
         task = self.loop.spawn(main())
         try:
-            assert self._kernel.run_until(RUN_S_MAX * NS_PER_S, task.done), "it does not end"
+            assert self._kernel.run_until(RUN_S_MAX * NS_PER_S, task.done), "`main` did not finish"
             self._kernel.run_until(self._kernel.now_ns + int(2 * LATE_S * NS_PER_S))
         finally:
             self._kernel.shut_down()
@@ -195,7 +195,7 @@ class World:
 
     @staticmethod
     def _done(request: kv_pb2.BatchRequest, response: kv_pb2.BatchResponse) -> kv_pb2.BatchRequest:
-        """The sections that were not refused: a node that does not lead puts nothing in a log."""
+        """Returns the accepted sections only, because a follower appends nothing to its log."""
         done = [
             number
             for number, status in enumerate(response.statuses)

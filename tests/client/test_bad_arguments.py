@@ -1,4 +1,4 @@
-"""What breaks a rule is named, is refused before it is sent, and changes nothing."""
+"""An invalid argument is named in the error, is rejected before sending, and changes nothing."""
 
 from __future__ import annotations
 
@@ -23,21 +23,23 @@ ELSEWHERE = {
         "gather_leaders",
         "spread_leaders",
         "reshape",
-    ),  # in the tests of each
-    # Nothing can be wrong with these.
+    ),  # covered by their own tests
+    # These have no invalid arguments to test.
     *("token", "index_of", "aclose", "close", "status", "cluster_map", "near_cache_status"),
     *("hot_keys", "node_metrics", "from_url", "from_env", "encode", "decode"),
 }
 
 
 @pytest.mark.parametrize("client", [AsyncClient, Client])
-def test_every_operation_is_among_them(client: type[AsyncClient] | type[Client]) -> None:
+def test_every_public_method_has_bad_argument_cases_or_is_exempt(
+    client: type[AsyncClient] | type[Client],
+) -> None:
     public = {name for name in dir(client) if not name.startswith("_")}
     assert public - ELSEWHERE == {name for name, *_ in CASES}
 
 
 async def _begun(call: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> None:
-    """Makes the call; a scan or watch is asked for its first entry."""
+    """Makes the call and, for a scan or a watch, fetches the first entry."""
     result = call(*arguments, **options)
     await (anext(result) if isinstance(result, AsyncScan | AsyncWatch) else result)
 
@@ -50,7 +52,7 @@ def _begun_in_thread(call: Any, arguments: tuple[Any, ...], options: dict[str, A
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def cluster() -> AsyncIterator[FakeCluster]:
-    """One for all: nobody calls it."""
+    """One cluster for the whole module, because no test sends it an operation."""
     async with running() as cluster:
         yield cluster
 
@@ -63,7 +65,7 @@ async def kv(cluster: FakeCluster) -> AsyncIterator[AsyncClient]:
 
 @pytest.mark.asyncio(loop_scope="module")
 @pytest.mark.parametrize(("name", "arguments", "options", "words"), CASES)
-async def test_the_async_client_refuses_it(
+async def test_the_async_client_rejects_a_bad_argument_without_sending_it(
     kv: AsyncClient,
     cluster: FakeCluster,
     name: str,
@@ -77,7 +79,7 @@ async def test_the_async_client_refuses_it(
     assert cluster.calls == 0
 
 
-def test_the_client_for_threads_refuses_the_same(background: Background) -> None:
+def test_the_sync_client_rejects_the_same_bad_arguments(background: Background) -> None:
     with Client(background.cluster.endpoints) as kv:
         for name, arguments, options, words in CASES:
             with pytest.raises(InvalidArgument, match=re.escape(words)):

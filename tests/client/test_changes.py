@@ -1,4 +1,4 @@
-"""Writes with conditions, lifetimes, sums: what a user gets."""
+"""Conditional writes, TTLs, increments, appends and fencing, as a user of the client sees them."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def later(cluster: FakeCluster, seconds: float) -> None:
         partition.clock_ms += round(seconds * 1000)
 
 
-async def test_a_put_if_absent_is_done_once(kv: AsyncClient) -> None:
+async def test_a_put_if_absent_succeeds_only_once(kv: AsyncClient) -> None:
     revision = await kv.put("key", "one", if_absent=True)
     with pytest.raises(ConditionFailed, match=f"'key'.*has revision {revision}") as caught:
         await kv.put("key", "two", if_absent=True)
@@ -46,7 +46,7 @@ async def test_a_put_if_absent_is_done_once(kv: AsyncClient) -> None:
     assert await kv.get("key") == b"one"
 
 
-async def test_a_put_at_a_revision_is_done_only_there(kv: AsyncClient) -> None:
+async def test_a_put_with_if_revision_succeeds_only_at_that_revision(kv: AsyncClient) -> None:
     first = await kv.put("key", "one")
     second = await kv.put("key", "two", if_revision=first)
     with pytest.raises(ConditionFailed) as caught:
@@ -64,7 +64,7 @@ async def test_revision_0_means_that_there_is_no_such_key(kv: AsyncClient) -> No
     assert caught.value.revision == 0
 
 
-async def test_a_put_over_a_value_is_done_only_over_that(kv: AsyncClient) -> None:
+async def test_a_put_with_if_value_succeeds_only_if_the_value_matches(kv: AsyncClient) -> None:
     await kv.put("key", "")
     await kv.put("key", "two", if_value="")
     with pytest.raises(ConditionFailed):
@@ -74,7 +74,7 @@ async def test_a_put_over_a_value_is_done_only_over_that(kv: AsyncClient) -> Non
     assert await kv.get("key") == b"two"
 
 
-async def test_a_put_gives_what_it_replaced_where_that_is_asked_for(kv: AsyncClient) -> None:
+async def test_a_put_with_return_previous_returns_the_replaced_record(kv: AsyncClient) -> None:
     first = await kv.put("key", "one", return_previous=True)
     assert first == PutResult(first.revision, None)
     second = await kv.put("key", "two", return_previous=True)
@@ -82,7 +82,7 @@ async def test_a_put_gives_what_it_replaced_where_that_is_asked_for(kv: AsyncCli
     assert second.previous == Record(b"one", 1, first.revision, first.revision)
 
 
-async def test_a_delete_has_conditions_too(kv: AsyncClient) -> None:
+async def test_a_delete_checks_if_revision_and_if_value(kv: AsyncClient) -> None:
     revision = await kv.put("key", "one")
     with pytest.raises(ConditionFailed) as caught:
         await kv.delete("key", if_revision=revision + 1)
@@ -95,7 +95,7 @@ async def test_a_delete_has_conditions_too(kv: AsyncClient) -> None:
     assert await kv.delete("key", if_revision=0) is False
 
 
-async def test_a_delete_gives_what_it_removed_where_that_is_asked_for(kv: AsyncClient) -> None:
+async def test_a_delete_with_return_previous_returns_the_removed_record(kv: AsyncClient) -> None:
     revision = await kv.put("key", "one")
     removed = Record(b"one", 1, revision, revision)
     assert await kv.delete("key", return_previous=True) == DeleteResult(True, removed)
@@ -123,7 +123,7 @@ async def test_a_key_with_a_ttl_expires(
     assert await kv.get("key") is None
 
 
-async def test_what_is_left_of_a_ttl_is_told(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_ttl_returns_the_remaining_time(kv: AsyncClient, cluster: FakeCluster) -> None:
     await kv.put_many({"mortal": "x", "brief": "x"}, ttl=2.5)
     await kv.put("immortal", "x")
     later(cluster, 1)
@@ -132,7 +132,7 @@ async def test_what_is_left_of_a_ttl_is_told(kv: AsyncClient, cluster: FakeClust
     assert await kv.ttl("brief") == 0.0
 
 
-async def test_a_node_of_an_earlier_release_cannot_tell_it(
+async def test_ttl_is_unavailable_if_the_leader_runs_an_earlier_release(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     for node in cluster.nodes.values():
@@ -141,9 +141,11 @@ async def test_a_node_of_an_earlier_release_cannot_tell_it(
         await kv.ttl("key")
 
 
-async def test_numbers_of_other_libraries_are_numbers(kv: AsyncClient) -> None:
+async def test_numeric_arguments_accept_objects_with_index_or_float_methods(
+    kv: AsyncClient,
+) -> None:
     class Whole:
-        """As those of numpy."""
+        """An integer type like those of numpy."""
 
         def __index__(self) -> int:
             return 3
@@ -159,7 +161,7 @@ async def test_numbers_of_other_libraries_are_numbers(kv: AsyncClient) -> None:
     assert [key async for key in kv.scan_keys(limit=Whole())] == [b"n"]  # type: ignore[arg-type]
 
 
-async def test_a_put_without_a_ttl_ends_the_ttl(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_a_put_without_a_ttl_clears_the_ttl(kv: AsyncClient, cluster: FakeCluster) -> None:
     await kv.put("key", "one", ttl=1)
     await kv.put("key", "two")
     later(cluster, 2)
@@ -175,7 +177,7 @@ async def test_increments_add_up(kv: AsyncClient) -> None:
     assert sum(await asyncio.gather(*(kv.increment("many") for _ in range(100)))) == 5050
 
 
-async def test_what_is_no_number_is_not_added_to(kv: AsyncClient) -> None:
+async def test_incrementing_a_non_numeric_value_raises_not_a_number(kv: AsyncClient) -> None:
     await kv.put("key", "ten")
     with pytest.raises(NotANumber, match=r"'key'.*not a 64-bit decimal number") as caught:
         await kv.increment("key")
@@ -183,7 +185,9 @@ async def test_what_is_no_number_is_not_added_to(kv: AsyncClient) -> None:
     assert await kv.get("key") == b"ten"
 
 
-async def test_a_sum_beyond_64_bits_is_refused_and_says_what_is_there(kv: AsyncClient) -> None:
+async def test_an_increment_that_overflows_64_bits_is_rejected_with_the_current_value(
+    kv: AsyncClient,
+) -> None:
     most = 2**63 - 1
     await kv.put("key", str(most))
     with pytest.raises(CounterOverflow, match=str(most)) as caught:
@@ -194,7 +198,7 @@ async def test_a_sum_beyond_64_bits_is_refused_and_says_what_is_there(kv: AsyncC
         await kv.increment("other", -1, initial=-(2**63))
 
 
-async def test_appends_give_the_new_length(kv: AsyncClient) -> None:
+async def test_append_returns_the_new_length(kv: AsyncClient) -> None:
     assert await kv.append("key", "ab") == 2
     assert await kv.append("key", b"cde") == 5
     assert await kv.get("key") == b"abcde"
@@ -209,7 +213,7 @@ async def test_an_append_beyond_the_limit_is_refused(kv: AsyncClient, cluster: F
     assert await kv.append("key", "ab") == 10
 
 
-async def test_sums_and_appends_keep_the_ttl_unless_given_one(
+async def test_increment_and_append_keep_the_ttl_unless_given_a_new_one(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     for key in ("number", "text"):
@@ -223,7 +227,7 @@ async def test_sums_and_appends_keep_the_ttl_unless_given_one(
     assert await kv.get("text") is None
 
 
-async def test_a_touch_gives_a_new_ttl_or_none(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_touch_sets_or_clears_the_ttl(kv: AsyncClient, cluster: FakeCluster) -> None:
     await kv.put("key", "value", ttl=1)
     assert await kv.touch("key", 10) is True
     later(cluster, 5)
@@ -234,7 +238,7 @@ async def test_a_touch_gives_a_new_ttl_or_none(kv: AsyncClient, cluster: FakeClu
     assert await kv.touch("other", 10) is False
 
 
-async def test_a_touch_has_conditions_too(kv: AsyncClient) -> None:
+async def test_touch_checks_if_revision_and_if_value(kv: AsyncClient) -> None:
     revision = await kv.put("key", "value")
     with pytest.raises(ConditionFailed) as caught:
         await kv.touch("key", 1, if_value="other")
@@ -242,7 +246,7 @@ async def test_a_touch_has_conditions_too(kv: AsyncClient) -> None:
     assert await kv.touch("key", 1, if_value="value", if_revision=revision) is True
 
 
-async def test_a_write_with_an_older_token_is_refused_where_a_later_was_seen(
+async def test_a_write_with_a_stale_fencing_token_is_rejected(
     kv: AsyncClient,
 ) -> None:
     old, new = Fence(b"lock", 7), Fence(b"lock", 8)
@@ -264,7 +268,7 @@ async def test_a_write_with_an_older_token_is_refused_where_a_later_was_seen(
     await kv.put("{t}a", "again", fence=new)
 
 
-async def test_what_a_node_cannot_do_at_once_is_refused_as_busy(
+async def test_a_write_that_exceeds_the_byte_budget_of_a_command_raises_resource_exhausted(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     cluster.limits = Limits(value_bytes_max=16 << 20)
@@ -284,7 +288,7 @@ async def test_two_large_values_that_do_not_fit_in_a_batch_are_refused_before_th
     assert cluster.calls == 0
 
 
-async def test_an_answer_that_cannot_be_read_leaves_the_outcome_unknown(
+async def test_an_undecodable_write_result_leaves_the_outcome_unknown(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "1")
@@ -306,6 +310,6 @@ async def test_an_answer_that_cannot_be_read_leaves_the_outcome_unknown(
     "problem",
     [ConditionFailed("c", 5), Fenced("f", 6), CounterOverflow("o", 7), NotANumber("n")],
 )
-def test_errors_keep_what_they_know_when_they_cross_processes(problem: KVStoreError) -> None:
+def test_write_errors_keep_their_fields_when_pickled(problem: KVStoreError) -> None:
     copy = pickle.loads(pickle.dumps(problem))
     assert (str(copy), vars(copy)) == (str(problem), vars(problem))

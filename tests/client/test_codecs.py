@@ -9,7 +9,7 @@ from kvstore.client import AsyncClient
 from tests.client.background import Background
 
 
-async def test_values_go_in_and_come_out_as_what_the_codec_says(kv: AsyncClient) -> None:
+async def test_a_client_with_a_codec_encodes_and_decodes_values(kv: AsyncClient) -> None:
     settings = kv.with_codec(Codec.JSON)
     await settings.put("a", {"z": 1, "a": ["é", None]})
     assert await kv.get("a") == '{"a":["é",null],"z":1}'.encode()
@@ -31,7 +31,9 @@ async def test_conditions_compare_encoded_values(kv: AsyncClient) -> None:
     assert await settings.delete("a", if_value=[], return_previous=False) is True
 
 
-async def test_what_a_codec_cannot_do_is_named(kv: AsyncClient) -> None:
+async def test_a_bad_codec_or_a_value_it_cannot_convert_raises_invalid_argument(
+    kv: AsyncClient,
+) -> None:
     await kv.put("k", b"\xff")
     settings = kv.with_codec(Codec.JSON)
     with pytest.raises(InvalidArgument, match=r"value cannot be encoded: .*set is not JSON"):
@@ -42,12 +44,12 @@ async def test_what_a_codec_cannot_do_is_named(kv: AsyncClient) -> None:
         kv.with_codec("json")  # type: ignore[arg-type]
 
 
-async def test_a_lock_is_none_of_its_values(kv: AsyncClient) -> None:
+async def test_a_lock_works_on_a_client_with_a_codec(kv: AsyncClient) -> None:
     async with kv.with_codec(Codec.JSON).lock("nightly", ttl=10) as lock:
         assert not lock.is_lost
 
 
-def test_threads_have_them_too(background: Background) -> None:
+def test_the_sync_client_supports_codecs(background: Background) -> None:
     with Client(background.cluster.endpoints, timeout_s=20) as kv:
         names = kv.with_codec(Codec.TEXT)
         names.put("name", "Ada")

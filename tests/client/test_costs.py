@@ -1,7 +1,7 @@
-"""What a call costs a program that makes one after the other, counted and not timed.
+"""The cost of sequential client operations, measured in function calls and not in time.
 
-As in tests/replica/test_costs.py: where a change makes a call dearer, it is to be looked at, and
-the figure raised only with a reason. Where it makes one cheaper, the figure is to follow.
+As in tests/replica/test_costs.py: if a change makes an operation more expensive, investigate, and
+raise the expected count only for a reason. If it makes one cheaper, lower the count.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.usefixtures("patient")
 
 
 class Counter:
-    """Counts the functions of kvstore that this thread begins, in a `with` block."""
+    """Counts this thread's calls to functions of kvstore inside a `with` block."""
 
     def __init__(self) -> None:
         self.begun = 0
@@ -41,7 +41,9 @@ class Counter:
 
 
 @pytest.mark.parametrize(("operation", "functions"), [("get", 123), ("put", 139)])
-def test_what_one_task_pays(background: Background, operation: str, functions: int) -> None:
+def test_an_async_operation_makes_the_expected_number_of_function_calls(
+    background: Background, operation: str, functions: int
+) -> None:
     async def load() -> float:
         async with AsyncClient(background.cluster.endpoints) as kv:
             ask = kv.get if operation == "get" else lambda key: kv.put(key, b"value")
@@ -55,7 +57,9 @@ def test_what_one_task_pays(background: Background, operation: str, functions: i
 
 
 @pytest.mark.parametrize(("operation", "functions"), [("get", 63), ("put", 63)])
-def test_what_one_thread_pays(background: Background, operation: str, functions: int) -> None:
+def test_a_sync_operation_makes_the_expected_number_of_function_calls(
+    background: Background, operation: str, functions: int
+) -> None:
     with Client(background.cluster.endpoints) as kv:
         ask: Callable[[bytes], object] = (
             kv.get if operation == "get" else lambda key: kv.put(key, b"value")

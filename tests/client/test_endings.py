@@ -1,5 +1,5 @@
-"""How operations end that no node refused: at their deadline, cancelled, with their client, or
-because too many of them wait."""
+"""Operations that fail inside the client: by their deadline, by cancellation, because the client is
+closed, or because the outbox is full."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.client.fake_cluster import FakeCluster, until
 
 
 async def connected(cluster: FakeCluster) -> AsyncClient:
-    """A client of n1, which leads all."""
+    """Returns a client that is connected to n1, which leads all partitions."""
     node = cluster.lead_all(1)
     kv = AsyncClient(node.address)
     await kv.get("key")
@@ -32,7 +32,7 @@ async def connected(cluster: FakeCluster) -> AsyncClient:
 
 
 async def hold_lane(kv: AsyncClient, cluster: FakeCluster) -> asyncio.Task[int]:
-    """A write to partition 0 that hangs, so that others of partition 0 wait behind it."""
+    """Starts a write to partition 0 that hangs, so that later writes to it stay queued."""
     node = cluster.nodes[1]
     node.always = fake.hang
     task = asyncio.create_task(kv.put(cluster.keys_of(0, 1)[0], "held"))
@@ -41,7 +41,7 @@ async def hold_lane(kv: AsyncClient, cluster: FakeCluster) -> asyncio.Task[int]:
 
 
 async def let_go(kv: AsyncClient, cluster: FakeCluster, held: asyncio.Task[int]) -> None:
-    """The write that hangs is answered, and so is one behind it."""
+    """Lets the hanging write complete, and then completes one more write to its partition."""
     cluster.nodes[1].always = None
     cluster.nodes[1].release.set()
     await held
@@ -49,7 +49,7 @@ async def let_go(kv: AsyncClient, cluster: FakeCluster, held: asyncio.Task[int])
 
 
 @pytest.mark.usefixtures("patient")
-async def test_a_deadline_in_the_queue_is_definite_and_the_write_is_not_sent(
+async def test_a_write_that_times_out_in_the_queue_fails_definitely_and_is_not_sent(
     cluster: FakeCluster,
 ) -> None:
     async with await connected(cluster) as kv:
@@ -61,7 +61,9 @@ async def test_a_deadline_in_the_queue_is_definite_and_the_write_is_not_sent(
     assert sorted(cluster.data.values()) == [b"after", b"held"]
 
 
-async def test_a_deadline_under_way_is_unknown_for_a_write(cluster: FakeCluster) -> None:
+async def test_a_write_that_times_out_in_flight_has_an_unknown_outcome(
+    cluster: FakeCluster,
+) -> None:
     async with await connected(cluster) as kv:
         cluster.nodes[1].always = fake.hang
         with pytest.raises(OutcomeUnknown, match=r"the deadline passed while n1 .* had the write"):
@@ -69,19 +71,23 @@ async def test_a_deadline_under_way_is_unknown_for_a_write(cluster: FakeCluster)
         assert len(cluster.nodes[1].calls) == 1
 
 
-async def test_a_deadline_under_way_is_definite_for_a_read(cluster: FakeCluster) -> None:
+async def test_a_read_that_times_out_in_flight_raises_deadline_exceeded(
+    cluster: FakeCluster,
+) -> None:
     async with await connected(cluster) as kv:
         cluster.nodes[1].always = fake.hang
         with pytest.raises(DeadlineExceeded):
             await kv.get("key", timeout_s=0.05)
 
 
-async def test_a_short_deadline_is_kept_among_long_ones(cluster: FakeCluster) -> None:
+async def test_a_short_deadline_is_met_in_a_call_shared_with_long_ones(
+    cluster: FakeCluster,
+) -> None:
     async with await connected(cluster) as kv, asyncio.timeout(2):
         cluster.nodes[1].always = fake.hang
         slow = [asyncio.create_task(kv.get(f"key-{i}", timeout_s=60)) for i in range(10)]
         with pytest.raises(DeadlineExceeded):
-            # As a task, it begins behind them and shares their call.
+            # As a task, this read starts after the others and shares their call.
             await asyncio.create_task(kv.get("key-1", timeout_s=0.03))
         assert not any(task.done() for task in slow)
         cluster.nodes[1].release.set()
@@ -92,7 +98,7 @@ async def test_a_short_deadline_is_kept_among_long_ones(cluster: FakeCluster) ->
 
 
 @pytest.mark.usefixtures("patient")
-async def test_a_cancelled_caller_in_the_queue_is_not_sent(cluster: FakeCluster) -> None:
+async def test_a_write_that_is_cancelled_in_the_queue_is_not_sent(cluster: FakeCluster) -> None:
     async with await connected(cluster) as kv:
         held = await hold_lane(kv, cluster)
         late = asyncio.create_task(kv.put(cluster.keys_of(0, 2)[1], "late"))
@@ -104,7 +110,7 @@ async def test_a_cancelled_caller_in_the_queue_is_not_sent(cluster: FakeCluster)
     assert sorted(cluster.data.values()) == [b"after", b"held"]
 
 
-async def test_the_answer_to_a_cancelled_caller_is_ignored(cluster: FakeCluster) -> None:
+async def test_the_result_of_a_write_cancelled_in_flight_is_ignored(cluster: FakeCluster) -> None:
     async with await connected(cluster) as kv:
         node = cluster.nodes[1]
         node.always = fake.hang
@@ -118,11 +124,13 @@ async def test_the_answer_to_a_cancelled_caller_is_ignored(cluster: FakeCluster)
         assert await member_epochs == 2
 
 
-# --- the end
+# --- closing the client
 
 
 @pytest.mark.usefixtures("patient")
-async def test_close_tells_who_was_sent_and_who_was_not(cluster: FakeCluster) -> None:
+async def test_close_fails_in_flight_writes_as_unknown_and_queued_ones_as_definite(
+    cluster: FakeCluster,
+) -> None:
     kv = await connected(cluster)
     sent = await hold_lane(kv, cluster)
     queued = asyncio.create_task(kv.put(cluster.keys_of(0, 2)[1], "queued"))
@@ -138,7 +146,7 @@ async def test_close_tells_who_was_sent_and_who_was_not(cluster: FakeCluster) ->
         await reading
 
 
-async def test_close_ends_those_that_wait_for_a_first_map() -> None:
+async def test_close_fails_operations_that_wait_for_the_first_cluster_map() -> None:
     port, sock = fake.free_port()
     kv = AsyncClient(f"127.0.0.1:{port}")
     waiting = asyncio.create_task(kv.put("key", "value"))
@@ -149,7 +157,9 @@ async def test_close_ends_those_that_wait_for_a_first_map() -> None:
     sock.close()
 
 
-async def test_a_closed_client_refuses(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_operations_on_a_closed_client_raise_client_closed(
+    kv: AsyncClient, cluster: FakeCluster
+) -> None:
     await kv.put("key", "value")
     await kv.aclose()
     await kv.aclose()
@@ -182,11 +192,11 @@ async def test_close_leaves_no_task_behind(cluster: FakeCluster) -> None:
     )
 
 
-# --- bounds
+# --- the size limit of the outbox
 
 
 @pytest.mark.usefixtures("patient")
-async def test_a_full_outbox_refuses_and_takes_more_when_it_has_room(
+async def test_a_full_outbox_rejects_writes_until_it_has_space_again(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvstore.client.dispatch.dispatcher.OUTBOX_BYTES_MAX", 10_000)
@@ -208,7 +218,7 @@ async def test_a_full_outbox_refuses_and_takes_more_when_it_has_room(
 
 
 @pytest.mark.usefixtures("patient")
-async def test_operations_that_nobody_waits_for_make_room(
+async def test_cancelled_operations_free_their_space_in_the_outbox(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvstore.client.dispatch.dispatcher.OUTBOX_BYTES_MAX", 10_000)
@@ -227,7 +237,7 @@ async def test_operations_that_nobody_waits_for_make_room(
         await held
 
 
-async def test_a_client_ends_though_the_event_loop_has_cancelled_a_call_before_it_began(
+async def test_close_completes_although_a_call_was_cancelled_before_it_started(
     cluster: FakeCluster,
 ) -> None:
     kv = await connected(cluster)

@@ -69,7 +69,7 @@ async def test_put_many_refuses_keep_ttl_until_the_upgrade_has_finished(kv):
     assert not await kv.exists("a")
 
 
-async def test_a_lock_that_tries_once_neither_waits_nor_queues(kv):
+async def test_a_non_blocking_acquire_neither_waits_nor_queues(kv):
     first, second = kv.lock("job"), kv.lock("job", timeout_s=3600)
     assert await first.acquire(blocking=False)
     assert not await second.acquire(blocking=False)
@@ -81,7 +81,7 @@ async def test_a_lock_that_tries_once_neither_waits_nor_queues(kv):
     await second.release()
 
 
-async def test_a_lock_that_tries_once_does_not_overtake_a_waiter(kv):
+async def test_a_non_blocking_acquire_does_not_overtake_a_waiter(kv):
     holder, waiter = kv.lock("job"), kv.lock("job", timeout_s=60)
     await holder.acquire()
     waiting = asyncio.ensure_future(waiter.acquire())
@@ -143,12 +143,12 @@ def test_the_blocking_client_has_the_same_calls(monkeypatch):
 
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
-def test_a_url_in_the_place_of_endpoints_points_to_from_url(kind):
+def test_a_url_passed_as_endpoints_is_rejected_with_a_hint_to_from_url(kind):
     with pytest.raises(InvalidArgument, match=r"Client\.from_url"):
         kind("kvstore://a:7001,b:7001/app/")
 
 
-def test_a_url_and_the_variables_give_the_same_arguments():
+def test_a_url_and_environment_variables_parse_to_the_same_arguments():
     expected = {
         "endpoints": "[::1]:7001,b:7001",
         "timeout_s": 0.5,

@@ -1,4 +1,4 @@
-"""A client measures its calls, and reads the nodes' own figures."""
+"""The client records metrics of its calls, and parses the metrics of the nodes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvstore.system.histogram import Histogram
 from tests.client.fake_cluster import FakeCluster
 
 
-async def test_calls_are_measured_by_what_they_ask_for(cluster: FakeCluster) -> None:
+async def test_call_durations_are_recorded_by_kind_of_call(cluster: FakeCluster) -> None:
     metrics = ClientMetrics()
     async with AsyncClient(cluster.endpoints, metrics=metrics) as kv:
         await kv.put("a", "1")
@@ -24,7 +24,7 @@ async def test_calls_are_measured_by_what_they_ask_for(cluster: FakeCluster) -> 
     assert 'kvstore_client_call_duration_seconds_count{call="write"} 1' in metrics.text()
 
 
-def test_refusals_and_failures_have_their_reasons() -> None:
+def test_refusal_and_failure_counters_are_labelled_with_their_reason() -> None:
     metrics = ClientMetrics()
     metrics.failures["write", "unavailable"] += 2
     metrics.refusals["not_leader",] += 3
@@ -34,7 +34,7 @@ def test_refusals_and_failures_have_their_reasons() -> None:
     assert figures.total("kvstore_client_refusals_total", reason="other") == 0
 
 
-def test_figures_are_read_as_they_were_written() -> None:
+def test_histograms_round_trip_through_the_exposition_format() -> None:
     slow, quick = Histogram(), Histogram()
     slow.observe(2.0, 3)
     quick.observe(0.001, 7)
@@ -57,7 +57,9 @@ def test_figures_are_read_as_they_were_written() -> None:
     ("durations_s", "fraction", "expected_s"),
     [([], 0.5, 0.0), ([0.0015] * 4, 0.5, 0.00125), ([0.0015, 1.0], 0.5, 0.0015), ([99.0], 1, 15.0)],
 )
-def test_quantiles(durations_s: list[float], fraction: float, expected_s: float) -> None:
+def test_a_histogram_estimates_quantiles_from_its_buckets(
+    durations_s: list[float], fraction: float, expected_s: float
+) -> None:
     histogram = Histogram()
     for each in durations_s:
         histogram.observe(each)

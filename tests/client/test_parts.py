@@ -1,4 +1,4 @@
-"""The parts of the client, each by itself."""
+"""Unit tests of the client's backoff, deadline timer and outbox."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.client.fake_cluster import until
 
 
 class TestBackoff:
-    def test_it_doubles_up_to_a_bound_and_is_spread_over_all_of_it(self) -> None:
+    def test_backoff_doubles_up_to_a_cap_with_full_jitter(self) -> None:
         random = Random(1)
         for failures, most in [(1, BACKOFF_S_FIRST), (3, 4 * BACKOFF_S_FIRST), (99, BACKOFF_S_MAX)]:
             delays = [backoff_s(failures, random) for _ in range(1000)]
@@ -35,7 +35,7 @@ class TestBackoff:
 
 
 class TestDeadlines:
-    async def test_a_sweep_comes_at_the_earliest_deadline_and_again_for_what_is_left(self) -> None:
+    async def test_the_timer_sweeps_at_the_earliest_deadline_and_again_for_later_ones(self) -> None:
         loop = asyncio.get_running_loop()
         start = loop.time()
         waiting = [start + 0.03, start + 0.06, start + 0.0601]
@@ -54,7 +54,7 @@ class TestDeadlines:
         assert all(b - a >= RESOLUTION_S for a, b in pairwise(sweeps))
         assert deadlines.next_s == math.inf
 
-    async def test_none_comes_after_the_close(self) -> None:
+    async def test_a_closed_timer_does_not_sweep(self) -> None:
         loop = asyncio.get_running_loop()
         deadlines = DeadlineTimer(loop, lambda _: pytest.fail("swept"))
         deadlines.schedule(loop.time() + 0.001)
@@ -67,7 +67,7 @@ operations = st.lists(st.tuples(st.binary(max_size=50), st.booleans()), max_size
 
 class TestOutbox:
     @given(operations, st.integers(1, 2000), st.integers(1, 10))
-    def test_what_is_taken_keeps_order_and_bounds_and_leaves_out_who_is_gone(
+    def test_dequeue_keeps_order_respects_limits_and_skips_cancelled_operations(
         self, wanted: list[tuple[bytes, bool]], cost_max: int, count_max: int
     ) -> None:
         loop = asyncio.new_event_loop()
@@ -86,7 +86,7 @@ class TestOutbox:
         loop.close()
 
     @given(operations, operations)
-    def test_what_is_given_back_comes_before_what_came_since(
+    def test_a_requeued_section_comes_before_newer_operations(
         self, first: list[tuple[bytes, bool]], second: list[tuple[bytes, bool]]
     ) -> None:
         loop = asyncio.new_event_loop()
@@ -121,7 +121,7 @@ def add(
     box.cost_bytes += 3 + len(value) + OPERATION_COST_BYTES
 
 
-async def test_an_answer_of_another_length_settles_nobody() -> None:
+async def test_a_response_with_the_wrong_number_of_results_completes_no_operation() -> None:
     box = Outbox(WriteSection, 1)
     add(box, b"", False, asyncio.get_running_loop())
     section = box.queues[0].section

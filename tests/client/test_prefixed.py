@@ -1,4 +1,4 @@
-"""Clients of a prefix: keys go in and come out without it."""
+"""Prefixed clients, which add their prefix to keys and strip it from results."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from tests.client.fake_cluster import FakeCluster
 
 @pytest.fixture
 async def app(kv: AsyncClient) -> AsyncClient:
-    """The client of the keys that begin with {app}/, beside which there are others."""
+    """A client with the prefix {app}/, in a cluster that also has keys outside the prefix."""
     await kv.put_many({"a": "-", "{app}": "-", "{app}0": "-", "z": "-"})
     return kv.prefixed("{app}/")
 
 
-async def test_single_keys_go_in_without_the_prefix(app: AsyncClient, cluster: FakeCluster) -> None:
+async def test_single_key_operations_add_the_prefix(app: AsyncClient, cluster: FakeCluster) -> None:
     await app.put("name", "Ada")
     await app.put("count", "1", if_absent=True)
     assert await app.increment("count") == 2
@@ -43,7 +43,9 @@ async def test_single_keys_go_in_without_the_prefix(app: AsyncClient, cluster: F
     assert b"{app}/name" not in cluster.data
 
 
-async def test_many_keys_come_out_without_it(app: AsyncClient, cluster: FakeCluster) -> None:
+async def test_multi_key_results_and_errors_omit_the_prefix(
+    app: AsyncClient, cluster: FakeCluster
+) -> None:
     assert set(await app.put_many({"x": "1", "y": "2"})) == {b"x", b"y"}
     assert set(await app.put_many({"z": "3"}, ttl=60)) == {b"z"}
     assert await app.get_many(["y", "x", "a"]) == {b"y": b"2", b"x": b"1"}
@@ -55,7 +57,7 @@ async def test_many_keys_come_out_without_it(app: AsyncClient, cluster: FakeClus
     assert set(caught.value.failed) == {b"x"}
 
 
-async def test_ranges_stay_within_it(kv: AsyncClient, app: AsyncClient) -> None:
+async def test_range_operations_stay_within_the_prefix(kv: AsyncClient, app: AsyncClient) -> None:
     keys = [b"%d" % number for number in range(8)]
     await app.put_many(dict.fromkeys(keys, b"v"))
     assert [key async for key in app.scan_keys()] == keys
@@ -68,7 +70,7 @@ async def test_ranges_stay_within_it(kv: AsyncClient, app: AsyncClient) -> None:
     assert await kv.count() == 4
 
 
-async def test_cursors_go_on_in_clients_of_the_same_prefix_or_of_none(
+async def test_a_cursor_resumes_in_a_client_with_the_same_prefix_or_none(
     kv: AsyncClient, app: AsyncClient
 ) -> None:
     await app.put_many(dict.fromkeys("abcd", b"v"))
@@ -83,9 +85,7 @@ async def test_cursors_go_on_in_clients_of_the_same_prefix_or_of_none(
         app.scan(cursor=everything.cursor)
 
 
-async def test_transactions_and_their_errors_name_keys_without_it(
-    kv: AsyncClient, app: AsyncClient
-) -> None:
+async def test_a_transaction_adds_the_prefix_to_its_keys(kv: AsyncClient, app: AsyncClient) -> None:
     done = await app.transaction([Compare.absent("a")], [Put("a", "1"), Get("a")])
     assert done.succeeded
     assert await kv.get("{app}/a") == b"1"
@@ -93,7 +93,7 @@ async def test_transactions_and_their_errors_name_keys_without_it(
         await app.transaction(then=[Put("a", "no number"), Increment("a")])
 
 
-async def test_a_lock_is_the_prefixed_key_and_fences_as_such(
+async def test_a_lock_uses_the_prefixed_key_for_its_record_and_its_fence(
     kv: AsyncClient, app: AsyncClient
 ) -> None:
     async with app.lock("nightly") as lock:
@@ -104,7 +104,9 @@ async def test_a_lock_is_the_prefixed_key_and_fences_as_such(
     assert await kv.get("{app}/nightly") is None
 
 
-async def test_they_nest_and_leave_the_connection_open(kv: AsyncClient) -> None:
+async def test_prefixed_clients_nest_and_closing_one_leaves_the_parent_open(
+    kv: AsyncClient,
+) -> None:
     async with kv.prefixed("a/").prefixed(b"b/") as inner:
         await inner.put("c", "1")
     assert "prefix b'a/b/'" in repr(inner)
@@ -113,7 +115,7 @@ async def test_they_nest_and_leave_the_connection_open(kv: AsyncClient) -> None:
         kv.prefixed(5)  # type: ignore[arg-type]
 
 
-def test_threads_have_them_too(background: Background) -> None:
+def test_the_sync_client_supports_prefixes(background: Background) -> None:
     app = Client(background.cluster.endpoints, timeout_s=20).prefixed("app/")
     with app:
         app.put_many(dict.fromkeys("abc", b"v"))

@@ -1,4 +1,4 @@
-"""Calls of a client become spans, and the nodes are told of those that are sampled."""
+"""Client operations become tracing spans, and sampled ones send their context to the nodes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Program:
 
     @property
     def spans(self) -> dict[str, ReadableSpan]:
-        """By their names."""
+        """The finished spans, by name."""
         return {span.name: span for span in self.exporter.get_finished_spans()}
 
 
@@ -42,7 +42,7 @@ def program() -> Iterator[Program]:
     program.provider.shutdown()
 
 
-async def test_a_call_is_a_span_under_that_of_the_program(
+async def test_an_operation_creates_a_child_span_of_the_current_span(
     cluster: FakeCluster, program: Program
 ) -> None:
     async with AsyncClient(cluster.endpoints, traces=program.traces) as kv:
@@ -60,7 +60,7 @@ async def test_a_call_is_a_span_under_that_of_the_program(
     assert "secret" not in put.to_json()
 
 
-async def test_calls_that_go_through_others_are_one_span(
+async def test_an_operation_that_calls_other_operations_creates_one_span(
     cluster: FakeCluster, program: Program
 ) -> None:
     async with AsyncClient(cluster.endpoints, traces=program.traces) as kv:
@@ -75,7 +75,9 @@ async def test_calls_that_go_through_others_are_one_span(
     assert attributes["db.operation.batch.size"] == 2
 
 
-async def test_threads_have_their_spans_too(cluster: FakeCluster, program: Program) -> None:
+async def test_sync_client_operations_create_child_spans_too(
+    cluster: FakeCluster, program: Program
+) -> None:
     def work() -> None:
         with (
             Client(cluster.endpoints, traces=program.traces) as kv,
@@ -107,7 +109,7 @@ async def test_a_failure_marks_the_span_and_does_not_quote_the_error(
 
 
 @pytest.mark.parametrize("sampled", [True, False])
-def test_nodes_are_told_of_sampled_calls_only(sampled: bool) -> None:
+def test_only_sampled_operations_send_their_trace_context_to_the_node(sampled: bool) -> None:
     program, world = Program(sampled=sampled), World(iter(()))
 
     async def main() -> None:
@@ -124,7 +126,7 @@ def test_nodes_are_told_of_sampled_calls_only(sampled: bool) -> None:
         assert list(world.sent[0].traced) == [kv_pb2.Traced(section=0, span=span)]
 
 
-def test_retries_are_events() -> None:
+def test_retries_are_recorded_as_span_events() -> None:
     program, world = Program(), World(iter((Fate.REFUSED, Fate.LOST)))
 
     async def main() -> None:
@@ -138,7 +140,7 @@ def test_retries_are_events() -> None:
     assert reasons[:2] == ["again", "unknown"]
 
 
-def test_without_the_extra_all_else_works_and_the_error_says_what_to_install() -> None:
+def test_without_opentelemetry_the_client_works_and_tracing_says_what_to_install() -> None:
     script = """
 import sys
 sys.modules["opentelemetry"] = None  # as if it were not installed

@@ -1,7 +1,7 @@
-"""Damaged bytes for every decoder: `python -m tests.codec.fuzz --seconds 600`.
+"""Fuzzes every decoder with damaged bytes: `python -m tests.codec.fuzz --seconds 600`.
 
-A decoder returns or raises CodecError, in little time. Decoders are found by their names, and each
-starts from the samples that it accepts.
+A decoder must return or raise CodecError, and do so quickly. Decoders are discovered by name, and
+each is fuzzed with mutations of the samples that it accepts.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ JSON_WORDS = (b"[" * 2000, b"9" * 5000, b"-1", b"1e400", b"null", b"[]", b"\\ud8
 
 
 def sealed(decode: Callable[[str], object], body: bytes) -> object:
-    """Decodes a cursor or token with a right checksum, so that its body is reached."""
+    """Decodes a cursor or token with a valid checksum, so that the decoder reaches its body."""
     data = body + checksum(body).to_bytes(4, "little")
     return decode(base64.urlsafe_b64encode(data).rstrip(b"=").decode())
 

@@ -1,4 +1,4 @@
-"""What every format is held to, whatever the bytes: only CodecError, and no memory beyond them."""
+"""Checks that a decoder raises only CodecError on bad input, and allocates little memory for it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvstore.codec.byteslist import CodecError
 Decoder = Callable[[bytes], object]
 
 byte_strings = st.binary(max_size=12)
-"""Short, so that empty ones, equal ones and separators are common."""
+"""Short byte strings, so that empty strings, duplicates and separators are common."""
 
 
 def assert_every_truncation_is_refused(decode: Decoder, data: bytes) -> None:

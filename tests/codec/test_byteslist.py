@@ -43,7 +43,7 @@ def test_the_bytes_of_a_list_with_an_absent_string_are_as_documented() -> None:
 
 
 @given(st.lists(byte_strings), st.binary(max_size=5), st.binary(max_size=5))
-def test_a_list_comes_back_from_any_offset(
+def test_a_list_round_trips_at_any_offset(
     strings: list[bytes], before: bytes, after: bytes
 ) -> None:
     data = before + encode_list(strings)
@@ -51,7 +51,7 @@ def test_a_list_comes_back_from_any_offset(
 
 
 @given(st.lists(st.none() | byte_strings))
-def test_an_optional_list_tells_absent_from_empty(strings: list[bytes | None]) -> None:
+def test_an_optional_list_distinguishes_absent_from_empty(strings: list[bytes | None]) -> None:
     data = encode_optional_list(strings)
     assert decode_optional_list(data) == (strings, len(data))
 
@@ -63,7 +63,7 @@ def test_every_truncation_is_refused(strings: list[bytes]) -> None:
 
 
 @given(st.binary(max_size=40))
-def test_any_bytes_decode_to_what_encodes_to_them_or_are_refused(data: bytes) -> None:
+def test_arbitrary_bytes_round_trip_or_are_refused(data: bytes) -> None:
     if decodes(decode_list, data):
         strings, end = decode_list(data)
         assert encode_list(strings) == data[:end]
@@ -86,7 +86,7 @@ def test_an_absent_string_is_refused_where_none_may_be_absent() -> None:
         b"\x02\0\0\0" + b"\xff" * 8,
     ],
 )
-def test_a_huge_count_or_length_is_refused_without_memory(data: bytes) -> None:
+def test_a_huge_count_or_length_is_refused_without_allocating_it(data: bytes) -> None:
     assert_refused_without_memory(decode_list, data)
     if data[4:] != b"\xff" * 8:  # two absent strings
         assert_refused_without_memory(decode_optional_list, data)

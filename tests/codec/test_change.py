@@ -1,4 +1,4 @@
-"""Changes and their answers. Changes stand in logs: these bytes are forever."""
+"""The encoding of changes and their results. Logs store changes, so the format must be stable."""
 
 from __future__ import annotations
 
@@ -102,12 +102,12 @@ def test_the_bytes_of_a_change_are_as_documented(golden: str, change: Mutation) 
         ("00 0000000000000000 01", ChangeResult(ChangeStatus.DONE, 0, b"")),
     ],
 )
-def test_the_bytes_of_an_answer_are_as_documented(golden: str, answer: ChangeResult) -> None:
+def test_the_bytes_of_a_change_result_are_as_documented(golden: str, answer: ChangeResult) -> None:
     assert encode_change_result(answer) == bytes.fromhex(golden)
     assert decode_change_result(bytes.fromhex(golden)) == answer
 
 
-def test_the_numbers_of_actions_and_statuses_are_forever() -> None:
+def test_the_numbers_of_actions_and_statuses_are_stable() -> None:
     assert [each.name for each in Action] == ["PUT", "DELETE", "INCREMENT", "APPEND", "TOUCH"]
     assert [each.value for each in Action] == [1, 2, 3, 4, 5]
     names = "DONE CONDITION_FAILED NOT_A_NUMBER OVERFLOW FENCED TOO_LARGE ABSENT BUSY HELD"
@@ -116,29 +116,29 @@ def test_the_numbers_of_actions_and_statuses_are_forever() -> None:
 
 
 @given(changes)
-def test_a_change_comes_back(change: Mutation) -> None:
+def test_a_change_round_trips(change: Mutation) -> None:
     data = encode_change(change)
     assert decode_change(data) == change
     assert needs_clock(data) is (change.ttl_ms is not None)
 
 
 @given(i64s, i64s)
-def test_the_operand_of_an_increment_comes_back(by: int, initial: int) -> None:
+def test_the_operand_of_an_increment_round_trips(by: int, initial: int) -> None:
     assert unpack_increment(increment_operand(by, initial)) == (by, initial)
 
 
 @given(st.integers(0, 2**32 - 1), byte_strings)
-def test_the_operand_of_an_append_comes_back(bytes_max: int, suffix: bytes) -> None:
+def test_the_operand_of_an_append_round_trips(bytes_max: int, suffix: bytes) -> None:
     assert unpack_append(append_operand(bytes_max, suffix)) == (bytes_max, suffix)
 
 
 @given(answers)
-def test_an_answer_comes_back(answer: ChangeResult) -> None:
+def test_a_change_result_round_trips(answer: ChangeResult) -> None:
     assert decode_change_result(encode_change_result(answer)) == answer
 
 
 @given(of_fixed_length)
-def test_every_truncation_and_any_more_byte_of_what_has_a_length_is_refused(
+def test_a_fixed_length_change_is_refused_if_truncated_or_extended(
     change: Mutation,
 ) -> None:
     assert_every_truncation_is_refused(decode_change, encode_change(change))
@@ -146,7 +146,9 @@ def test_every_truncation_and_any_more_byte_of_what_has_a_length_is_refused(
 
 
 @given(changes)
-def test_only_the_bytes_that_are_put_or_appended_may_be_cut(change: Mutation) -> None:
+def test_a_truncated_change_decodes_only_if_the_cut_is_in_a_put_or_appended_value(
+    change: Mutation,
+) -> None:
     data = encode_change(change)
     head = len(data) - len(change.operand)
     if change.action is Action.APPEND:
@@ -158,16 +160,16 @@ def test_only_the_bytes_that_are_put_or_appended_may_be_cut(change: Mutation) ->
 
 
 @given(answers)
-def test_a_truncated_answer_is_refused_but_for_its_record(answer: ChangeResult) -> None:
+def test_a_result_without_a_record_is_refused_if_truncated_or_extended(
+    answer: ChangeResult,
+) -> None:
     bare = replace(answer, record=None)
     assert_every_truncation_is_refused(decode_change_result, encode_change_result(bare))
     assert_more_bytes_are_refused(decode_change_result, encode_change_result(bare))
 
 
 @given(st.binary(max_size=60), st.sampled_from(Action), st.integers(0, 63))
-def test_any_bytes_are_refused_by_codec_error_alone(
-    data: bytes, action: Action, options: int
-) -> None:
+def test_arbitrary_bytes_raise_only_codec_error(data: bytes, action: Action, options: int) -> None:
     decodes(decode_change, data)
     decodes(decode_change_result, data)
     data = bytes((action, options)) + data
@@ -191,7 +193,7 @@ def test_any_bytes_are_refused_by_codec_error_alone(
         pytest.param("04 00 000010", id="an append without its limit"),
     ],
 )
-def test_what_makes_no_sense_is_refused(data: str) -> None:
+def test_an_invalid_change_is_refused(data: str) -> None:
     with pytest.raises(CodecError):
         decode_change(bytes.fromhex(data))
 
@@ -204,18 +206,18 @@ def test_what_makes_no_sense_is_refused(data: str) -> None:
         pytest.param("00 0000000000000000 00 00", id="a record that is not there"),
     ],
 )
-def test_an_answer_that_makes_no_sense_is_refused(data: str) -> None:
+def test_an_invalid_change_result_is_refused(data: str) -> None:
     with pytest.raises(CodecError):
         decode_change_result(bytes.fromhex(data))
 
 
-def test_the_longest_ttl_is_taken_and_one_more_is_not() -> None:
+def test_the_maximum_ttl_is_accepted_and_a_longer_one_is_refused() -> None:
     longest = Mutation(Action.TOUCH, ttl_ms=TTL_MS_MAX)
     assert decode_change(encode_change(longest)) == longest
     with pytest.raises(CodecError, match=f"the limit is {TTL_MS_MAX}"):
         decode_change(encode_change(replace(longest, ttl_ms=TTL_MS_MAX + 1)))
 
 
-def test_a_huge_length_is_refused_without_memory() -> None:
+def test_a_huge_length_is_refused_without_allocating_it() -> None:
     assert_refused_without_memory(decode_change, b"\1\4\xff\xff\xff\xff" + bytes(8))
     assert_refused_without_memory(decode_change, b"\1\x20\xff\xff" + bytes(8))

@@ -1,4 +1,4 @@
-"""Commands: the payload of log entries. Logs outlive releases: these bytes are forever."""
+"""Commands, the payload of log entries. Logs outlive releases, so the format must be stable."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def test_the_bytes_of_a_command_are_as_documented() -> None:
     assert decode_command(GOLDEN) == COMMAND
 
 
-def test_the_bytes_of_a_command_with_a_stamp_and_a_clock_are_as_documented() -> None:
+def test_the_bytes_of_a_command_with_a_request_id_and_a_clock_are_as_documented() -> None:
     client = bytes(range(16))
     golden = (
         bytes.fromhex("03 01 0000 02000000")
@@ -102,7 +102,7 @@ def test_the_bytes_of_a_command_with_a_stamp_and_a_clock_are_as_documented() -> 
     )
 
 
-def test_the_numbers_of_operations_are_forever() -> None:
+def test_the_numbers_of_operations_are_stable() -> None:
     assert {kind.name: kind.value for kind in OperationKind} == {
         "PUT": 1,
         "DELETE": 2,
@@ -123,18 +123,18 @@ def test_the_numbers_of_operations_are_forever() -> None:
     }
 
 
-def test_every_operation_has_a_row_and_only_leaders_need_no_permission() -> None:
+def test_every_operation_is_in_the_table_and_only_leader_operations_need_no_permission() -> None:
     assert list(codec.OPERATIONS) == list(OperationKind)
     for row in codec.OPERATIONS.values():
         assert (row.right is RequiredPermission.NOBODY) is (row.origin is Origin.LEADER)
         assert (row.right is RequiredPermission.PARTS) is (row.keys is KeyUsage.TRANSACTION)
 
 
-def test_clients_do_not_expire_keys_nor_read_in_commands() -> None:
+def test_clients_cannot_send_expire_get_or_history_operations() -> None:
     assert not {OperationKind.EXPIRE, OperationKind.GET, OperationKind.HISTORY} & set(CLIENT_KINDS)
 
 
-def test_an_order_about_the_history_stands_alone() -> None:
+def test_a_history_operation_must_be_alone_in_its_command() -> None:
     history = OperationKind.HISTORY
     assert decode_command(encoded([(history, b"", b"order")])).kinds == bytes([history])
     with pytest.raises(CodecError, match="not known here"):
@@ -142,12 +142,12 @@ def test_an_order_about_the_history_stands_alone() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"\3", b"\3\1", GOLDEN, b"\2\1" + bytes(60)])
-def test_what_is_no_timed_command_is_not_taken_for_one(data: bytes) -> None:
+def test_is_timed_is_false_for_anything_but_a_timed_command(data: bytes) -> None:
     assert not is_timed(data)
 
 
 @given(operations, request_ids, st.booleans(), u64s)
-def test_a_command_comes_back(
+def test_a_command_round_trips(
     ops: list[tuple[OperationKind, bytes, bytes]],
     request_id: RequestId | None,
     timed: bool,
@@ -165,7 +165,7 @@ def test_a_command_comes_back(
 
 
 @given(operations, request_ids)
-def test_every_truncation_and_any_more_byte_is_refused(
+def test_truncations_and_trailing_bytes_are_refused(
     ops: list[tuple[OperationKind, bytes, bytes]], request_id: RequestId | None
 ) -> None:
     assert_every_truncation_is_refused(decode_command, encoded(ops, request_id))
@@ -173,7 +173,7 @@ def test_every_truncation_and_any_more_byte_is_refused(
 
 
 @given(st.data())
-def test_a_changed_byte_is_refused_or_gives_another_whole_command(data: st.DataObject) -> None:
+def test_a_changed_byte_is_refused_or_gives_another_valid_command(data: st.DataObject) -> None:
     golden = GOLDEN
     at = data.draw(st.integers(0, len(golden) - 1))
     changed = golden[:at] + bytes([data.draw(st.integers(0, 255))]) + golden[at + 1 :]
@@ -183,7 +183,7 @@ def test_a_changed_byte_is_refused_or_gives_another_whole_command(data: st.DataO
 
 
 @given(st.binary(max_size=80))
-def test_any_bytes_are_refused_by_codec_error_alone(data: bytes) -> None:
+def test_arbitrary_bytes_raise_only_codec_error(data: bytes) -> None:
     decodes(decode_command, data)
     decodes(decode_command, GOLDEN[:HEADER_BYTES] + data)
 
@@ -208,14 +208,18 @@ def test_any_bytes_are_refused_by_codec_error_alone(data: bytes) -> None:
         pytest.param(GOLDEN, HEADER_BYTES + 1, 7, id="an unknown operation"),
     ],
 )
-def test_what_is_not_known_is_refused(golden: bytes, at: int, byte: int) -> None:
+def test_a_command_with_an_unknown_or_inconsistent_field_is_refused(
+    golden: bytes, at: int, byte: int
+) -> None:
     decode_command(golden)
     with pytest.raises(CodecError):
         decode_command(golden[:at] + bytes([byte]) + golden[at + 1 :])
 
 
 @pytest.mark.parametrize(("sequence", "lowest"), [(0, 0), (1, 0), (0, 1), (5, 6)])
-def test_a_sequence_that_its_lowest_does_not_fit_is_refused(sequence: int, lowest: int) -> None:
+def test_a_request_id_with_an_invalid_sequence_or_lowest_sequence_is_refused(
+    sequence: int, lowest: int
+) -> None:
     request_id = RequestId(bytes(range(16)), sequence, lowest, 0)
     with pytest.raises(CodecError, match=f"sequence {sequence} does not go with lowest {lowest}"):
         decode_command(encoded([], request_id))
@@ -228,5 +232,5 @@ def test_lists_of_different_length_are_refused() -> None:
             decode_command(data + encode_list(keys) + encode_list(arguments))
 
 
-def test_a_huge_count_is_refused_without_memory() -> None:
+def test_a_huge_count_is_refused_without_allocating_it() -> None:
     assert_refused_without_memory(decode_command, GOLDEN[:4] + b"\xff" * 4 + GOLDEN[8:])

@@ -1,4 +1,4 @@
-"""Which keys and ranges begin with given prefixes."""
+"""KeyRangeSet: which keys and ranges a set of prefixes covers."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def test_a_key_is_allowed_if_it_begins_with_one_of_the_prefixes(
 
 
 @given(st.lists(BYTES, max_size=4), st.lists(KEYS, max_size=4))
-def test_the_keys_that_are_not_allowed_are_found_among_several(
+def test_missing_returns_the_indexes_of_the_keys_that_are_not_allowed(
     prefixes: list[bytes], keys: list[bytes]
 ) -> None:
     spans = KeyRangeSet.of_prefixes(prefixes)
@@ -31,7 +31,7 @@ def test_the_keys_that_are_not_allowed_are_found_among_several(
 
 
 @given(st.lists(BYTES, max_size=4), BYTES, st.none() | BYTES, KEYS)
-def test_no_key_of_an_allowed_range_is_beyond_the_prefixes(
+def test_every_key_of_an_allowed_range_is_allowed(
     prefixes: list[bytes], start: bytes, end: bytes | None, key: bytes
 ) -> None:
     spans = KeyRangeSet.of_prefixes(prefixes)
@@ -45,14 +45,14 @@ def test_the_range_of_an_allowed_key_is_allowed(prefixes: list[bytes], key: byte
     assert spans.has_range(key, key + b"\0") == spans.has(key)
 
 
-def test_prefixes_that_touch_allow_ranges_over_both() -> None:
+def test_adjacent_prefixes_allow_a_range_that_spans_both() -> None:
     spans = KeyRangeSet.of_prefixes([b"b", b"a"])
     assert spans.has_range(b"a", b"c")
     assert not spans.has_range(b"a", b"c\0")
     assert not spans.has_range(b"a", None)
 
 
-def test_the_empty_prefix_means_all_keys_and_no_prefix_none() -> None:
+def test_the_empty_prefix_allows_all_keys_and_the_empty_set_allows_none() -> None:
     assert KeyRangeSet.of_prefixes([b"x", b""]).has_all_keys
     assert KeyRangeSet.of_prefixes([b""]).has_range(b"", None)
     assert not KeyRangeSet([]).has_all_keys
@@ -60,7 +60,7 @@ def test_the_empty_prefix_means_all_keys_and_no_prefix_none() -> None:
     assert not KeyRangeSet([]).has_range(b"x", b"y")
 
 
-def test_a_range_that_can_have_no_key_is_open_to_all() -> None:
+def test_an_empty_range_is_always_allowed() -> None:
     assert KeyRangeSet([]).has_range(b"", b"\0")
     assert KeyRangeSet([]).has_range(b"x", b"x")
     assert not KeyRangeSet([]).has_range(b"", b"\0\0")

@@ -1,4 +1,4 @@
-"""Limits: at the bound all is well, one past it is refused and said."""
+"""Size limits: the limit itself is accepted, and one byte more is refused with a clear error."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Records: stored under keys and answered byte for byte. These bytes are forever."""
+"""Records are stored under keys and sent to clients unchanged, so the format must be stable."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_the_bytes_of_a_record_are_as_documented() -> None:
 
 
 @given(st.binary(max_size=40), u64s, u64s, u64s, u64s)
-def test_a_record_comes_back(
+def test_a_record_round_trips(
     value: bytes, version: int, created: int, modified: int, expiry_ms: int
 ) -> None:
     data = encode_record(value, version, created, modified, expiry_ms)
@@ -37,11 +37,11 @@ def test_a_record_comes_back(
     assert record_value(data) == value
 
 
-def test_a_key_may_be_written_more_often_than_32_bits_count() -> None:
+def test_a_version_may_exceed_32_bits() -> None:
     assert decode_record(encode_record(b"", 2**32, 1, 2**32)).version == 2**32
 
 
-def test_a_truncated_head_and_another_format_are_refused() -> None:
+def test_a_truncated_header_and_an_unknown_format_are_refused() -> None:
     refused = [GOLDEN[:length] for length in range(HEADER_BYTES)]
     refused += [bytes([other]) + GOLDEN[1:] for other in (0, 2, 255)]
     for data in refused:
@@ -54,6 +54,8 @@ def test_a_truncated_head_and_another_format_are_refused() -> None:
 @pytest.mark.parametrize(
     ("expiry_ms", "left_ms"), [(0, 0), (1500, 500), (1001, 1), (1000, 1), (7, 1)]
 )
-def test_what_is_left_of_a_ttl_takes_the_place_of_its_expiry(expiry_ms: int, left_ms: int) -> None:
+def test_with_time_left_replaces_the_expiry_with_the_remaining_ttl(
+    expiry_ms: int, left_ms: int
+) -> None:
     stored = encode_record(b"value", 3, 2, 9, expiry_ms)
     assert with_time_left(stored, 1000) == encode_record(b"value", 3, 2, 9, left_ms)

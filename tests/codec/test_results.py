@@ -1,4 +1,4 @@
-"""Write results."""
+"""The encoding of the results of writes, and of refusals."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_the_bytes_of_a_refusal_are_as_documented() -> None:
     assert decode_results(golden) == Refusal(CommandOutcome.SESSION_UNKNOWN, 9)
 
 
-def test_the_numbers_of_outcomes_are_forever() -> None:
+def test_the_numbers_of_outcomes_are_stable() -> None:
     assert {each.name: each.value for each in CommandOutcome} == {
         "DONE": 0,
         "SESSION_UNKNOWN": 1,
@@ -65,24 +65,24 @@ def test_the_numbers_of_outcomes_are_forever() -> None:
 
 
 @given(st.lists(u64s))
-def test_results_come_back(revisions: list[int]) -> None:
+def test_results_round_trip(revisions: list[int]) -> None:
     assert decode_results(encode_results(revisions)) == Results(tuple(revisions))
 
 
 @given(with_extras)
-def test_results_with_extras_come_back(pairs: list[tuple[int, bytes | None]]) -> None:
+def test_results_with_extras_round_trip(pairs: list[tuple[int, bytes | None]]) -> None:
     revisions, extras = [each for each, _ in pairs], [each for _, each in pairs]
     decoded = decode_results(encode_results(revisions, extras))
     assert decoded == Results(tuple(revisions), extras)
 
 
 @given(refusals, u64s)
-def test_a_refusal_comes_back(outcome: CommandOutcome, index: int) -> None:
+def test_a_refusal_round_trips(outcome: CommandOutcome, index: int) -> None:
     assert decode_results(encode_refusal(outcome, index)) == Refusal(outcome, index)
 
 
 @given(with_extras, st.booleans())
-def test_every_truncation_and_any_more_byte_is_refused(
+def test_truncations_and_trailing_bytes_are_refused(
     pairs: list[tuple[int, bytes | None]], has_extras: bool
 ) -> None:
     data = encode_results(
@@ -99,7 +99,7 @@ def test_every_truncation_of_a_refusal_is_refused(outcome: CommandOutcome, index
 
 
 @given(st.binary(max_size=30), st.sampled_from([b"", b"\2\0", b"\2\0\1", b"\2\1"]))
-def test_any_bytes_decode_to_what_encodes_to_them_or_are_refused(data: bytes, head: bytes) -> None:
+def test_arbitrary_bytes_round_trip_or_are_refused(data: bytes, head: bytes) -> None:
     data = head + data
     if decodes(decode_results, data):
         match decode_results(data):
@@ -119,11 +119,11 @@ def test_any_bytes_decode_to_what_encodes_to_them_or_are_refused(data: bytes, he
         pytest.param(b"\2\0\1\0\0\0\0\1\0\0\0\0\0\0\0", id="more extras than results"),
     ],
 )
-def test_what_is_not_known_is_refused(data: bytes) -> None:
+def test_malformed_or_unknown_results_are_refused(data: bytes) -> None:
     with pytest.raises(CodecError):
         decode_results(data)
 
 
 @pytest.mark.parametrize("head", [b"\2\0\0", b"\2\0\1", b"\2\0\1\0\0\0\0"])
-def test_a_huge_count_is_refused_without_memory(head: bytes) -> None:
+def test_a_huge_count_is_refused_without_allocating_it(head: bytes) -> None:
     assert_refused_without_memory(decode_results, head + b"\xff" * 12)

@@ -98,17 +98,17 @@ def test_the_bytes_of_a_page_are_as_documented(page: Page, golden: str) -> None:
 
 
 @given(scans)
-def test_a_scan_comes_back(scan: Scan) -> None:
+def test_a_scan_round_trips(scan: Scan) -> None:
     assert decode_scan(encode_scan(scan)) == scan
 
 
 @given(pages())
-def test_a_page_comes_back(page: Page) -> None:
+def test_a_page_round_trips(page: Page) -> None:
     assert decode_page(encode_page(page)) == page
 
 
 @given(scans, pages())
-def test_every_truncation_and_any_more_byte_is_refused(scan: Scan, page: Page) -> None:
+def test_truncations_and_trailing_bytes_are_refused(scan: Scan, page: Page) -> None:
     assert_every_truncation_is_refused(decode_scan, encode_scan(scan))
     assert_more_bytes_are_refused(decode_scan, encode_scan(scan))
     assert_every_truncation_is_refused(decode_page, encode_page(page))
@@ -116,7 +116,7 @@ def test_every_truncation_and_any_more_byte_is_refused(scan: Scan, page: Page) -
 
 
 @given(st.binary(max_size=40))
-def test_any_bytes_decode_to_what_encodes_to_them_or_are_refused(data: bytes) -> None:
+def test_arbitrary_bytes_round_trip_or_are_refused(data: bytes) -> None:
     for attempt in (data, b"\1\0" + data, b"\1\1" + data, b"\2\0" + data, b"\2\1" + data):
         if decodes(decode_scan, attempt):
             assert encode_scan(decode_scan(attempt)) == attempt
@@ -137,7 +137,7 @@ def test_any_bytes_decode_to_what_encodes_to_them_or_are_refused(data: bytes) ->
         pytest.param(b"\1\0" + bytes(8) + encode_optional_list([None, b""]), id="no start"),
     ],
 )
-def test_a_scan_that_is_not_known_is_refused(data: bytes) -> None:
+def test_a_malformed_or_unknown_scan_is_refused(data: bytes) -> None:
     with pytest.raises(CodecError):
         decode_scan(data)
 
@@ -152,12 +152,12 @@ def test_a_scan_that_is_not_known_is_refused(data: bytes) -> None:
         pytest.param(b"\1\0" + encode_list([b"k", b"l"]) + encode_list([b"r"]), id="too few"),
     ],
 )
-def test_a_page_that_is_not_known_is_refused(data: bytes) -> None:
+def test_a_malformed_or_unknown_page_is_refused(data: bytes) -> None:
     with pytest.raises(CodecError):
         decode_page(data)
 
 
-def test_a_huge_count_is_refused_without_memory() -> None:
+def test_a_huge_count_is_refused_without_allocating_it() -> None:
     assert_refused_without_memory(decode_scan, b"\1\0" + bytes(8) + b"\xff" * 12)
     assert_refused_without_memory(decode_page, b"\1\0" + b"\xff" * 12)
     assert_refused_without_memory(decode_page, b"\2\0" + b"\xff" * 28)

@@ -1,4 +1,4 @@
-"""Marks: entries that ask for a comparison and change nothing."""
+"""Scrub marks: log entries that make replicas compare their data, and change nothing."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_the_bytes_of_marks_are_as_documented() -> None:
 
 
 @pytest.mark.parametrize("at_full_pace", [True, False])
-def test_a_mark_is_a_mark_and_no_command(at_full_pace: bool) -> None:
+def test_a_mark_is_recognized_and_does_not_decode_as_a_command(at_full_pace: bool) -> None:
     mark = encode_mark(at_full_speed=at_full_pace)
     assert is_mark(entry(mark))
     assert is_at_full_speed(mark) is at_full_pace
@@ -41,11 +41,11 @@ def test_a_mark_is_a_mark_and_no_command(at_full_pace: bool) -> None:
         entry(encode_command(bytes((OperationKind.PUT,)), [b"a"], [b"b"])),
     ],
 )
-def test_nothing_else_is_taken_for_one(other: Entry) -> None:
+def test_no_other_entry_is_recognized_as_a_mark(other: Entry) -> None:
     assert not is_mark(other)
 
 
 @pytest.mark.parametrize("data", [b"", b"\x02", b"\x02\x02", b"\x01\x00", b"\x02\x00\x00"])
-def test_a_mark_that_is_not_known_here_is_refused(data: bytes) -> None:
+def test_an_unknown_mark_is_refused(data: bytes) -> None:
     with pytest.raises(CodecError, match="not a known scrub mark"):
         is_at_full_speed(data)

@@ -1,4 +1,4 @@
-"""The stream of a state: records, cut anywhere."""
+"""The stream of a Raft snapshot: records, split into chunks at any byte."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def test_a_checksum_is_crc32c() -> None:
 
 
 @given(RECORDS, st.data())
-def test_records_come_back_however_the_stream_is_cut(
+def test_records_round_trip_however_the_stream_is_split(
     records: list[tuple[bytes, bytes]], data: st.DataObject
 ) -> None:
     stream = encode_records(0, *zip(*records, strict=True)) if records else b""
@@ -39,7 +39,7 @@ def test_records_come_back_however_the_stream_is_cut(
     assert not buffer
 
 
-def test_a_record_larger_than_any_is_refused_before_it_has_arrived() -> None:
+def test_an_oversized_record_is_refused_before_its_body_arrives() -> None:
     too_large = bytearray(RECORD_BYTES_MAX.to_bytes(4, "little") * 2)
     with pytest.raises(CodecError, match="is too large"):
         decode_complete_records(too_large)

@@ -1,4 +1,4 @@
-"""Bytes as text and back."""
+"""Converting bytes to JSON values and table cells, and back from JSON."""
 
 from __future__ import annotations
 
@@ -34,11 +34,13 @@ def test_utf8_is_a_string_and_the_rest_is_base64() -> None:
         ("\ud800", "key has half of a surrogate pair"),
     ],
 )
-def test_what_is_no_bytes_is_refused_by_name(value: object, sentence: str) -> None:
+def test_an_invalid_json_value_is_refused_with_the_name_of_its_field(
+    value: object, sentence: str
+) -> None:
     with pytest.raises(ValueError, match=sentence):
         from_json(value, "key")
 
 
 @given(st.binary())
-def test_a_cell_never_moves_the_cursor(data: bytes) -> None:
+def test_a_table_cell_contains_no_control_characters(data: bytes) -> None:
     assert not any(c < " " or "\x7f" <= c < "\xa0" for c in to_cell(data))

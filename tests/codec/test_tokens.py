@@ -1,4 +1,4 @@
-"""Cursors and session tokens come back as they went, and nothing else is taken for one."""
+"""Cursors and session tokens round-trip, and any other text is refused."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_the_text_of_a_pinned_cursor_is_as_documented() -> None:
     assert encode_cursor(cursor) == text
 
 
-def test_the_text_of_a_watchs_cursor_is_as_documented() -> None:
+def test_the_text_of_a_watch_cursor_is_as_documented() -> None:
     cursor = WatchCursor("c1", b"a", None, b"k", {2: 9, 0: 5})
     body = bytes.fromhex(
         "03 00 04000000 02000000 01000000 ffffffff 01000000 6331 61 6b"
@@ -72,7 +72,7 @@ def test_the_text_of_a_watchs_cursor_is_as_documented() -> None:
     assert decode_watch_cursor(text) == cursor
 
 
-def test_cursors_of_scans_and_of_watches_are_told_apart() -> None:
+def test_scan_cursors_and_watch_cursors_are_not_interchangeable() -> None:
     with pytest.raises(CodecError, match="it is a watch cursor"):
         decode_cursor(encode_watch_cursor(WatchCursor("c1", b"", None, None, {0: 5})))
     with pytest.raises(CodecError, match="it is a scan cursor"):
@@ -81,7 +81,7 @@ def test_cursors_of_scans_and_of_watches_are_told_apart() -> None:
 
 @pytest.mark.parametrize("revisions", [{}, {1: 2}])
 @pytest.mark.parametrize("cluster_id", ["", "c1"])
-def test_a_watchs_cursor_needs_a_cluster_and_a_place(
+def test_a_watch_cursor_needs_a_cluster_id_and_revisions(
     cluster_id: str, revisions: dict[int, int]
 ) -> None:
     text = encode_watch_cursor(WatchCursor(cluster_id, b"", None, None, revisions))
@@ -93,7 +93,7 @@ def test_a_watchs_cursor_needs_a_cluster_and_a_place(
 @pytest.mark.parametrize(
     "pin", ["", "0000000000000000 00000000", "0300000000000000 01000000", "03"]
 )
-def test_a_pinned_cursor_names_a_view_and_as_many_revisions_as_it_says(pin: str) -> None:
+def test_a_pinned_cursor_needs_a_view_and_the_declared_number_of_revisions(pin: str) -> None:
     body = bytes.fromhex("02 00 04000000 02000000 01000000 ffffffff 01000000 6331 61 6b" + pin)
     checksum = int(google_crc32c.value(body)).to_bytes(4, "little")
     text = base64.urlsafe_b64encode(body + checksum).rstrip(b"=").decode()
@@ -102,7 +102,7 @@ def test_a_pinned_cursor_names_a_view_and_as_many_revisions_as_it_says(pin: str)
 
 
 @given(cursors)
-def test_a_cursor_comes_back(cursor: Cursor) -> None:
+def test_a_cursor_round_trips(cursor: Cursor) -> None:
     assert decode_cursor(encode_cursor(cursor)) == cursor
 
 
@@ -114,7 +114,7 @@ def test_a_scan_that_has_not_begun_has_a_cursor_without_a_cluster() -> None:
 
 
 @given(cursors, st.data())
-def test_text_that_was_cut_lengthened_or_changed_is_refused(
+def test_a_truncated_extended_or_changed_cursor_is_refused(
     cursor: Cursor, data: st.DataObject
 ) -> None:
     text = encode_cursor(cursor)
@@ -126,7 +126,7 @@ def test_text_that_was_cut_lengthened_or_changed_is_refused(
 
 
 @given(st.text(max_size=60))
-def test_any_text_is_a_cursor_that_encodes_to_it_or_is_refused(text: str) -> None:
+def test_arbitrary_text_round_trips_as_a_cursor_or_is_refused(text: str) -> None:
     try:
         cursor = decode_cursor(text)
     except CodecError:
@@ -134,7 +134,7 @@ def test_any_text_is_a_cursor_that_encodes_to_it_or_is_refused(text: str) -> Non
     assert encode_cursor(cursor) == text
 
 
-def test_a_newer_format_is_named() -> None:
+def test_a_cursor_of_a_newer_format_is_refused_with_its_format_number() -> None:
     body = b"\x63\0more"
     checksum = int(google_crc32c.value(body)).to_bytes(4, "little")
     text = base64.urlsafe_b64encode(body + checksum).rstrip(b"=").decode()
@@ -142,7 +142,7 @@ def test_a_newer_format_is_named() -> None:
         decode_cursor(text)
 
 
-def test_a_text_beyond_all_bounds_is_refused_before_it_is_read() -> None:
+def test_a_cursor_that_is_too_long_is_refused_before_it_is_decoded() -> None:
     with pytest.raises(CodecError, match="the limit is"):
         decode_cursor("A" * (CURSOR_CHARACTERS_MAX + 1))
 
@@ -153,7 +153,7 @@ TOKENS = st.tuples(st.text(max_size=60), st.dictionaries(U32, U64, max_size=20))
 
 
 @given(TOKENS)
-def test_a_token_comes_back(token: tuple[str, dict[int, int]]) -> None:
+def test_a_session_token_round_trips(token: tuple[str, dict[int, int]]) -> None:
     assert decode_session_token(encode_session_token(*token)) == token
 
 
@@ -164,7 +164,7 @@ def test_the_characters_of_a_token_are_as_documented() -> None:
 
 
 @given(TOKENS, st.data())
-def test_every_token_that_was_cut_or_changed_is_refused(
+def test_a_truncated_or_changed_session_token_is_refused(
     token: tuple[str, dict[int, int]], data: st.DataObject
 ) -> None:
     whole = encode_session_token(*token)
@@ -174,7 +174,7 @@ def test_every_token_that_was_cut_or_changed_is_refused(
         decode_session_token(whole[:position])
     damaged = whole[:position] + changed + whole[position + 1 :]
     with contextlib.suppress(CodecError):
-        assert decode_session_token(damaged) == token, "only the last bits may be without meaning"
+        assert decode_session_token(damaged) == token, "only the padding bits may change"
 
 
 def test_a_token_that_is_too_long_is_refused() -> None:

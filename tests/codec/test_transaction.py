@@ -1,4 +1,4 @@
-"""Transactions and their answers. Transactions stand in logs: these bytes are forever."""
+"""Transactions and their results. Logs store transactions, so the format must be stable."""
 
 from __future__ import annotations
 
@@ -107,12 +107,12 @@ def test_the_bytes_of_a_transaction_are_as_documented() -> None:
         (BranchResult(Branch.FAILED, 3, b"why"), "02 0300 776879"),
     ],
 )
-def test_the_bytes_of_an_answer_are_as_documented(answer: BranchResult, golden: str) -> None:
+def test_the_bytes_of_a_branch_result_are_as_documented(answer: BranchResult, golden: str) -> None:
     assert encode_branch_result(answer) == bytes.fromhex(golden)
     assert decode_branch_result(bytes.fromhex(golden)) == answer
 
 
-def test_the_numbers_are_forever() -> None:
+def test_the_numbers_of_subjects_relations_and_branches_are_stable() -> None:
     assert [(each.name, each.value) for each in Subject] == [
         ("VALUE", 1),
         ("VERSION", 2),
@@ -129,12 +129,14 @@ def test_the_numbers_are_forever() -> None:
 
 
 @given(transactions)
-def test_a_transaction_comes_back(transaction: Transaction) -> None:
+def test_a_transaction_round_trips(transaction: Transaction) -> None:
     assert decode_transaction(encode_transaction(transaction)) == transaction
 
 
 @given(transactions)
-def test_it_names_all_its_keys(transaction: Transaction) -> None:
+def test_a_transaction_lists_the_keys_of_its_comparisons_and_both_branches(
+    transaction: Transaction,
+) -> None:
     named = [each.key for each in transaction.comparisons]
     named += [*transaction.then.keys, *transaction.otherwise.keys]
     assert list(transaction.keys()) == named
@@ -142,31 +144,31 @@ def test_it_names_all_its_keys(transaction: Transaction) -> None:
 
 @pytest.mark.parametrize("ttl_ms", [None, 5])
 @pytest.mark.parametrize("taken", [True, False])
-def test_it_is_timed_when_a_change_of_either_branch_begins_a_ttl(
+def test_a_transaction_is_timed_if_either_branch_sets_a_ttl(
     ttl_ms: int | None, taken: bool
 ) -> None:
     change = encode_change(Mutation(Action.TOUCH, ttl_ms=ttl_ms))
-    # A put of the same bytes begins none.
+    # A put whose value looks like such a change sets no TTL.
     some = Operations(bytes((PUT, CHANGE)), [b"k", b"k"], [b"\5\x08", change])
     branches = (some, NOTHING) if taken else (NOTHING, some)
     assert Transaction([], *branches).is_timed is (ttl_ms is not None)
 
 
 @given(transactions)
-def test_every_truncation_and_any_more_byte_is_refused(transaction: Transaction) -> None:
+def test_truncations_and_trailing_bytes_are_refused(transaction: Transaction) -> None:
     assert_every_truncation_is_refused(decode_transaction, encode_transaction(transaction))
     assert_more_bytes_are_refused(decode_transaction, encode_transaction(transaction))
 
 
 @given(st.integers(0, len(GOLDEN) - 1), st.integers(0, 255))
-def test_a_changed_byte_is_refused_or_gives_another_whole_transaction(at: int, byte: int) -> None:
+def test_a_changed_byte_is_refused_or_gives_another_valid_transaction(at: int, byte: int) -> None:
     data = GOLDEN[:at] + bytes([byte]) + GOLDEN[at + 1 :]
     if decodes(decode_transaction, data):
         assert encode_transaction(decode_transaction(data)) == data
 
 
 @given(st.binary(max_size=80), st.sampled_from([b"", b"\1", b"\1\0\0", b"\1\1\0"]))
-def test_any_bytes_are_refused_by_codec_error_alone(data: bytes, head: bytes) -> None:
+def test_arbitrary_bytes_raise_only_codec_error(data: bytes, head: bytes) -> None:
     decodes(decode_transaction, head + data)
     decodes(decode_branch_result, data)
 
@@ -192,12 +194,12 @@ def with_operation(kind: int, argument: bytes) -> bytes:
         pytest.param(with_operation(0, b""), id="operation zero"),
     ],
 )
-def test_what_makes_no_sense_is_refused(data: bytes) -> None:
+def test_an_invalid_transaction_is_refused(data: bytes) -> None:
     with pytest.raises(CodecError):
         decode_transaction(data)
 
 
-def test_an_answer_of_an_unknown_branch_is_refused() -> None:
+def test_a_truncated_result_or_one_with_an_unknown_branch_is_refused() -> None:
     with pytest.raises(CodecError):
         decode_branch_result(b"\3\0\0")
     for length in range(3):
@@ -205,7 +207,7 @@ def test_an_answer_of_an_unknown_branch_is_refused() -> None:
             decode_branch_result(bytes(length))
 
 
-def test_the_most_operations_are_taken_and_one_more_is_not() -> None:
+def test_the_maximum_number_of_operations_is_accepted_and_one_more_is_refused() -> None:
     def of(count: int) -> bytes:
         gets = Operations(bytes((GET,)) * count, [b"k"] * count, [b""] * count)
         return encode_transaction(Transaction([], gets, NOTHING))
@@ -224,5 +226,5 @@ def test_the_most_operations_are_taken_and_one_more_is_not() -> None:
         b"\1\1\0\1\1\0\0\xff\xff\xff\xff",
     ],
 )
-def test_a_huge_count_is_refused_without_memory(data: bytes) -> None:
+def test_a_huge_count_is_refused_without_allocating_it(data: bytes) -> None:
     assert_refused_without_memory(decode_transaction, data)

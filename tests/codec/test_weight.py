@@ -44,7 +44,7 @@ def test_a_command_is_filled_up_to_the_limit(kind: int, argument: bytes, weight:
         assert count_that_fits(bytes([kind]) * count, [argument] * count) == min(count, fitting)
 
 
-def test_a_list_is_refused_by_its_count() -> None:
+def test_a_list_with_too_many_entries_is_refused() -> None:
     data = encode_list([b"a"] * 3)
     assert decode_list(data, 0, 3)[0] == [b"a"] * 3
     with pytest.raises(CodecError, match="a list has 3 entries; the limit is 2"):

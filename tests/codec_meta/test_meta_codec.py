@@ -153,7 +153,7 @@ LATER_COMMANDS: list[tuple[MetaCommand, bytes]] = [
     ),
     (PauseBalance(True), b'{"format":1,"is_paused":true,"kind":"pause_balance"}'),
 ]
-"""From level 1 on."""
+"""The commands that were added at feature level 1 or later, with their encodings."""
 commands: st.SearchStrategy[MetaCommand] = st.one_of(
     st.builds(BootstrapCluster, maps),
     later_commands,
@@ -163,7 +163,7 @@ commands: st.SearchStrategy[MetaCommand] = st.one_of(
 )
 
 
-def test_the_bytes_stay_as_they_are() -> None:
+def test_the_encoding_of_maps_and_level_0_commands_is_stable() -> None:
     bootstrap = b'{"format":1,"kind":"bootstrap_cluster","map":' + SMALL_BYTES + b"}"
     assert encode_map(SMALL) == SMALL_BYTES
     assert encode_meta_command(BootstrapCluster(SMALL)) == bootstrap
@@ -179,25 +179,27 @@ def test_the_bytes_stay_as_they_are() -> None:
 
 
 @pytest.mark.parametrize(("command", "data"), LATER_COMMANDS)
-def test_each_later_command_has_one_encoding(command: MetaCommand, data: bytes) -> None:
+def test_the_encoding_of_each_command_after_level_0_is_stable(
+    command: MetaCommand, data: bytes
+) -> None:
     assert encode_meta_command(command) == data
     assert decode_meta_command(data) == command
 
 
-def test_a_map_has_the_format_that_f8b6424_reads_until_the_level_rises() -> None:
+def test_the_encoding_of_a_level_1_map_is_stable() -> None:
     assert encode_map(LEVELLED) == LEVELLED_BYTES
     assert decode_map(LEVELLED_BYTES) == LEVELLED
 
 
 @given(maps)
-def test_a_map_comes_back_as_it_was(cluster_map: ClusterMap) -> None:
+def test_a_map_round_trips(cluster_map: ClusterMap) -> None:
     data = encode_map(cluster_map)
     assert decode_map(data) == cluster_map
     assert encode_map(decode_map(data)) == data
 
 
 @given(commands)
-def test_a_command_comes_back_as_it_was(command: MetaCommand) -> None:
+def test_a_meta_command_round_trips(command: MetaCommand) -> None:
     data = encode_meta_command(command)
     assert decode_meta_command(data) == command
     assert encode_meta_command(decode_meta_command(data)) == data
@@ -208,13 +210,13 @@ def test_leaders_in_any_order_have_one_encoding() -> None:
     assert encode_meta_command(turned) == encode_meta_command(LEADERS)
 
 
-def test_the_largest_numbers_come_back_as_they_were() -> None:
+def test_the_largest_epoch_round_trips() -> None:
     huge = replace(SMALL, epoch=(1 << 64) - 1)
     assert decode_map(encode_map(huge)) == huge
 
 
 def paths_of(value: Any, path: tuple[str | int, ...] = ()) -> list[tuple[str | int, ...]]:
-    """The path of every part of a JSON value."""
+    """Returns the path of every element of a JSON value."""
     items = (
         value.items()
         if isinstance(value, dict)
@@ -226,7 +228,7 @@ def paths_of(value: Any, path: tuple[str | int, ...] = ()) -> list[tuple[str | i
 
 
 def changed(data: bytes, path: tuple[str | int, ...], change: Callable[[Any, Any], None]) -> bytes:
-    """`data` after change(container, key) at `path`."""
+    """Returns the JSON `data` after calling `change(container, key)` at `path`."""
     value = json.loads(data)
     container = value
     for key in path[:-1]:
@@ -255,7 +257,7 @@ def removed(container: Any, key: Any) -> None:
 
 
 @pytest.mark.parametrize("wrong", [None, True, 1.0, {"x": 1}, [[]]], ids=repr)
-def test_a_field_of_another_type_is_named(wrong: object) -> None:
+def test_the_error_names_a_field_of_the_wrong_type(wrong: object) -> None:
     for path in MAP_PATHS:
         with pytest.raises(CodecError) as caught:
             decode_map(changed(SMALL_BYTES, path, replaced_by(wrong)))
@@ -266,7 +268,7 @@ def test_a_field_of_another_type_is_named(wrong: object) -> None:
         assert f"command{named(path)}" in str(caught.value)
 
 
-def test_a_field_that_is_missing_is_named() -> None:
+def test_the_error_names_a_missing_field() -> None:
     for path in MAP_PATHS:
         if isinstance(path[-1], str):
             with pytest.raises(CodecError) as caught:
@@ -284,14 +286,14 @@ def test_a_field_that_is_missing_is_named() -> None:
     [("more",), ("nodes", 1, "more"), ("partitions", 0, "more"), ("settings", "more")],
     ids=named,
 )
-def test_a_field_that_is_unknown_is_named(path: tuple[str | int, ...]) -> None:
+def test_the_error_names_an_unknown_field_of_a_map(path: tuple[str | int, ...]) -> None:
     with pytest.raises(CodecError) as caught:
         decode_map(changed(SMALL_BYTES, path, replaced_by(1)))
     assert f"map{named(path)} is not known here" in str(caught.value)
 
 
 @pytest.mark.parametrize("path", [("more",), ("leaders", 0, "more")], ids=named)
-def test_a_field_of_a_command_that_is_unknown_is_named(path: tuple[str | int, ...]) -> None:
+def test_the_error_names_an_unknown_field_of_a_command(path: tuple[str | int, ...]) -> None:
     with pytest.raises(CodecError) as caught:
         decode_meta_command(changed(LEADERS_BYTES, path, replaced_by(1)))
     assert f"command{named(path)} is not known here" in str(caught.value)
@@ -314,7 +316,7 @@ def test_a_field_of_a_command_that_is_unknown_is_named(path: tuple[str | int, ..
         (("settings", "partitions"), 4097, "map.settings: partitions is 4097"),
     ],
 )
-def test_values_that_make_no_map_are_named(
+def test_the_error_names_an_invalid_value_of_a_map(
     path: tuple[str | int, ...], value: object, message: str
 ) -> None:
     with pytest.raises(CodecError) as caught:
@@ -346,7 +348,7 @@ def test_values_that_make_no_map_are_named(
     ],
     ids=range(14),
 )
-def test_what_is_no_command_is_refused(data: bytes, message: str) -> None:
+def test_a_malformed_meta_command_is_refused(data: bytes, message: str) -> None:
     with pytest.raises(CodecError) as caught:
         decode_meta_command(data)
     assert message in str(caught.value)

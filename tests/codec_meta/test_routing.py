@@ -10,7 +10,7 @@ from xxhash import xxh3_64_intdigest
 from kvstore.codec.routing import hash64, key_hash
 from kvstore.codec.tags import routing_key
 
-# Few letters, so that braces meet in every way.
+# A small alphabet, so that braces occur in every arrangement.
 keys = st.lists(st.sampled_from([b"{", b"}", b"a", b"\x00", b"\xff"]), max_size=12).map(b"".join)
 
 
@@ -23,7 +23,7 @@ keys = st.lists(st.sampled_from([b"{", b"}", b"a", b"\x00", b"\xff"]), max_size=
         (b"{user:7}/name", b"user:7"),
         (b"name/{user:7}", b"user:7"),
         (b"a{b}c{d}e", b"b"),  # the first tag counts
-        (b"{}", b"{}"),  # an empty tag is none,
+        (b"{}", b"{}"),  # an empty tag does not count,
         (b"{}{b}", b"{}{b}"),  # even where another follows
         (b"a{", b"a{"),
         (b"a}", b"a}"),
@@ -60,5 +60,5 @@ def test_keys_with_one_tag_have_one_hash(before: bytes, after: bytes, tag: bytes
     ],
 )
 def test_the_hash_is_xxh3_with_seed_zero(key: bytes, expected: int) -> None:
-    # From the reference implementation: data is found by these numbers forever.
+    # From the reference implementation: these hashes locate stored data and must never change.
     assert key_hash(key) == expected

@@ -1,1 +1,1 @@
-"""The commit log, as specifications."""
+"""Tests of the commit log."""

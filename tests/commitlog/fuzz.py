@@ -1,10 +1,10 @@
-"""Inputs that nobody wrote, for the decoders of the log: from one seed, as many as wanted.
+"""Fuzzes the decoders of the commit log with any number of inputs, generated from one seed.
 
     python -m tests.commitlog.fuzz --count 1000000 --seed 1
 
 An input is random bytes, a log with random damage, or frames whose checksums are right and whose
-fields are not. Nothing may be raised but what says so, no more may be asked of the file at once
-than a record may have, and what is handed over must be what was written.
+fields are not. The decoders may raise only their documented errors, may read no more at once than
+the size limit of a record, and must return only records that were written.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ from kvstore.errors import ConfigurationError, CorruptionError
 
 PAYLOAD_BYTES_MAX = 5000
 PIECE_BYTES = (1 << 20) + FRAME_HEADER_BYTES
-"""What the reader asks for at once, at least."""
+"""The size of the reader's chunks, unless a record is larger."""
 _FRAME = Struct("<QIIIQBBHI")
 _SEGMENT = Struct("<IQQQQII")
 
 
 class BytesFile:
-    """A file to read that says when more is asked for at once than may be."""
+    """A read-only file in memory that records the size of its largest read."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -75,7 +75,7 @@ Written = dict[tuple[int, int], LogRecord]
 
 
 class Fuzzer:
-    """Makes inputs and checks what becomes of them."""
+    """Generates inputs, and checks how the decoders handle them."""
 
     def __init__(self, seed: int) -> None:
         self._random = Random(seed)
@@ -94,7 +94,7 @@ class Fuzzer:
                 self._check(self._forged(), None)
 
     def _check(self, data: bytes, written: Written | None) -> None:
-        """`written` are the records that may be handed over; None: any."""
+        """Decodes `data`. Only the records in `written` may be returned, or any if it is None."""
         try:
             header = decode_segment_header(data, "file", 3)
         except (CorruptionError, ConfigurationError) as problem:
@@ -121,7 +121,7 @@ class Fuzzer:
     # Inputs
 
     def _log(self, number: int) -> tuple[bytes, Written]:
-        """A log that is whole; every other one recycled, behind it another's frames."""
+        """Returns an intact log. Every other one is recycled, with stale frames after its own."""
         random = self._random
         header = SegmentHeader(3, 1, 1 + number * 7, number, PAYLOAD_BYTES_MAX, number % 2 == 1)
         parts, written = [encode_segment_header(header)], {}
@@ -143,7 +143,7 @@ class Fuzzer:
         return b"".join(parts) + bytes(random.choice((0, 8, 100))), written
 
     def _noise(self) -> bytes:
-        """Random bytes; often with the beginning of a segment, checksum and all."""
+        """Returns random bytes, often after a segment header with a valid checksum."""
         random = self._random
         data = random.randbytes(random.randrange(400))
         if random.random() < 0.7:
@@ -167,7 +167,7 @@ class Fuzzer:
             size = len(damaged)
             if size < 64:
                 break
-            # Seldom in the header: nothing behind it would be looked at.
+            # Rarely damage the header, because then nothing after it is decoded.
             at = random.randrange(size) if random.random() < 0.1 else random.randrange(56, size)
             match random.randrange(6):
                 case 0 | 1:
@@ -185,7 +185,7 @@ class Fuzzer:
         return bytes(damaged)
 
     def _forged(self) -> bytes:
-        """A segment whose frames have checksums that are right: the fields are any."""
+        """Returns a segment whose frames have valid checksums and arbitrary fields."""
         random = self._random
         header = SegmentHeader(
             3,
@@ -216,7 +216,7 @@ class Fuzzer:
         return bytes(data) + bytes(random.choice((0, 0, 64)))
 
     def _number(self, bits: int) -> int:
-        """Small, anything, or the largest."""
+        """Returns a number of `bits` bits: small, random, or the maximum."""
         random = self._random
         most = (1 << bits) - 1
         return random.choice((0, 1, random.randrange(200), random.getrandbits(bits), most)) & most

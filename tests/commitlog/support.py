@@ -1,4 +1,4 @@
-"""What the tests of the log have in common."""
+"""Shared helpers for the tests of the commit log."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ STICKY_OPTIONS = CommitLogOptions(
 
 @dataclass
 class Visited:
-    """Collects what a log hands over when it is opened."""
+    """Collects the records that a log replays when it is opened, and their positions."""
 
     records: list[LogRecord] = field(default_factory=list)
     positions: list[LogPosition] = field(default_factory=list)
@@ -43,21 +43,21 @@ class Visited:
 def open_log(
     files: MemoryFileSystem, options: CommitLogOptions = OPTIONS
 ) -> tuple[CommitLog, list[LogRecord]]:
-    """The log, and the records it found."""
+    """Opens the log, and returns it with the records that it recovered."""
     visited = Visited()
     log = CommitLog.open(files, FOLDER, options, visited)
     return log, visited.records
 
 
 def found(files: MemoryFileSystem, options: CommitLogOptions = OPTIONS) -> list[LogRecord]:
-    """The records that a log opened now would find; the files stay as they are."""
+    """Returns the records that recovery would find now, without changing the files."""
     log, records = open_log(files.copy(), options)
     log.close()
     return records
 
 
 def write_without_sync(log: CommitLog, records: Sequence[LogRecord]) -> None:
-    """What an append has done when the power goes right before its sync."""
+    """Writes a batch without syncing it, like an append that a power loss interrupts."""
     log._active().append(records, log._next_batch)
 
 
@@ -70,18 +70,18 @@ def path_of(segment: int) -> str:
 
 
 def log_files(files: MemoryFileSystem) -> list[str]:
-    """The names of segments and spares; the mark beside them is no part of the log."""
+    """Returns the file names of segments and spares, without the sync mark."""
     return [name for name in files.list(FOLDER) if name != MARK_NAME]
 
 
 def forget_mark(files: MemoryFileSystem) -> None:
-    """The log may end anywhere from now on: nothing but its own batches says what was synced."""
+    """Deletes the sync mark, so that only the log's own batches show what was synced."""
     files.remove(f"{FOLDER}/{MARK_NAME}")
     files.sync_folder(FOLDER)
 
 
 def bytes_of(files: MemoryFileSystem) -> int:
-    """What all files of the log take."""
+    """Returns the total size of the log's segments and spares."""
     return sum(len(files.contents(f"{FOLDER}/{name}")) for name in log_files(files))
 
 
@@ -92,8 +92,8 @@ def frame_end(position: LogPosition) -> int:
 def written(
     *batches: list[LogRecord], options: CommitLogOptions = OPTIONS
 ) -> tuple[MemoryFileSystem, list[list[LogPosition]]]:
-    """A closed log with `batches` in it, and where their records stand; without the mark of what
-    was synced, as a power loss may leave it."""
+    """Returns the files of a closed log with `batches`, and the positions of their records. The
+    sync mark is missing, as it may be after a power loss."""
     files = MemoryFileSystem()
     log, _ = open_log(files, options)
     positions = [log.append(batch) for batch in batches]
@@ -104,7 +104,7 @@ def written(
 
 
 def flip(files: MemoryFileSystem, path: str, bit: int) -> None:
-    """Turns one bit of a file around."""
+    """Flips one bit of a file."""
     content = bytearray(files.contents(path))
     content[bit // 8] ^= 1 << bit % 8
     files.replace(path, bytes(content))

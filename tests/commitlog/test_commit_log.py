@@ -39,19 +39,19 @@ def test_a_new_log_is_empty_and_one_segment_long() -> None:
     assert log_files(files) == ["0000000000000001.segment"]
 
 
-def test_what_was_appended_is_found_in_order() -> None:
+def test_appended_records_are_recovered_in_order() -> None:
     batches = [[record("a"), record("b", group=7, kind=255)], [record("")], [record("c" * 100)]]
     files, _ = written(*batches)
     assert found(files) == [each for batch in batches for each in batch]
 
 
-def test_groups_and_kinds_keep_their_whole_range() -> None:
+def test_the_extreme_group_and_kind_numbers_round_trip() -> None:
     records = [LogRecord(0, 0, b"x"), LogRecord((1 << 32) - 1, 255, b"y")]
     files, _ = written(records)
     assert found(files) == records
 
 
-def test_one_append_is_one_write_one_sync_and_a_mark() -> None:
+def test_an_append_costs_one_write_one_sync_and_one_sync_mark_update() -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files)
     before, syncs = files.operations, log.syncs
@@ -86,7 +86,9 @@ def test_records_are_read_by_the_positions_that_append_and_visit_give() -> None:
     assert [log.read(position).decode() for position in positions] == texts
 
 
-def test_only_so_many_segments_are_open_for_reading(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_number_of_segments_open_for_reading_is_limited(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     files = MemoryFileSystem()
     options = CommitLogOptions(
         segment_bytes=256, payload_bytes_max=128, batch_bytes_max=512, open_files_max=2
@@ -128,7 +130,7 @@ def test_only_so_many_segments_are_open_for_reading(monkeypatch: pytest.MonkeyPa
         (LogPosition(1, 1 << 20, 5), "damage at byte 1048576"),
     ],
 )
-def test_a_position_that_holds_no_such_record_is_corruption(
+def test_reading_at_an_invalid_position_raises_corruption_error(
     change: LogPosition, error: str
 ) -> None:
     files, positions = written([record("hello")])
@@ -139,14 +141,14 @@ def test_a_position_that_holds_no_such_record_is_corruption(
 
 
 @pytest.mark.parametrize("length", [-1, 4097])
-def test_a_position_beyond_the_limit_is_refused_before_anything_is_read(length: int) -> None:
+def test_a_position_with_an_invalid_length_is_refused_before_anything_is_read(length: int) -> None:
     files, _ = written([record("hello")])
     log, _ = open_log(files)
     with pytest.raises(InvalidArgument, match=f"{length} bytes"):
         log.read(LogPosition(1, HEADER_END, length))
 
 
-def test_every_flipped_bit_of_a_record_is_noticed_by_read() -> None:
+def test_read_detects_every_flipped_bit_of_a_record() -> None:
     files, positions = written([record("hello")])
     log, _ = open_log(files)
     start = positions[0][0].offset * 8
@@ -158,7 +160,7 @@ def test_every_flipped_bit_of_a_record_is_noticed_by_read() -> None:
     assert log.read(positions[0][0]) == b"hello"
 
 
-def test_reading_goes_on_while_another_thread_appends(tmp_path: Path) -> None:
+def test_reads_work_while_another_thread_appends(tmp_path: Path) -> None:
     options = CommitLogOptions(
         segment_bytes=1024, payload_bytes_max=4096, batch_bytes_max=16384, open_files_max=2
     )
@@ -186,7 +188,7 @@ def test_reading_goes_on_while_another_thread_appends(tmp_path: Path) -> None:
 # Limits
 
 
-def test_a_record_beyond_the_limit_is_refused_and_the_log_goes_on() -> None:
+def test_an_oversized_record_is_refused_and_the_log_stays_usable() -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files)
     before = files.operations
@@ -233,7 +235,7 @@ def test_a_sticky_record_above_a_lower_limit_is_still_repeated() -> None:
     assert [each.payload[:1] for each in records if each != large] == [b"0", b"1", b"2", b"3"]
 
 
-def test_a_higher_limit_holds_at_once() -> None:
+def test_a_higher_payload_limit_applies_immediately() -> None:
     files, _ = written([record("a")])
     higher = CommitLogOptions(segment_bytes=16384, payload_bytes_max=8192, batch_bytes_max=16384)
     log, _ = open_log(files, higher)
@@ -254,7 +256,7 @@ def test_a_higher_limit_holds_at_once() -> None:
         {"salt": 1 << 64},
     ],
 )
-def test_options_that_make_no_sense_are_refused(options: dict[str, int]) -> None:
+def test_invalid_options_are_refused(options: dict[str, int]) -> None:
     with pytest.raises(ConfigurationError, match="commit log option"):
         CommitLogOptions(**options)  # type: ignore[arg-type]  # a table of keyword arguments
 
@@ -284,7 +286,7 @@ def test_a_batch_larger_than_a_segment_gets_one_of_its_own_size() -> None:
     assert found(files) == [*batch, record("z")]
 
 
-def test_a_reopened_log_goes_on_in_its_last_segment() -> None:
+def test_a_reopened_log_appends_to_its_last_segment() -> None:
     files, positions = written([record("a")], [record("b")])
     log, _ = open_log(files)
     assert log.segments == 1
@@ -311,7 +313,7 @@ def sticky(text: str, group: int = 1) -> LogRecord:
     return record(text, group, STICKY)
 
 
-def test_a_new_segment_begins_with_the_latest_sticky_records_visited_like_any_others() -> None:
+def test_a_new_segment_begins_with_the_latest_sticky_records_and_recovery_replays_them() -> None:
     files, _ = written(
         [sticky("old"), sticky("other", group=2)],
         [sticky("new"), record("x" * 750)],
@@ -329,7 +331,7 @@ def test_a_new_segment_begins_with_the_latest_sticky_records_visited_like_any_ot
     ]
 
 
-def test_sticky_records_are_known_again_after_a_restart() -> None:
+def test_sticky_records_are_still_repeated_after_a_restart() -> None:
     files, _ = written([sticky("kept"), record("x" * 800)], options=STICKY_OPTIONS)
     log, _ = open_log(files, STICKY_OPTIONS)
     log.append([record("y" * 900)])

@@ -1,8 +1,8 @@
-"""Crashes at any moment, with torn writes, again and again, against a model.
+"""Repeated crashes at any moment, with torn writes, checked against a model.
 
-The promise: what a log finds is what was appended, in order, from some segment that was not
-released, up to some batch; that batch is not before the last one that was synced; and what was
-found once stays, unless it was released. The latest sticky records are there whatever was released.
+The guarantee: recovery returns the appended records in order, without gaps. It skips only released
+segments at the start, and only unsynced batches at the end. A record that was recovered once stays
+until it is released. The latest sticky records survive any release.
 """
 
 from __future__ import annotations
@@ -44,36 +44,36 @@ Sticky = dict[tuple[int, int], bytes]
 class Batch:
     records: list[LogRecord]
     segment: int | None = None
-    """Where it stands; None until that is known."""
+    """The segment that holds the batch, or None until that is known."""
 
 
 @dataclass
 class Model:
-    """What was appended, and how much of it has to be there. Payloads do not repeat."""
+    """The appended batches, and how many of them must survive. Payloads are unique."""
 
     batches: list[Batch] = field(default_factory=list)
     synced: int = 0
-    """So many batches have to be found."""
+    """The number of batches that recovery must find."""
     serial: int = 0
     released: int = 0
-    """Segments below it may be gone."""
+    """Segments below this number may have been removed."""
     gone: list[LogRecord] = field(default_factory=list)
-    """What stood in segments that are gone."""
+    """The records of removed segments."""
 
     def batch(self, sizes: Sequence[int]) -> Batch:
-        """A new batch: records of those sizes, every third one sticky."""
+        """Returns a new batch with records of these sizes. Every third record is sticky."""
         records = []
         for size in sizes:
             self.serial += 1
             kind = STICKY if self.serial % 3 == 0 else 1
-            # Small ones, as a rule: each segment repeats them.
+            # Sticky records are small, because each segment repeats them.
             length = size % 70 if kind == STICKY else size
             payload = b"%08d" % self.serial + b"p" * length
             records.append(LogRecord(self.serial % 4, kind, payload))
         return Batch(records)
 
     def settle(self, visited: Visited, oldest: int) -> None:
-        """Checks what a start found from segment `oldest` on, and goes on from it."""
+        """Checks the records recovered from segment `oldest` on, and updates the model to match."""
         assert oldest == 1 or oldest <= self.released
         self._drop_before(oldest)
         found = self._without_checkpoints(visited)
@@ -85,8 +85,8 @@ class Model:
             batch.segment = rest[0][1].segment
             rest = rest[len(batch.records) :]
             count += 1
-        assert rest == [], "a part of a batch, something out of order, or never appended"
-        assert count >= self.synced, "something that was synced is gone"
+        assert rest == [], "a partial batch, or records that are reordered or were never appended"
+        assert count >= self.synced, "a synced batch was lost"
         del self.batches[count:]
         self.synced = count
         everything = [*self.gone, *(record for batch in self.batches for record in batch.records)]
@@ -98,7 +98,7 @@ class Model:
             self.synced = max(self.synced - 1, 0)
 
     def _without_checkpoints(self, visited: Visited) -> list[tuple[LogRecord, LogPosition]]:
-        """A checkpoint repeats a sticky record that was there before, the latest of its kind."""
+        """Drops the sticky records that checkpoints repeat, after checking they are the latest."""
         seen = {record.payload for record in self.gone}
         state = sticky_of(self.gone)
         found: list[tuple[LogRecord, LogPosition]] = []
@@ -117,7 +117,7 @@ def sticky_of(records: Sequence[LogRecord]) -> Sticky:
 
 
 def start(files: MemoryFileSystem, model: Model) -> CommitLog:
-    """Opens the log, and checks that it keeps its promise and reads back what it found."""
+    """Opens the log, checks it against the model, and reads back the last recovered records."""
     visited = Visited()
     log = CommitLog.open(files, FOLDER, OPTIONS, visited)
     model.settle(visited, log.oldest_segment)
@@ -138,7 +138,7 @@ def check_space(log: CommitLog, files: MemoryFileSystem) -> None:
 
 def append(files: MemoryFileSystem, log: CommitLog, model: Model, sizes: Sequence[int]) -> None:
     batch = model.batch(sizes)
-    # Before it is written: whatever becomes of the write, the batch may be found later.
+    # Add the batch to the model first: it may be recovered even if the write fails.
     model.batches.append(batch)
     positions = log.append(batch.records)
     batch.segment = positions[0].segment
@@ -148,7 +148,7 @@ def append(files: MemoryFileSystem, log: CommitLog, model: Model, sizes: Sequenc
 
 
 def release(log: CommitLog, model: Model, kept: int) -> None:
-    """Lets all segments go but the last `kept` and the one that is written to."""
+    """Releases all segments except the active one and the `kept` before it."""
     before = max(log.active_segment - kept, 1)
     model.released = max(model.released, before)
     log.release(before)
@@ -156,7 +156,7 @@ def release(log: CommitLog, model: Model, kept: int) -> None:
 
 SIZES = st.lists(st.integers(0, 200), min_size=1, max_size=4) | st.just([600]) | st.just([0] * 20)
 STEPS = st.lists(SIZES | st.just("prepare") | st.integers(0, 2), max_size=10)
-"""What a life does: appends, prepares, releases all but the last so many."""
+"""The steps between two restarts: append, preallocate, or release all but the last N segments."""
 Step = list[int] | str | int
 END = st.sampled_from(["power", "power", "process", "close", "failed sync", "failed write"])
 
@@ -179,14 +179,14 @@ def take(files: MemoryFileSystem, log: CommitLog, model: Model, step: Step) -> N
 )
 @example(incarnations=[([[10], [10], [10]], "power", 60)] * 6, seed=1)
 @example(incarnations=[([[300], 0, [300], "prepare"] * 3, "power", 40)] * 6, seed=2)
-def test_whatever_happens_the_log_keeps_its_promise(
+def test_recovery_matches_the_model_after_random_crashes_and_failures(
     incarnations: list[tuple[list[Step], str, int]], seed: int
 ) -> None:
     random = Random(seed)
     files = MemoryFileSystem()
     model = Model()
     for steps, end, operations in incarnations:
-        # The power goes in the middle of something: a start, an append, or not before the end.
+        # The power may fail during recovery, during an append, or after the last step.
         with contextlib.suppress(OSError, CommitLogFailed):
             if end == "power":
                 files.fail_all_after(operations)
@@ -228,7 +228,7 @@ SCENARIO: list[Step] = [
     [350],
     [300],
 ]
-"""Segments made from nothing, from spares made ahead, and from segments that were released."""
+"""Creates segments from scratch, from preallocated spares, and from released segments."""
 
 
 def run_scenario(files: MemoryFileSystem, model: Model) -> CommitLog:
@@ -239,7 +239,7 @@ def run_scenario(files: MemoryFileSystem, model: Model) -> CommitLog:
     return log
 
 
-def test_the_scenario_has_all_that_the_next_test_is_about() -> None:
+def test_the_scenario_covers_released_recycled_and_new_segments() -> None:
     files = MemoryFileSystem()
     log = run_scenario(files, Model())
     assert log.active_segment > log.segments, "segments were released"
@@ -252,7 +252,7 @@ def test_the_scenario_has_all_that_the_next_test_is_about() -> None:
 
 
 @pytest.mark.parametrize("torn", [None, 1, 2, 3, 4, 5], ids=lambda seed: f"torn {seed}")
-def test_the_power_may_go_at_every_single_operation(torn: int | None) -> None:
+def test_the_log_survives_a_power_loss_at_every_file_operation(torn: int | None) -> None:
     files = MemoryFileSystem()
     run_scenario(files, Model())
     total = files.operations
@@ -290,8 +290,8 @@ def test_any_failing_operation_on_a_file_stops_the_log_and_loses_nothing(operati
     assert met > 0
 
 
-def test_torn_tails_are_really_met() -> None:
-    """Guards the tests above: crashes do leave torn tails, and of many different kinds."""
+def test_simulated_crashes_produce_many_different_torn_tails() -> None:
+    """Without torn tails, the tests above would prove little."""
     cuts = set()
     for seed in range(60):
         files = MemoryFileSystem()

@@ -31,7 +31,7 @@ from tests.commitlog.support import (
 from tests.support.limits import descriptors_left
 
 LARGE = [record("x" * 900)]
-"""Needs a new segment once anything of that size is there."""
+"""A batch so large that two of them do not fit in one segment."""
 
 
 @pytest.mark.parametrize(
@@ -54,7 +54,7 @@ def test_after_a_failed_write_or_sync_every_append_fails_at_once(
     with pytest.raises(CommitLogFailed, match="accepts no more"):
         log.append([])
     log.close()
-    assert files.operations == before, "nothing was tried again, not even by close"
+    assert files.operations == before, "nothing was retried, not even by close"
     assert found(files)[:1] == [record("before")]
     assert position.segment == 1
 
@@ -72,7 +72,7 @@ def test_a_failed_log_can_still_be_read() -> None:
 @pytest.mark.parametrize(
     "operation", ["create", "allocate", "write", "sync", "rename", "sync_folder"]
 )
-def test_a_new_segment_that_fails_fails_the_log(operation: str) -> None:
+def test_a_failure_to_create_a_segment_fails_the_log(operation: str) -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files)
     log.append(LARGE)
@@ -85,9 +85,9 @@ def test_a_new_segment_that_fails_fails_the_log(operation: str) -> None:
     assert found(files) == LARGE
 
 
-def test_a_failed_sync_and_a_restart_do_not_make_lost_bytes_look_safe() -> None:
-    """The system still reads what the disk never got, and calls it clean. Recovery finds it, and
-    so must put it on stable storage itself before anybody relies on it."""
+def test_recovery_makes_a_batch_durable_whose_sync_had_failed() -> None:
+    """After a failed sync, the page cache still serves the unwritten bytes and considers them
+    clean. Recovery finds them, so it must make them durable before anything relies on them."""
     files = MemoryFileSystem()
     log, _ = open_log(files)
     log.append([record("before")])
@@ -101,7 +101,7 @@ def test_a_failed_sync_and_a_restart_do_not_make_lost_bytes_look_safe() -> None:
     assert found(files) == records
 
 
-def test_a_segment_that_was_named_right_before_the_process_died_is_named_for_good() -> None:
+def test_recovery_makes_the_unsynced_rename_of_a_segment_durable() -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files)
     log.append(LARGE)
@@ -117,7 +117,7 @@ def test_a_segment_that_was_named_right_before_the_process_died_is_named_for_goo
 
 
 @pytest.mark.parametrize("operation", ["create", "allocate", "write", "sync"])
-def test_a_disk_without_room_for_a_segment_refuses_and_the_log_goes_on(operation: str) -> None:
+def test_no_space_for_a_segment_refuses_the_append_and_the_log_stays_usable(operation: str) -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files, STICKY_OPTIONS)
     log.append([record("state", kind=STICKY), record("x" * 700)])
@@ -145,7 +145,9 @@ def test_a_disk_without_room_for_a_segment_refuses_and_the_log_goes_on(operation
 
 @pytest.mark.parametrize("number", [errno.EMFILE, errno.ENFILE, errno.EDQUOT, errno.EFBIG])
 @pytest.mark.parametrize("operation", ["create", "rename"])
-def test_what_is_short_for_a_while_refuses_and_the_log_goes_on(operation: str, number: int) -> None:
+def test_a_temporary_resource_shortage_refuses_the_append_and_the_log_stays_usable(
+    operation: str, number: int
+) -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files)
     log.append(LARGE)
@@ -159,8 +161,8 @@ def test_what_is_short_for_a_while_refuses_and_the_log_goes_on(operation: str, n
     assert found(files) == [*LARGE, *LARGE]
 
 
-def test_a_file_system_that_became_read_only_stops_the_log_and_says_what_to_do() -> None:
-    """Most do that by themselves after an error: what was written last may be lost."""
+def test_a_file_system_that_turns_read_only_fails_the_log_with_advice() -> None:
+    """Most file systems turn read-only after an error, and the last writes may be lost."""
     files = MemoryFileSystem()
     log, _ = open_log(files)
     files.fail("write", errno.EROFS)
@@ -168,7 +170,9 @@ def test_a_file_system_that_became_read_only_stops_the_log_and_says_what_to_do()
         log.append([record("fails")])
 
 
-def test_a_process_without_descriptors_begins_no_segment_and_loses_nothing(tmp_path: Path) -> None:
+def test_running_out_of_file_descriptors_refuses_a_new_segment_and_loses_nothing(
+    tmp_path: Path,
+) -> None:
     files, folder = SystemFileSystem(), str(tmp_path / "log")
     log = CommitLog.open(files, folder, OPTIONS, lambda _record, _position: None)
     (first, *_), (second, *_) = log.append(LARGE), log.append(LARGE)
@@ -176,7 +180,7 @@ def test_a_process_without_descriptors_begins_no_segment_and_loses_nothing(tmp_p
     with descriptors_left(0):
         with pytest.raises(ResourceExhausted, match="ulimit -n"):
             log.append(LARGE)
-        assert log.read(second) == LARGE[0].payload, "in the place of the first"
+        assert log.read(second) == LARGE[0].payload, "reuses the descriptor of the first"
     with descriptors_left(1):
         log.append(LARGE)  # its folder is open already
     log.close()
@@ -186,7 +190,7 @@ def test_a_process_without_descriptors_begins_no_segment_and_loses_nothing(tmp_p
 
 
 def test_a_full_disk_is_only_noticed_when_a_segment_is_made() -> None:
-    """Space is reserved: what fits in the segment fits on the disk."""
+    """A segment's space is preallocated, so whatever fits in the segment fits on the disk."""
     files = MemoryFileSystem(capacity_bytes=OPTIONS.segment_bytes + 100)
     log, _ = open_log(files)
     large = [record("x" * 850)]
@@ -199,8 +203,8 @@ def test_a_full_disk_is_only_noticed_when_a_segment_is_made() -> None:
     assert found(files) == [*large, record("fits"), *large]
 
 
-def test_a_write_without_room_leaves_the_log_as_it_was() -> None:
-    """File systems that reserve nothing find it out in the middle of a batch."""
+def test_a_write_that_runs_out_of_space_leaves_the_log_unchanged() -> None:
+    """On file systems without preallocation, space runs out in the middle of a batch."""
     files = MemoryFileSystem()
     log, _ = open_log(files)
     log.append([record("before")])
@@ -223,8 +227,8 @@ def test_a_write_without_room_leaves_the_log_as_it_was() -> None:
 
 
 @pytest.mark.parametrize("seed", range(200))
-def test_what_is_left_of_a_batch_without_room_never_mixes_with_a_later_one(seed: int) -> None:
-    """The same batch number, the same place, the same lengths: and other records."""
+def test_a_partial_batch_from_a_full_disk_never_mixes_with_a_later_batch(seed: int) -> None:
+    """The two batches have the same number, offset and lengths, but different records."""
     files = MemoryFileSystem()
     log, _ = open_log(files)
     log.append([record("before")])
@@ -244,8 +248,8 @@ def test_what_is_left_of_a_batch_without_room_never_mixes_with_a_later_one(seed:
 SHORT_OPTIONS = CommitLogOptions(segment_bytes=1 << 18, sticky_kinds=frozenset({STICKY}))
 
 
-def test_in_want_of_room_for_a_plain_segment_a_short_one_is_made() -> None:
-    """So that votes find a place: after a cut, the next batch has to begin a segment."""
+def test_a_short_segment_is_created_if_a_full_size_one_does_not_fit() -> None:
+    """Votes must remain writable, and after a truncation the next batch needs a new segment."""
     files = MemoryFileSystem()
     log, _ = open_log(files, SHORT_OPTIONS)
     log.append([record("vote 1", kind=STICKY)])
@@ -268,7 +272,7 @@ def has_room(log: CommitLog) -> bool:
     return log.has_space
 
 
-def test_a_log_knows_that_it_runs_out_of_room_before_it_has() -> None:
+def test_has_space_turns_false_before_the_log_runs_out_of_space() -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files)
     assert has_room(log)
@@ -283,7 +287,7 @@ def test_a_log_knows_that_it_runs_out_of_room_before_it_has() -> None:
     assert has_room(log)
 
 
-def test_a_torn_tail_is_cut_on_a_full_disk_too() -> None:
+def test_a_torn_tail_is_truncated_even_on_a_full_disk() -> None:
     files, positions = written([record("a")], [record("torn")])
     flip(files, path_of(1), 8 * positions[1][0].offset)
     files.capacity_bytes = OPTIONS.segment_bytes
@@ -296,13 +300,13 @@ def test_a_torn_tail_is_cut_on_a_full_disk_too() -> None:
     assert found(files) == [record("a"), record("b")]
 
 
-def test_a_log_that_cannot_be_made_says_so() -> None:
+def test_creating_a_log_on_a_full_disk_raises_resource_exhausted() -> None:
     with pytest.raises(ResourceExhausted):
         open_log(MemoryFileSystem(capacity_bytes=100))
 
 
 @pytest.mark.parametrize("operation", ["write", "sync", "sync_folder", "read"])
-def test_a_start_on_a_failing_disk_fails_and_the_next_one_finds_everything(operation: str) -> None:
+def test_recovery_on_a_failing_disk_fails_and_the_next_one_finds_everything(operation: str) -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files)
     log.append([record("a")])

@@ -12,7 +12,7 @@ from kvstore.commitlog.file_names import (
 )
 
 
-def test_names_come_back_and_sort_by_number() -> None:
+def test_segment_names_round_trip_and_sort_by_number() -> None:
     numbers = [1, 2, 9, 10, 16, 255, 1 << 40, (1 << 64) - 1]
     names = [segment_name(number) for number in numbers]
     assert names == sorted(names)
@@ -25,6 +25,6 @@ def test_names_come_back_and_sort_by_number() -> None:
 @pytest.mark.parametrize(
     "name", ["", ".segment", "1.segment", "000000000000000A.segment", "0000000000000001"]
 )
-def test_other_names_are_no_segments(name: str) -> None:
+def test_other_names_are_neither_segments_nor_spares(name: str) -> None:
     assert segment_of_name(name) is None
     assert not is_spare_name(name.replace("segment", "spare"))

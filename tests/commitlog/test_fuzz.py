@@ -1,11 +1,11 @@
-"""A sample of what `python -m tests.commitlog.fuzz` runs at length."""
+"""A short run of the fuzzer `python -m tests.commitlog.fuzz`."""
 
 from __future__ import annotations
 
 from tests.commitlog.fuzz import Fuzzer
 
 
-def test_inputs_that_nobody_wrote_crash_nothing_and_take_no_more_than_a_record() -> None:
+def test_fuzzed_input_causes_no_unexpected_error_and_no_oversized_read() -> None:
     fuzzer = Fuzzer(seed=0)
     fuzzer.run(15_000)
     outcomes = fuzzer.outcomes

@@ -34,7 +34,7 @@ HEADER = SegmentHeader(
 RECORDS = [LogRecord(7, 2, b"hello"), LogRecord(8, 255, b"")]
 
 
-def test_the_documented_segment_header_is_what_is_written() -> None:
+def test_the_bytes_of_a_segment_header_are_as_documented() -> None:
     data = encode_segment_header(HEADER)
     fields = pack("<IQQQQII", FORMAT_VERSION, 3, 1, 10, 77, 1 << 20, 0)
     crc = google_crc32c.value(MAGIC + bytes(4) + fields)
@@ -42,7 +42,7 @@ def test_the_documented_segment_header_is_what_is_written() -> None:
     assert len(data) == SEGMENT_HEADER_BYTES == 56
 
 
-def test_the_documented_frame_is_what_is_written() -> None:
+def test_the_bytes_of_a_frame_are_as_documented() -> None:
     parts, _positions, end = encode_batch(HEADER, 56, 10, RECORDS)
     data = b"".join(parts)
     fields = pack("<IIIQBBHI", google_crc32c.value(b"hello"), 5, 7, 10, 2, 0, 0, 1)
@@ -52,11 +52,11 @@ def test_the_documented_frame_is_what_is_written() -> None:
     assert FRAME_HEADER_BYTES == 32
 
 
-def test_a_segment_header_comes_back() -> None:
+def test_a_segment_header_round_trips() -> None:
     assert decode_segment_header(encode_segment_header(HEADER), "file", 3) == HEADER
 
 
-def test_frames_come_back() -> None:
+def test_frame_headers_round_trip() -> None:
     parts, positions, end = encode_batch(HEADER, 56, 10, RECORDS)
     data = bytes(56) + b"".join(parts)
     assert len(data) == end
@@ -85,7 +85,7 @@ def test_each_wrong_segment_header_has_an_error_of_its_own(change: object, error
         decode_segment_header(change(encode_segment_header(HEADER)), "file", 3)
 
 
-def test_a_newer_format_is_not_called_damage() -> None:
+def test_a_newer_format_is_not_reported_as_corruption() -> None:
     data = encode_segment_header(HEADER)
     newer = data[:8] + bytes(4) + pack("<I", 2) + data[16:]
     newer = newer[:8] + pack("<I", crc32c(newer)) + newer[12:]
@@ -93,7 +93,7 @@ def test_a_newer_format_is_not_called_damage() -> None:
         decode_segment_header(newer, "file", 3)
 
 
-def test_every_flipped_bit_of_a_segment_header_is_noticed() -> None:
+def test_every_flipped_bit_of_a_segment_header_is_detected() -> None:
     data = encode_segment_header(HEADER)
     for bit in range(len(data) * 8):
         changed = bytearray(data)
@@ -102,7 +102,7 @@ def test_every_flipped_bit_of_a_segment_header_is_noticed() -> None:
             decode_segment_header(bytes(changed), "file", 3)
 
 
-def test_a_frame_counts_only_in_its_place_segment_and_log() -> None:
+def test_a_frame_is_valid_only_at_its_own_offset_segment_and_salt() -> None:
     parts, _, _ = encode_batch(HEADER, 56, 10, RECORDS)
     data = b"".join(parts)
     assert decode_frame_header(HEADER.seed, data, 0, 56) is not None
@@ -112,11 +112,13 @@ def test_a_frame_counts_only_in_its_place_segment_and_log() -> None:
 
 
 @given(data=st.binary(max_size=200), at=st.integers(0, 210), offset=st.integers(0, 1 << 63))
-def test_random_bytes_are_no_frame_and_no_error(data: bytes, at: int, offset: int) -> None:
+def test_random_bytes_decode_to_no_frame_without_an_error(
+    data: bytes, at: int, offset: int
+) -> None:
     assert decode_frame_header(HEADER.seed, data, at, offset) is None
 
 
-def test_zeros_are_no_frame_anywhere() -> None:
+def test_zeros_are_not_a_valid_frame_at_any_offset() -> None:
     assert all(
         decode_frame_header(HEADER.seed, bytes(32), 0, offset) is None
         for offset in range(0, 1 << 16, 8)
@@ -135,7 +137,7 @@ def test_a_segment_of_random_bytes_holds_no_record(data: bytes) -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 99), st.integers(0, 255), st.binary(max_size=50))))
-def test_any_batch_comes_back(fields: list[tuple[int, int, bytes]]) -> None:
+def test_any_batch_round_trips(fields: list[tuple[int, int, bytes]]) -> None:
     records = [LogRecord(*each) for each in fields]
     parts, positions, end = encode_batch(HEADER, 56, 10, records)
     files = MemoryFileSystem()
@@ -150,7 +152,7 @@ def test_any_batch_comes_back(fields: list[tuple[int, int, bytes]]) -> None:
 
 
 def test_a_length_beyond_the_limit_is_not_read() -> None:
-    """The header of such a frame is right only if another limit held when it was written."""
+    """Such a frame has a valid header only if it was written under a different limit."""
     small = SegmentHeader(3, 1, 10, 77, payload_bytes_max=100)
     parts, _, _ = encode_batch(small, 56, 10, [LogRecord(1, 1, b"x" * 101)])
     files = MemoryFileSystem()
@@ -177,8 +179,8 @@ def segment_of(*parts: list[bytes]) -> SegmentReader:
 
 
 @pytest.mark.parametrize("batch", [8, 9, 11, 12])
-def test_a_batch_out_of_turn_is_not_handed_over(batch: int) -> None:
-    """Batch 10 is due; whole frames of another one do not stand in for it."""
+def test_a_batch_with_an_unexpected_number_is_not_replayed(batch: int) -> None:
+    """Batch 10 is expected, and valid frames of another batch are not accepted in its place."""
     parts, _, _ = encode_batch(HEADER, 56, batch, RECORDS)
     reader = segment_of(parts)
     found: list[LogRecord] = []
@@ -187,8 +189,8 @@ def test_a_batch_out_of_turn_is_not_handed_over(batch: int) -> None:
     assert (reader.inspect_tail(walk).sync_proof_offset is not None) == (batch > 10)
 
 
-def test_a_batch_whose_frames_do_not_follow_each_other_is_not_handed_over() -> None:
-    """Two beginnings of one batch: its first frame says two follow, and so does its second."""
+def test_a_batch_whose_frames_are_out_of_sequence_is_not_replayed() -> None:
+    """The batch starts twice: both its first and its second frame announce two more frames."""
     three = [LogRecord(1, 1, b"a"), LogRecord(1, 1, b"b"), LogRecord(1, 1, b"c")]
     first, _, _ = encode_batch(HEADER, 56, 10, three)
     rest, _, _ = encode_batch(HEADER, 56 + frame_bytes(1), 10, three)
@@ -197,7 +199,7 @@ def test_a_batch_whose_frames_do_not_follow_each_other_is_not_handed_over() -> N
     assert (found, walk.next_batch, walk.stopped) == ([], 10, 56 + frame_bytes(1))
 
 
-def test_no_frame_is_of_batch_zero() -> None:
+def test_a_frame_with_batch_number_zero_is_invalid() -> None:
     data = b"".join(encode_batch(HEADER, 56, 0, RECORDS)[0])
     assert decode_frame_header(HEADER.seed, data, 0, 56) is None
 
@@ -215,7 +217,7 @@ WORDS = st.one_of(
     span=st.integers(0, 600) | st.integers(0, 1 << 22),
     rest=st.binary(max_size=7),
 )
-def test_words_in_a_range_are_found_like_by_a_loop(
+def test_find_u64s_in_range_matches_a_simple_loop(
     words: list[int], low: int, span: int, rest: bytes
 ) -> None:
     data = b"".join(word.to_bytes(8, "little") for word in words) + rest

@@ -1,4 +1,4 @@
-"""What a start makes of what it finds: a torn tail, damage, files that are missing or foreign."""
+"""Recovery of the commit log: torn tails, corruption, and missing or foreign files."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def header_of(files: MemoryFileSystem, segment: int) -> SegmentHeader:
 
 
 def goes_on_after(files: MemoryFileSystem, before: list[LogRecord]) -> None:
-    """Opening finds `before`; what is appended then is found after it, at every later start."""
+    """Checks that recovery finds `before`, and that a later append survives further crashes."""
     log, records = open_log(files)
     assert records == before
     log.append([record("afterwards")])
@@ -67,11 +67,11 @@ def goes_on_after(files: MemoryFileSystem, before: list[LogRecord]) -> None:
         files.crash()
 
 
-# Cut short
+# Torn tails
 
 
 @pytest.mark.parametrize("filled", [False, True], ids=["file cut", "zeros instead"])
-def test_a_log_cut_at_any_byte_of_its_last_three_records_keeps_its_whole_batches(
+def test_a_log_truncated_at_any_byte_of_its_last_three_records_keeps_its_complete_batches(
     filled: bool,
 ) -> None:
     batches = [*BATCHES[:2], [record("alone")], [record("a" * 9)], [record("b"), record("c" * 30)]]
@@ -93,7 +93,7 @@ def test_a_log_cut_at_any_byte_of_its_last_three_records_keeps_its_whole_batches
 
 
 @pytest.mark.parametrize("filled", [False, True], ids=["file cut", "zeros instead"])
-def test_a_log_goes_on_after_any_cut(filled: bool) -> None:
+def test_a_log_accepts_appends_after_any_truncation_of_its_last_batch(filled: bool) -> None:
     files, positions = written(*BATCHES)
     content = files.contents(path_of(1))
     start = positions[3][0].offset
@@ -103,7 +103,7 @@ def test_a_log_goes_on_after_any_cut(filled: bool) -> None:
         goes_on_after(files, records_of(BATCHES[:3]))
 
 
-def test_a_torn_tail_is_cut_and_reported() -> None:
+def test_a_torn_tail_is_truncated_and_reported() -> None:
     files, positions = written(*BATCHES)
     last = positions[3][0]
     flip(files, path_of(1), 8 * (last.offset + FRAME_HEADER_BYTES))
@@ -118,7 +118,7 @@ def test_a_torn_tail_is_cut_and_reported() -> None:
     assert log.recovery.cut.bytes_cut == end - last.offset
 
 
-def test_after_a_cut_the_torn_space_is_given_back_and_the_log_goes_on_in_a_new_segment() -> None:
+def test_truncation_frees_the_torn_space_and_the_log_continues_in_a_new_segment() -> None:
     files, positions = written(*BATCHES)
     flip(files, path_of(1), 8 * positions[3][0].offset)
     log, _ = open_log(files)
@@ -130,7 +130,7 @@ def test_after_a_cut_the_torn_space_is_given_back_and_the_log_goes_on_in_a_new_s
     assert header_of(files, 2).first_batch == 4
 
 
-def test_a_cut_that_is_lost_is_made_again() -> None:
+def test_a_truncation_that_a_crash_undoes_is_repeated() -> None:
     """The truncation never reaches the disk: the same tail is there at the next start."""
     files, positions = written(*BATCHES)
     flip(files, path_of(1), 8 * positions[3][0].offset)
@@ -142,14 +142,14 @@ def test_a_cut_that_is_lost_is_made_again() -> None:
     goes_on_after(files, records_of(BATCHES[:3]))
 
 
-def test_a_batch_is_whole_or_not_there() -> None:
-    """Its first two frames are right, its last is torn: all three are cut."""
+def test_a_batch_is_recovered_completely_or_not_at_all() -> None:
+    """The first two frames are valid and the last is torn, so all three are truncated."""
     files, positions = written(*BATCHES)
     flip(files, path_of(1), 8 * positions[3][2].offset)
     assert found(files) == records_of(BATCHES[:3])
 
 
-def test_a_tail_of_rubbish_without_a_frame_is_cut() -> None:
+def test_a_tail_of_garbage_without_a_frame_is_truncated() -> None:
     files, positions = written(*BATCHES)
     content = bytearray(files.contents(path_of(1)))
     content[-100:] = b"rubbish!  " * 10
@@ -161,11 +161,11 @@ def test_a_tail_of_rubbish_without_a_frame_is_cut() -> None:
     assert log.recovery.cut.bytes_cut == len(content) - frame_end(positions[3][2])
 
 
-# What was cut stays away
+# Truncation is permanent
 
 
-def test_what_was_cut_cannot_come_back_even_if_its_bytes_do() -> None:
-    """The torn segment's bytes stand again as before the cut; the new segment overrules them."""
+def test_a_truncated_batch_stays_gone_even_if_its_bytes_reappear() -> None:
+    """The torn segment has its old bytes again, but the new segment takes precedence."""
     files, positions = written(*BATCHES)
     path = path_of(1)
     whole = files.contents(path)
@@ -177,12 +177,12 @@ def test_what_was_cut_cannot_come_back_even_if_its_bytes_do() -> None:
     assert found(files) == [*records_of(BATCHES[:3]), record("instead")]
 
 
-def test_a_start_that_is_interrupted_after_a_cut_is_repeated() -> None:
+def test_a_recovery_that_truncates_can_be_interrupted_at_any_operation() -> None:
     files, positions = written(*BATCHES)
     flip(files, path_of(1), 8 * positions[3][0].offset)
     total = operations_of_a_start(files.copy())
     assert total == 7, (
-        "the folder's sync, a write and a sync of the last batch, the cut in two, the mark in two"
+        "1 folder sync, 2 to write and sync the last batch, 2 to truncate, 2 for the sync mark"
     )
     for point in range(total):
         twin = files.copy()
@@ -199,7 +199,7 @@ def operations_of_a_start(files: MemoryFileSystem) -> int:
     return files.operations - before
 
 
-def test_a_start_leaves_no_trace_where_nothing_was_torn() -> None:
+def test_recovery_leaves_an_intact_log_unchanged() -> None:
     files, _ = written(*BATCHES)
     before = files.contents(path_of(1))
     log, _ = open_log(files)
@@ -212,7 +212,7 @@ def test_a_start_leaves_no_trace_where_nothing_was_torn() -> None:
 
 
 def outcome_of(files: MemoryFileSystem) -> tuple[str, list[LogRecord]]:
-    """ "whole", "cut" or "corrupt", and the records that were handed over."""
+    """Returns the outcome of recovery ("whole", "cut" or "corrupt"), and the replayed records."""
     visited = Visited()
     try:
         log = CommitLog.open(files.copy(), FOLDER, OPTIONS, visited)
@@ -230,7 +230,7 @@ def is_padding(byte: int, positions: list[LogPosition]) -> bool:
 
 
 OUTCOMES = {
-    # where the bit is                      what opening finds, and how many batches it hands over
+    # where the bit is                      the outcome of recovery, and how many batches it replays
     "segment header": ("corrupt", 0),
     "header or payload in batch 1": ("corrupt", 0),
     "header or payload in batch 2": ("corrupt", 1),
@@ -286,7 +286,7 @@ def test_every_flipped_bit_before_a_later_segment_is_corruption_or_harmless() ->
             assert records == records_of(batches)[: len(records)]
 
 
-def test_damage_before_the_tail_names_file_and_offset_and_is_not_cut() -> None:
+def test_corruption_before_the_tail_is_reported_with_file_and_offset_and_not_truncated() -> None:
     files, positions = written(*BATCHES)
     bad = positions[1][1].offset
     flip(files, path_of(1), 8 * (bad + FRAME_HEADER_BYTES + 3))
@@ -306,8 +306,8 @@ def test_a_batch_of_zeros_before_a_later_one_is_corruption() -> None:
         open_log(files)
 
 
-def test_the_header_of_a_torn_later_batch_is_proof_enough() -> None:
-    """Two damaged batches: the later one may be torn, but it was begun after a sync."""
+def test_the_frame_header_of_a_torn_later_batch_proves_corruption() -> None:
+    """Two batches are damaged. The later one may be torn, but it began after the earlier sync."""
     files, positions = written(*BATCHES)
     flip(files, path_of(1), 8 * positions[2][0].offset)
     for torn in positions[3]:
@@ -317,8 +317,8 @@ def test_the_header_of_a_torn_later_batch_is_proof_enough() -> None:
         open_log(files)
 
 
-def test_a_later_batch_is_found_far_behind_the_damage() -> None:
-    """Beyond the first piece that is read, and across a border between pieces."""
+def test_a_later_batch_is_found_far_beyond_the_corruption() -> None:
+    """The batch lies beyond the first chunk that is read, or across a chunk boundary."""
     options = CommitLogOptions(segment_bytes=5 << 20)
     for length in ((1 << 20) - 8 * step for step in range(8)):
         files, positions = written(
@@ -329,7 +329,7 @@ def test_a_later_batch_is_found_far_behind_the_damage() -> None:
             open_log(files, options)
 
 
-def test_a_value_that_looks_like_a_later_batch_is_not_taken_for_one() -> None:
+def test_a_value_that_looks_like_a_later_batch_is_not_mistaken_for_one() -> None:
     """Log bytes inside a record, from a log with another salt: only the log's own frames count."""
     files, positions = written(BATCHES[0])
     offset = frame_end(positions[0][0]) + FRAME_HEADER_BYTES
@@ -344,7 +344,7 @@ def test_a_value_that_looks_like_a_later_batch_is_not_taken_for_one() -> None:
         log.close()
         forget_mark(twin)
         flip(twin, path_of(1), 8 * torn.offset)
-        assert outcome_of(twin)[0] == outcome, "the second fake knew the salt: the check can fail"
+        assert outcome_of(twin)[0] == outcome, "only the fake with the right salt counts"
 
 
 # Segments
@@ -356,14 +356,14 @@ def three_segments() -> MemoryFileSystem:
 
 
 @pytest.mark.parametrize("segment", [1, 2])
-def test_a_missing_segment_is_named(segment: int) -> None:
+def test_a_missing_segment_is_named_in_the_error(segment: int) -> None:
     files = three_segments()
     files.remove(path_of(segment))
     with pytest.raises(CorruptionError, match=f"{path_of(segment)}: the file is missing"):
         open_log(files)
 
 
-def test_segments_that_the_last_one_does_not_count_are_not_part_of_the_log() -> None:
+def test_segments_before_the_oldest_that_the_last_header_names_are_ignored() -> None:
     files = three_segments()
     header = header_of(files, 3)
     content = files.contents(path_of(3))
@@ -377,7 +377,7 @@ def test_segments_that_the_last_one_does_not_count_are_not_part_of_the_log() -> 
         open_log(files)
 
 
-def test_a_segment_under_another_name_is_noticed() -> None:
+def test_a_renamed_segment_is_detected() -> None:
     files = three_segments()
     files.replace(path_of(2), files.contents(path_of(1)))
     with pytest.raises(CorruptionError, match="is of segment 1: the file was renamed"):
@@ -395,7 +395,7 @@ def test_a_segment_under_another_name_is_noticed() -> None:
     ],
 )
 def test_a_damaged_segment_header_is_corruption(segment: int, content: bytes, error: str) -> None:
-    """Also of the last one: a segment gets its name only when its header is on stable storage."""
+    """Even in the last segment: a segment is renamed into place only after its header is synced."""
     files = three_segments()
     files.replace(path_of(segment), content)
     with pytest.raises(CorruptionError, match=f"{path_of(segment)}: .*{error}"):
@@ -403,7 +403,7 @@ def test_a_damaged_segment_header_is_corruption(segment: int, content: bytes, er
 
 
 @pytest.mark.parametrize("content", [b"", b"kvsto", bytes(1024), b"\xff" * 2000])
-def test_a_segment_that_was_just_being_made_is_thrown_away(content: bytes) -> None:
+def test_a_partly_created_segment_is_deleted(content: bytes) -> None:
     files = three_segments()
     unfinished = f"{FOLDER}/{spare_name(4)}"
     files.put(unfinished, content)
@@ -412,7 +412,7 @@ def test_a_segment_that_was_just_being_made_is_thrown_away(content: bytes) -> No
 
 
 def as_newer_format(files: MemoryFileSystem) -> bytes:
-    """Makes the header of segment 1 one of format 2; returns what the file holds then."""
+    """Changes the header of segment 1 to format 2, and returns the file's new contents."""
     content = files.contents(path_of(1))
     newer = content[:8] + bytes(4) + b"\x02" + content[13:HEADER_END]
     newer = newer[:8] + crc32c(newer).to_bytes(4, "little") + newer[12:] + content[HEADER_END:]
@@ -429,7 +429,7 @@ def test_a_newer_format_is_refused_and_nothing_is_touched() -> None:
 
 
 def test_batches_missing_at_a_segments_end_are_corruption() -> None:
-    """Segment 1 is cut where a batch ends: only the next segment shows that one is missing."""
+    """Segment 1 ends at a batch boundary, so only the next segment shows that one is missing."""
     files, positions = written([record("a")], [record("b" * 400)], [record("c" * 900)])
     assert positions[2][0].segment == 2
     files.replace(path_of(1), files.contents(path_of(1))[: positions[1][0].offset])
@@ -437,7 +437,7 @@ def test_batches_missing_at_a_segments_end_are_corruption() -> None:
         open_log(files)
 
 
-def test_what_the_visitor_raises_comes_through() -> None:
+def test_an_exception_of_the_visitor_propagates() -> None:
     files, _ = written(*BATCHES)
 
     def refuse(record: LogRecord, position: LogPosition) -> None:
@@ -447,7 +447,7 @@ def test_what_the_visitor_raises_comes_through() -> None:
         CommitLog.open(files, FOLDER, OPTIONS, refuse)
 
 
-def test_large_records_come_back_across_the_pieces_that_are_read() -> None:
+def test_large_records_are_recovered_across_read_chunks() -> None:
     options = CommitLogOptions(segment_bytes=8 << 20)
     sizes = [0, 1, (1 << 20) - 33, 1 << 20, (1 << 20) + 1, 3 << 20, 5]
     batch = [LogRecord(1, 1, bytes([index]) * size) for index, size in enumerate(sizes)]

@@ -1,4 +1,4 @@
-"""Old bytes never count: recycled files, zeros, sectors out of order, foreign and missing files."""
+"""Recovery ignores stale bytes: recycled files, zeros, misplaced sectors, foreign or lost files."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ BATCHES = [[record(f"{number}" * 10), record(f"{number}" * 20, 2)] for number in
 
 
 class RecycledLog:
-    """A log that goes on in a segment that was another one, full of frames, before."""
+    """A log whose active segment is a recycled file, still full of its old frames."""
 
     def __init__(self, *batches: list[LogRecord]) -> None:
         self.files = MemoryFileSystem()
@@ -80,8 +80,8 @@ def records_of(batches: list[list[LogRecord]]) -> list[LogRecord]:
 # Recycled segments
 
 
-def test_the_frames_of_the_segment_that_it_was_stand_behind_the_last_batch() -> None:
-    """Guards the tests below: old frames are really there, where new ones would stand."""
+def test_a_recycled_segment_has_stale_frames_after_its_last_batch() -> None:
+    """The tests below rely on stale frames lying exactly where new ones would be written."""
     log = RecycledLog(*BATCHES[:3])
     end = frame_end(log.positions[-1][-1])
     content = log.files.contents(log.path)
@@ -91,15 +91,17 @@ def test_the_frames_of_the_segment_that_it_was_stand_behind_the_last_batch() -> 
 
 
 @pytest.mark.parametrize("batches", range(1, 8))
-def test_old_bytes_behind_the_last_batch_are_neither_read_nor_called_torn(batches: int) -> None:
+def test_stale_bytes_after_the_last_batch_are_neither_replayed_nor_reported_as_torn(
+    batches: int,
+) -> None:
     log = RecycledLog(*BATCHES[:batches])
     assert log.found() == records_of(BATCHES[:batches])
     again, _ = open_log(log.files)
     assert again.recovery.cut is None
 
 
-def test_after_a_start_on_a_recycled_segment_the_log_goes_on_in_a_new_one() -> None:
-    """What a torn write left there could not be told from what was there before."""
+def test_after_recovering_a_recycled_segment_the_log_continues_in_a_new_one() -> None:
+    """In the recycled segment, the remains of a torn write would look like stale bytes."""
     log = RecycledLog(*BATCHES[:3])
     end = frame_end(log.positions[-1][-1])
     again, _ = open_log(log.files)
@@ -110,8 +112,8 @@ def test_after_a_start_on_a_recycled_segment_the_log_goes_on_in_a_new_one() -> N
     assert log.found() == [*records_of(BATCHES[:3]), record("on")]
 
 
-def test_old_frames_do_not_count_even_if_their_checksums_do() -> None:
-    """Two salts may give one checksum of segment and salt: then batch numbers tell."""
+def test_stale_frames_are_ignored_even_if_their_checksums_are_valid() -> None:
+    """The checksums of segment and salt may collide. Batch numbers then reveal stale frames."""
     log = RecycledLog(*BATCHES[:3])
     end = frame_end(log.positions[-1][-1])
     content = bytearray(log.files.contents(log.path))
@@ -127,7 +129,7 @@ def test_old_frames_do_not_count_even_if_their_checksums_do() -> None:
     assert again.recovery.cut is None
 
 
-def test_a_torn_batch_on_recycled_bytes_is_cut_and_said() -> None:
+def test_a_torn_batch_in_a_recycled_segment_is_truncated_and_reported() -> None:
     log = RecycledLog(*BATCHES[:4])
     torn = log.positions[3]
     flip(log.files, log.path, 8 * (torn[1].offset + FRAME_HEADER_BYTES))
@@ -140,8 +142,8 @@ def test_a_torn_batch_on_recycled_bytes_is_cut_and_said() -> None:
 
 
 def test_every_mix_of_new_and_old_sectors_has_the_right_outcome() -> None:
-    """The last batch of three reached the disk in any subset of pieces of 8 bytes: it is whole, or
-    it is not there. Nothing else is ever read."""
+    """Any subset of the last batch's 8-byte pieces reaches the disk. The batch is recovered
+    completely or not at all, and nothing else is ever read."""
     log = RecycledLog(*BATCHES[:3])
     new = log.files.contents(log.path)
     start, end = log.positions[2][0].offset, frame_end(log.positions[2][1])
@@ -220,7 +222,7 @@ def test_a_crash_while_a_recycled_segment_is_written_keeps_what_was_synced() -> 
     assert set(kinds) == {3, 4}
 
 
-def test_a_recycled_segment_cut_in_its_last_padding_lacks_nothing() -> None:
+def test_a_recycled_segment_truncated_in_its_last_padding_loses_nothing() -> None:
     log = RecycledLog(*BATCHES[:3])
     last = log.positions[2][1]
     content = log.files.contents(log.path)
@@ -250,7 +252,7 @@ def test_zeros_instead_of_a_batch_are_a_torn_tail_only_at_the_end(batch: int) ->
             open_log(files)
 
 
-def test_zeros_to_the_end_of_the_file_from_any_place_leave_whole_batches() -> None:
+def test_zeroing_a_segment_from_any_offset_leaves_only_complete_batches() -> None:
     log = RecycledLog(*BATCHES[:3])
     content = log.files.contents(log.path)
     ends = [
@@ -308,7 +310,7 @@ def four_segments() -> MemoryFileSystem:
 
 @pytest.mark.parametrize("source", [1, 2, 3, 4])
 @pytest.mark.parametrize("target", [1, 2, 3, 4, 5, 9])
-def test_a_copy_of_a_segment_under_another_number_is_noticed(source: int, target: int) -> None:
+def test_a_copy_of_a_segment_under_another_number_is_detected(source: int, target: int) -> None:
     files = four_segments()
     content = files.contents(path_of(source))
     files.put(path_of(target), content)
@@ -319,7 +321,7 @@ def test_a_copy_of_a_segment_under_another_number_is_noticed(source: int, target
         open_log(files)
 
 
-def test_a_copy_of_a_segment_among_the_spares_is_only_space() -> None:
+def test_a_copy_of_a_segment_among_the_spares_is_not_replayed() -> None:
     files = four_segments()
     files.put(f"{FOLDER}/{spare_name(4)}", files.contents(path_of(4)))
     before = found(files)
@@ -332,15 +334,15 @@ def test_a_copy_of_a_segment_among_the_spares_is_only_space() -> None:
 
 
 @pytest.mark.parametrize("segment", [1, 2, 3, 4])
-def test_every_missing_segment_is_noticed_also_the_last(segment: int) -> None:
-    """The one before the last says that the log went on."""
+def test_every_missing_segment_is_detected_including_the_last(segment: int) -> None:
+    """The seal of the previous segment shows that the log continued."""
     files = four_segments()
     files.remove(path_of(segment))
     with pytest.raises(CorruptionError, match=f"{path_of(segment)}: the file is missing"):
         open_log(files)
 
 
-def test_two_missing_segments_at_the_end_are_noticed() -> None:
+def test_two_missing_segments_at_the_end_are_detected() -> None:
     files = four_segments()
     files.remove(path_of(3))
     files.remove(path_of(4))
@@ -348,8 +350,8 @@ def test_two_missing_segments_at_the_end_are_noticed() -> None:
         open_log(files)
 
 
-def test_a_seal_is_no_promise_before_the_next_segment_is_there() -> None:
-    """The power may go at any operation that begins a segment: none leaves a log that is missed."""
+def test_a_seal_is_never_durable_before_the_next_segment_exists() -> None:
+    """A power loss at any step of starting a segment never makes recovery report a missing one."""
     for point in range(20):
         files = MemoryFileSystem()
         log, _ = open_log(files)
@@ -381,8 +383,8 @@ def test_a_seal_that_was_not_synced_is_not_needed() -> None:
         assert len(found(files)) == 2
 
 
-def test_a_log_of_an_older_segment_header_is_read_as_one_that_is_not_recycled() -> None:
-    """Flags were zero before there were any."""
+def test_an_older_segment_header_is_read_as_not_recycled() -> None:
+    """The flags field was zero before any flag was defined."""
     files, _ = written([record("a")])
     header = decode_segment_header(files.contents(path_of(1)), "", 1)
     assert not header.is_recycled

@@ -44,7 +44,7 @@ def full(number: int) -> list[str]:
 def filled(
     segments: int, options: CommitLogOptions = OPTIONS
 ) -> tuple[MemoryFileSystem, CommitLog, list[LogPosition]]:
-    """A log of so many segments, each with one record."""
+    """Returns the files, log and record positions of `segments` segments with one record each."""
     files = MemoryFileSystem()
     log, _ = open_log(files, options)
     positions = [log.append([record(text)])[0] for text in full(segments)]
@@ -55,7 +55,7 @@ def filled(
 # Released segments
 
 
-def test_released_segments_go_when_the_next_one_is_begun() -> None:
+def test_released_segments_are_removed_when_the_next_segment_begins() -> None:
     files, log, _ = filled(4)
     before = files.operations
     log.release(3)
@@ -74,7 +74,7 @@ def test_released_segments_go_when_the_next_one_is_begun() -> None:
     ]
 
 
-def test_the_segment_that_is_written_to_may_be_the_first_that_is_needed() -> None:
+def test_all_segments_but_the_active_one_can_be_released() -> None:
     _, log, _ = filled(3)
     log.release(log.active_segment)
     log.append([record(FULL)])
@@ -83,7 +83,7 @@ def test_the_segment_that_is_written_to_may_be_the_first_that_is_needed() -> Non
         log.release(5)
 
 
-def test_a_lower_number_than_before_changes_nothing() -> None:
+def test_releasing_below_an_earlier_release_changes_nothing() -> None:
     _, log, _ = filled(3)
     log.release(3)
     log.release(1)
@@ -91,7 +91,7 @@ def test_a_lower_number_than_before_changes_nothing() -> None:
     assert log.oldest_segment == 3
 
 
-def test_a_released_record_is_not_read_any_more_even_while_it_is_there() -> None:
+def test_a_released_record_cannot_be_read_even_while_its_file_exists() -> None:
     _, log, positions = filled(3)
     assert log.read(positions[0]) == full(1)[0].encode()
     log.release(2)
@@ -139,8 +139,8 @@ def test_sticky_records_outlive_the_segments_that_they_were_written_to() -> None
     ]
 
 
-def test_an_empty_sticky_record_ends_the_repeating() -> None:
-    """For a group that left the node: else every segment would hold it for ever."""
+def test_an_empty_sticky_record_stops_the_repetition_in_new_segments() -> None:
+    """Otherwise every segment would forever hold the record of a group that has left the node."""
     files = MemoryFileSystem()
     log, _ = open_log(files, STICKY_OPTIONS)
     log.append([record("stays", 1, STICKY), record("goes", 2, STICKY)])
@@ -155,8 +155,8 @@ def test_an_empty_sticky_record_ends_the_repeating() -> None:
     assert found(files, STICKY_OPTIONS)[-2:] == [record("stays", 1, STICKY), record(FULL)]
 
 
-def test_a_segment_that_came_back_after_it_was_released_is_no_part_of_the_log() -> None:
-    """Its removal was not synced when the power went."""
+def test_a_released_segment_that_reappears_is_ignored_and_removed() -> None:
+    """Its removal had not been synced when the power failed."""
     files, log, _ = filled(3)
     old = files.contents(path_of(1))
     log.release(3)
@@ -200,7 +200,7 @@ def test_a_released_segment_becomes_a_spare_and_then_a_segment_again() -> None:
     assert found(files) == [record(full(3)[2]), record(FULL), record(FULL)]
 
 
-def test_one_spare_is_kept() -> None:
+def test_only_one_spare_is_kept() -> None:
     files, log, _ = filled(6)
     log.release(6)
     log.append([record(FULL)])
@@ -213,7 +213,7 @@ def test_one_spare_is_kept() -> None:
     assert log.bytes_on_disk == bytes_of(files)
 
 
-def test_only_files_of_a_segments_usual_size_are_kept() -> None:
+def test_only_files_of_the_standard_segment_size_are_kept_as_spares() -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files)
     log.append([record("y" * 2000)])
@@ -231,7 +231,7 @@ def test_only_files_of_a_segments_usual_size_are_kept() -> None:
     assert log.spares == 0
 
 
-def test_a_segment_is_prepared_once_the_last_one_is_half_full() -> None:
+def test_a_segment_is_preallocated_once_the_active_one_is_half_full() -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files)
     log.preallocate()
@@ -250,8 +250,8 @@ def test_a_segment_is_prepared_once_the_last_one_is_half_full() -> None:
     assert found(files) == [record("x" * 500), record(FULL)]
 
 
-def test_a_prepared_segment_is_as_good_as_a_new_one() -> None:
-    """Not recycled: a start goes on in it."""
+def test_a_preallocated_segment_is_as_good_as_a_new_one() -> None:
+    """It does not count as recycled, so the log continues in it after a restart."""
     files = MemoryFileSystem()
     log, _ = open_log(files)
     log.append([record("x" * 500)])
@@ -263,7 +263,7 @@ def test_a_prepared_segment_is_as_good_as_a_new_one() -> None:
     assert log.append([record("goes on")])[0].segment == 2
 
 
-def test_a_disk_without_room_for_a_spare_is_no_failure() -> None:
+def test_no_space_for_a_spare_does_not_fail_the_log() -> None:
     files = MemoryFileSystem(capacity_bytes=OPTIONS.segment_bytes + 100)
     log, _ = open_log(files)
     log.append([record("x" * 600)])
@@ -286,7 +286,7 @@ def test_a_disk_that_fails_while_a_spare_is_made_stops_the_log() -> None:
 
 
 def test_a_large_batch_beside_a_spare_gets_a_file_of_its_own() -> None:
-    """The spare is of no use for it, and neither takes the other's name."""
+    """The spare is too small for the batch, and the names of the two files do not collide."""
     files = MemoryFileSystem()
     log, _ = open_log(files)
     log.append([record("x" * 600)])
@@ -314,7 +314,7 @@ BOUNDED = CommitLogOptions(
 
 def test_beyond_the_bound_appends_are_refused_before_anything_is_written() -> None:
     files, log, _ = filled(7, BOUNDED)
-    assert log.bytes_on_disk == BOUND - 1024, "the space of one segment is kept back"
+    assert log.bytes_on_disk == BOUND - 1024, "the space of one segment is reserved"
     before = files.operations
     for _ in range(3):
         with pytest.raises(ResourceExhausted, match="7168 bytes of at most 8192") as refusal:
@@ -323,14 +323,14 @@ def test_beyond_the_bound_appends_are_refused_before_anything_is_written() -> No
         log.preallocate()
     assert log.spares == 1
     assert log.bytes_on_disk == bytes_of(files) == BOUND
-    assert files.operations - before == 3, "but for the spare, in the space that is kept back"
+    assert files.operations - before == 3, "only the spare was created, in the reserved space"
     log.append([record("fits in the segment")])
     log.close()
     assert found(files, BOUNDED)[-1] == record("fits in the segment")
 
 
 @pytest.mark.parametrize("is_prepared", [False, True])
-def test_a_full_log_takes_appends_again_once_segments_are_released(is_prepared: bool) -> None:
+def test_a_full_log_accepts_appends_again_once_segments_are_released(is_prepared: bool) -> None:
     files, log, _ = filled(7, BOUNDED)
     if is_prepared:
         log.preallocate()
@@ -346,9 +346,9 @@ def test_a_full_log_takes_appends_again_once_segments_are_released(is_prepared: 
     assert found(files, BOUNDED) == [*map(record, full(7)[1:]), record("again" + FULL)]
 
 
-def test_a_large_batch_waits_for_small_room_to_be_made_first() -> None:
-    """There is no room for it before old segments go, and these go only with a new one: a small
-    segment lets them go."""
+def test_a_small_segment_is_created_first_to_free_space_for_a_large_batch() -> None:
+    """The batch fits only after old segments are removed, which happens only when a new segment
+    begins. A small segment triggers their removal."""
     files, log, _ = filled(7, BOUNDED)
     log.append([record("state", kind=STICKY)])
     log.release(7)
@@ -382,7 +382,7 @@ def test_disk_use_never_exceeds_the_bound_whatever_is_appended() -> None:
     assert log.active_segment > 40
 
 
-def test_a_bound_that_was_lowered_below_what_is_used_still_lets_segments_go() -> None:
+def test_released_segments_are_removed_even_if_the_bound_is_below_current_use() -> None:
     files, log, _ = filled(12, OPTIONS)
     log.close()
     log, _ = open_log(files, BOUNDED)
@@ -407,7 +407,7 @@ def test_a_bound_too_low_for_the_largest_batch_is_refused() -> None:
 
 
 @pytest.mark.parametrize("operation", ["create", "allocate", "sync"])
-def test_on_a_full_disk_a_small_segment_lets_old_ones_go(operation: str) -> None:
+def test_on_a_full_disk_a_small_segment_allows_removing_released_ones(operation: str) -> None:
     files, log, _ = filled(4)
     log.release(4)
     files.fail(operation, errno.ENOSPC)
@@ -418,7 +418,7 @@ def test_on_a_full_disk_a_small_segment_lets_old_ones_go(operation: str) -> None
     assert found(files) == [record(full(4)[3]), record(FULL)]
 
 
-def test_with_a_spare_a_full_disk_goes_on_for_a_segment() -> None:
+def test_on_a_full_disk_a_spare_lasts_for_one_more_segment() -> None:
     files, log, _ = filled(2)
     log.preallocate()
     files.capacity_bytes = bytes_of(files)
@@ -434,7 +434,7 @@ def test_with_a_spare_a_full_disk_goes_on_for_a_segment() -> None:
     assert log.bytes_on_disk == bytes_of(files)
 
 
-# A log that must be there
+# A log that must exist
 
 
 def test_a_log_that_must_exist_and_does_not_is_corruption() -> None:
@@ -446,7 +446,7 @@ def test_a_log_that_must_exist_and_does_not_is_corruption() -> None:
     CommitLog.open(files, FOLDER, OPTIONS, Visited(), must_exist=True).close()
 
 
-def test_what_was_released_goes_at_once_if_asked_for() -> None:
+def test_reclaim_space_removes_released_segments_immediately() -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files, STICKY_OPTIONS)
     log.append([record("state", kind=STICKY)])
@@ -471,7 +471,7 @@ def test_what_was_released_goes_at_once_if_asked_for() -> None:
 
 
 @pytest.mark.parametrize("operation", ["create", "allocate", "write", "sync"])
-def test_a_disk_without_any_room_lets_nothing_go_and_goes_on(operation: str) -> None:
+def test_reclaim_space_on_a_full_disk_removes_nothing_and_can_be_retried(operation: str) -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files)
     log.append([record("x" * 900)])
@@ -485,7 +485,7 @@ def test_a_disk_without_any_room_lets_nothing_go_and_goes_on(operation: str) -> 
     assert log.oldest_segment == 2
 
 
-def test_a_new_log_takes_little_room() -> None:
+def test_a_new_log_uses_little_disk_space() -> None:
     options = replace(OPTIONS, segment_bytes=64 << 20, batch_bytes_max=4 << 20)
     log, _ = open_log(MemoryFileSystem(), options)
     log.append([record("first")])

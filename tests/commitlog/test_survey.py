@@ -1,4 +1,4 @@
-"""A log that is looked into: what is called damage is what a start refuses, and nothing changes."""
+"""The read-only survey of a log reports as corruption exactly what recovery refuses."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ SMALL = CommitLogOptions(segment_bytes=256, payload_bytes_max=4096, batch_bytes_
 
 
 def survey_of(files: MemoryFileSystem) -> tuple[LogSurvey, list[LogRecord]]:
-    """Also checks that nothing on the disk was changed."""
+    """Returns the survey and the records of the log, and checks that no file was changed."""
     before = {name: files.contents(f"{FOLDER}/{name}") for name in log_files(files)}
     operations = files.operations
     visited = Visited()
@@ -42,7 +42,7 @@ def survey_of(files: MemoryFileSystem) -> tuple[LogSurvey, list[LogRecord]]:
 
 
 def check_against_a_start(files: MemoryFileSystem) -> str:
-    """The survey and a start agree; returns what they found."""
+    """Checks that the survey and recovery agree, and returns "damaged", "torn" or "whole"."""
     survey, records = survey_of(files)
     visited = Visited()
     damages = [(each.file, each.byte) for each in survey.findings if each.is_damage]
@@ -73,7 +73,7 @@ def three_segments() -> MemoryFileSystem:
     return files
 
 
-def test_a_whole_log_is_described() -> None:
+def test_the_survey_describes_an_intact_log() -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files, SMALL)
     for text in ("a" * 100, "b" * 100, "c" * 100):
@@ -96,7 +96,7 @@ def test_a_whole_log_is_described() -> None:
     assert [each.payload[:1] for each in records] == [b"b", b"c", b"d", b"e"]
 
 
-def test_every_flipped_bit_is_called_what_a_start_calls_it() -> None:
+def test_survey_and_recovery_agree_on_flipped_bits() -> None:
     files = three_segments()
     met = set()
     for number in (1, 2, 3):
@@ -108,7 +108,7 @@ def test_every_flipped_bit_is_called_what_a_start_calls_it() -> None:
 
 
 @pytest.mark.parametrize("number", [1, 2, 3])
-def test_every_cut_is_called_what_a_start_calls_it(number: int) -> None:
+def test_survey_and_recovery_agree_on_truncated_segments(number: int) -> None:
     files = three_segments()
     content = files.contents(path_of(number))
     for cut in range(0, len(content), 5):
@@ -116,7 +116,7 @@ def test_every_cut_is_called_what_a_start_calls_it(number: int) -> None:
         check_against_a_start(files)
 
 
-def test_missing_released_copied_and_foreign_files_are_called_what_a_start_calls_them() -> None:
+def test_survey_and_recovery_agree_on_missing_released_copied_and_foreign_files() -> None:
     random = Random(4)
     met = set()
     for _ in range(200):
@@ -144,7 +144,7 @@ def test_missing_released_copied_and_foreign_files_are_called_what_a_start_calls
     assert met == {"damaged", "whole"}
 
 
-def test_what_lies_beyond_damage_is_read() -> None:
+def test_the_survey_reads_past_corruption() -> None:
     files, positions = written(*[[record(letter * 900)] for letter in "abcd"])
     flip(files, path_of(1), 8 * (positions[0][0].offset + 40))
     files.remove(path_of(3))
@@ -162,7 +162,7 @@ def test_what_lies_beyond_damage_is_read() -> None:
     ]
 
 
-def test_a_file_with_an_absurd_number_is_no_endless_list() -> None:
+def test_a_huge_segment_number_does_not_cause_an_endless_list_of_missing_segments() -> None:
     files, _ = written([record("a")])
     files.put(path_of((1 << 64) - 1), b"rubbish")
     survey, _ = survey_of(files)
@@ -170,7 +170,7 @@ def test_a_file_with_an_absurd_number_is_no_endless_list() -> None:
     assert len(survey.findings) == 2
 
 
-def test_no_log_has_no_segments() -> None:
+def test_the_survey_of_a_missing_log_is_empty() -> None:
     files = MemoryFileSystem()
     survey = LogSurveyor(files, FOLDER).survey(Visited())
     assert (survey.segments, survey.findings, survey.bytes_on_disk) == ([], [], 0)
@@ -185,7 +185,7 @@ def test_a_newer_format_is_refused() -> None:
         LogSurveyor(files, FOLDER).survey(Visited())
 
 
-def test_a_record_that_was_damaged_meanwhile_is_not_read() -> None:
+def test_reading_a_record_that_was_corrupted_after_the_survey_fails() -> None:
     files, positions = written([record("a")])
     surveyor = LogSurveyor(files, FOLDER)
     surveyor.survey(Visited())

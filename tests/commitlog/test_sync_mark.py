@@ -1,4 +1,4 @@
-"""What a file beside the log says of it: damage to the last batches is told from a torn write."""
+"""The sync mark, a file beside the log, distinguishes corrupt last batches from torn writes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ BATCHES = [[record(f"{number}" * 10), record(f"{number}" * 20, 2)] for number in
 
 
 def killed() -> tuple[MemoryFileSystem, int, int]:
-    """A log whose process was killed, and where its last batch begins and ends."""
+    """Returns the files of a log whose process was killed, and its last batch's start and end."""
     files = MemoryFileSystem()
     log, _ = open_log(files)
     for batch in BATCHES[:-1]:
@@ -62,7 +62,7 @@ def test_every_flipped_bit_in_the_last_batch_is_corruption() -> None:
     assert harmless == 8 * 10, "only padding: 6 and 4 bytes"
 
 
-def test_a_cut_anywhere_in_what_was_synced_is_corruption() -> None:
+def test_a_truncation_anywhere_in_the_synced_batches_is_corruption() -> None:
     files, _, ends = killed()
     content = files.contents(path_of(1))
     for length in range(60, ends - 4):
@@ -79,7 +79,7 @@ def test_zeros_in_place_of_the_last_batch_are_corruption() -> None:
     assert is_refused(files)
 
 
-def test_what_was_not_synced_may_be_torn() -> None:
+def test_an_unsynced_batch_may_be_torn() -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files)
     positions = [log.append(batch) for batch in BATCHES[:-1]]
@@ -91,8 +91,8 @@ def test_what_was_not_synced_may_be_torn() -> None:
     assert found(files) == [each for batch in BATCHES[:-1] for each in batch]
 
 
-def test_damage_to_the_mark_is_no_damage_to_the_log() -> None:
-    """It proves nothing then, and is made anew by the start."""
+def test_a_corrupt_sync_mark_does_not_affect_the_log() -> None:
+    """A corrupt mark proves nothing, and recovery rewrites it."""
     files, _, _ = killed()
     for bit in range(8 * len(files.contents(MARK))):
         twin = files.copy()
@@ -106,19 +106,19 @@ def test_damage_to_the_mark_is_no_damage_to_the_log() -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"kvsm", encode_mark(9) + b"x", bytes(16)])
-def test_bytes_that_are_no_mark_prove_nothing(content: bytes) -> None:
+def test_an_invalid_sync_mark_decodes_to_zero(content: bytes) -> None:
     assert decode_mark(content) == 0
     assert decode_mark(encode_mark(9)) == 9
 
 
-def test_a_lost_mark_is_made_anew() -> None:
+def test_recovery_recreates_a_lost_sync_mark() -> None:
     files, _, _ = killed()
     forget_mark(files)
     open_log(files)
     assert read_mark(files, FOLDER) == 4
 
 
-def test_the_loss_of_the_newest_segment_is_noticed_without_a_seal() -> None:
+def test_the_loss_of_the_newest_segment_is_detected_without_a_seal() -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files, STICKY_OPTIONS)
     log.append([record("state", kind=STICKY)])
@@ -135,15 +135,15 @@ def test_the_loss_of_the_newest_segment_is_noticed_without_a_seal() -> None:
         open_log(files, STICKY_OPTIONS)
 
 
-def test_the_loss_of_all_segments_is_noticed() -> None:
+def test_the_loss_of_all_segments_is_detected() -> None:
     files, _, _ = killed()
     files.remove(path_of(1))
     with pytest.raises(CorruptionError, match="the commit log is gone"):
         CommitLog.open(files, FOLDER, OPTIONS, Visited())
 
 
-def test_the_mark_is_never_ahead_of_the_disk() -> None:
-    """Whatever a power loss leaves of it: no log is refused for a torn write."""
+def test_the_sync_mark_is_never_ahead_of_the_synced_batches() -> None:
+    """Whatever a power loss leaves of the mark, a torn write is never reported as corruption."""
     for seed in range(300):
         random = Random(seed)
         files = MemoryFileSystem()
@@ -158,7 +158,7 @@ def test_the_mark_is_never_ahead_of_the_disk() -> None:
         log.append([record("on")])
 
 
-def test_a_disk_without_room_for_the_mark_is_no_failure() -> None:
+def test_no_space_for_the_sync_mark_does_not_fail_the_log() -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files)
     log.append(BATCHES[0])

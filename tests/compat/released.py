@@ -1,4 +1,4 @@
-"""What each release left: its data, its backup, what they hold, and what programs rely on."""
+"""The stored artifacts of each release: its data, backup, expected records and public API."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from kvstore import LocalCluster, Record
 PORTS: Final = range(25_101, 25_105)
 """The ports of the stored clusters' nodes."""
 HASHED_BYTES_MIN: Final = 200
-"""Longer keys and values stand in records.json as their SHA-256."""
+"""Keys and values of at least this size appear in records.json as their SHA-256."""
 UNLISTED: Final = {b"session/short", b"nightly", b"after-n3"}
 """Keys of the stored clusters that are not in records.json."""
 
@@ -82,12 +82,12 @@ def _ports_reserved() -> Iterator[None]:
 
 
 def in_short(data: bytes) -> str:
-    """A key or value as records.json has it."""
+    """Returns a key or value in the format of records.json."""
     return data.hex() if len(data) < HASHED_BYTES_MIN else sha256(data).hexdigest()
 
 
 def as_listed(record: Record) -> list[Any]:
-    """A record as records.json has it."""
+    """Returns a record in the format of records.json."""
     return [
         in_short(record.value),
         record.version,

@@ -1,4 +1,4 @@
-"""Nodes of 0.1.0 answer health checks only to callers that do not speak for the library."""
+"""Nodes of 0.1.0 answer health checks only on connections without the DIRECT setting."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import Setting
 
 
-async def test_a_health_check_comes_as_from_any_client() -> None:
+async def test_the_health_probe_does_not_send_the_direct_setting() -> None:
     said: list[bytes] = []
 
     async def listen(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

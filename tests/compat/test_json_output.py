@@ -85,7 +85,7 @@ LINES = (
 
 
 def fields(value: object, path: str = "") -> Iterator[str]:
-    """The paths of all fields, but of those whose names are data."""
+    """Yields the paths of all fields, except those whose names are data."""
     if isinstance(value, dict):
         for name, inner in value.items():
             if not path.endswith(NAMED_BY_DATA):
@@ -120,7 +120,7 @@ def _is_in_empty_sample(path: str, now: list[str]) -> bool:
 
 
 @pytest.mark.process
-def test_no_field_is_gone(
+def test_no_json_output_field_of_a_release_is_removed(
     command: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     def run(words: list[str]) -> bytes:

@@ -1,4 +1,4 @@
-"""A log entry keeps its meaning: replicas of 0.2.0 and of today reach the same bytes."""
+"""A log entry keeps its meaning: 0.2.0 and the current code reach byte-identical states."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.compat.replay_logs import digests
 RECORDED = Path(__file__).parent / "6831d8e8" / "logs.json.xz"
 
 
-def test_logs_give_the_bytes_of_0_2_0_and_go_on_where_that_release_stops():
+def test_replaying_logs_matches_0_2_0_and_continues_where_that_release_crashes():
     recorded = json.loads(lzma.decompress(RECORDED.read_bytes()))
     assert {each["stops_with"] for each in recorded} == {None, "InvariantViolation", "error"}
     for each in recorded:

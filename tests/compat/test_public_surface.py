@@ -17,11 +17,13 @@ def today() -> dict[str, Any]:
 
 
 @for_each_release
-def test_all_that_programs_rely_on_is_there(release: Release, today: dict[str, Any]) -> None:
+def test_the_public_api_of_each_release_is_still_supported(
+    release: Release, today: dict[str, Any]
+) -> None:
     assert list(breaks(release.read("surface"), today)) == []
 
 
-def test_additions_break_nobody(today: dict[str, Any]) -> None:
+def test_additions_are_not_reported_as_breaking_changes(today: dict[str, Any]) -> None:
     later = deepcopy(today)
     later["python"]["Novelty"] = {"members": {}}
     put = later["python"]["AsyncClient"]["members"]["put"]["call"]
@@ -64,7 +66,7 @@ def test_additions_break_nobody(today: dict[str, Any]) -> None:
         ),
     ],
 )
-def test_a_break_is_named(
+def test_each_breaking_change_is_reported(
     today: dict[str, Any], place: tuple[str, ...], value: object, said: str
 ) -> None:
     later = deepcopy(today)

@@ -1,4 +1,4 @@
-"""What a release stored opens whole: data directories as they are, backups by a restore."""
+"""The data directories and backups of earlier releases can be opened and restored completely."""
 
 from __future__ import annotations
 
@@ -32,7 +32,9 @@ def _no_replica_lags(kv: Client) -> bool:
 
 
 @for_each_release
-def test_a_cluster_that_a_release_left_serves_all_it_had(release: Release, tmp_path: Path) -> None:
+def test_a_cluster_stored_by_a_release_serves_all_its_data(
+    release: Release, tmp_path: Path
+) -> None:
     with release.cluster(tmp_path) as cluster, Client(cluster.endpoints, timeout_s=30) as kv:
         kv.merge_token(release.read("records")["token"])
         found = {
@@ -69,7 +71,7 @@ def test_cursors_users_and_roles_of_a_release_still_work(tmp_path: Path, command
         assert roles == [{"role": "app", "read": ["app/"], "write": ["app/"], "admin": False}]
 
 
-def test_a_cluster_that_fenced_transactions_stopped_starts_again(tmp_path: Path) -> None:
+def test_a_cluster_that_crashed_on_fenced_transactions_starts_again(tmp_path: Path) -> None:
     """Its log holds a committed and a refused transaction, on which nodes of 0.2.0 stop."""
     with (
         V0_2.cluster(tmp_path, "stopped_cluster") as cluster,
@@ -85,7 +87,7 @@ def test_a_cluster_that_fenced_transactions_stopped_starts_again(tmp_path: Path)
 
 
 @for_each_release
-def test_a_backup_of_a_release_is_restored_whole(
+def test_a_backup_of_a_release_is_restored_completely(
     release: Release, tmp_path: Path, command: Command
 ) -> None:
     backup = release.unpack_backup(tmp_path)

@@ -1,4 +1,4 @@
-"""Nodes of a release are replaced one by one by those of today, while clients of both use them.
+"""A rolling upgrade from a release to the current code, while clients of both versions run.
 
 `make test-upgrade` installs the last release and runs this; `RELEASE=COMMIT` names another.
 """
@@ -58,7 +58,7 @@ async def program(
     python: str, name: str, kv: AsyncClient, endpoints: str
 ) -> AsyncIterator[Callable[[], Awaitable[None]]]:
     """Runs upgrade_load.py, and yields a function that waits until all of its work has advanced.
-    At the end, its counters must hold what it was promised."""
+    At the end, its counters must match its acknowledged increments."""
     counters = upgrade_load.counters_of(name, RELEASE.level)
     process = await asyncio.create_subprocess_exec(
         *(python, "-P", upgrade_load.__file__, endpoints, name, str(RELEASE.level)),
@@ -109,7 +109,8 @@ async def _replicas_agree(kv: AsyncClient) -> None:
 
 
 def _the_release_refuses(data: Path) -> None:
-    """There is no way back once the level has risen."""
+    """Asserts that the release refuses the data: once the level has risen, there is no
+    downgrade."""
     command = (RELEASED, "-P", "-m", "kvstore", "inspect", str(data))
     refused = subprocess.run(command, capture_output=True, text=True, check=False, cwd=data)
     assert refused.returncode == 2
@@ -117,7 +118,7 @@ def _the_release_refuses(data: Path) -> None:
 
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
-async def test_nodes_are_replaced_one_by_one_under_load(
+async def test_a_rolling_upgrade_under_load_loses_nothing(
     released_cluster: LocalCluster, how: str
 ) -> None:
     cluster = released_cluster
@@ -164,10 +165,10 @@ async def test_nodes_are_replaced_one_by_one_under_load(
     _the_release_refuses(cluster.data_dir / "n1" / "data")
 
 
-async def test_nodes_of_the_release_pass_over_traces(
+async def test_nodes_of_the_release_ignore_trace_context(
     released_cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A client that traces tells every leader, and a node with traces tells its followers."""
+    """A tracing client sends trace context to every leader, and a tracing node to its followers."""
     cluster = released_cluster
     with Collector() as collector:
         monkeypatch.setenv("KVSTORE_TRACES", "on")
@@ -188,9 +189,11 @@ async def test_nodes_of_the_release_pass_over_traces(
         await asyncio.to_thread(cluster.down)  # while the collector still listens
 
 
-async def test_clients_of_the_release_find_nodes_that_move(tmp_path: Path) -> None:
-    """Its clients refuse a map in which two nodes have one address. Here n2 takes over that of n3,
-    which is down for a while."""
+async def test_clients_of_the_release_find_nodes_that_change_their_addresses(
+    tmp_path: Path,
+) -> None:
+    """The release's clients refuse a map in which two nodes share an address. Here n2 takes over
+    the address of n3, which is down for a while."""
     with LocalCluster(3, data_dir=tmp_path / "cluster") as cluster:
         async with AsyncClient(cluster.endpoints, timeout_s=30) as kv:
             await _level_reaches(kv, LEVEL)

@@ -4,7 +4,7 @@
 
 It uses the features of the feature level LEVEL until its standard input ends. Then it prints, for
 each of its counters, how many increments were acknowledged and how many have an unknown outcome.
-Programs with different names share the accounts, the ledger and the lock. A broken promise ends the
+Programs with different names share the accounts, the ledger and the lock. A violation ends the
 program with a traceback.
 """
 
@@ -29,7 +29,7 @@ LEDGER = [f"{{ledger/{number}}}" for number in range(4)]
 """Every fenced transaction writes all of these keys, so it waits for the one before it. Nodes of
 0.2.0 stop when fenced transactions with different tokens overlap in a partition."""
 LOCK = f"{LEDGER[1]}/lock"
-"""In a partition where the ledger's transactions prepare, so taking the lock meets them."""
+"""The lock is in a partition where ledger transactions prepare, so it meets their intents."""
 PAUSE_S = 0.02
 TIMEOUT_S = 60
 

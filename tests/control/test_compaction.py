@@ -1,4 +1,4 @@
-"""What a log may let go of: tables."""
+"""Table-driven tests of the compaction policy: which entries and segments may be dropped."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def peer(match: int, snapshot: int | None = None) -> PeerStatus:
         "a snapshot does not hold the log for ever",
     ],
 )
-def test_a_log_keeps_what_anybody_needs(
+def test_compaction_keeps_the_entries_that_the_engine_or_a_follower_needs(
     durable: int, last_old: int, last_lost: int, peers: list[PeerStatus], expected: int
 ) -> None:
     through = compact_through(Index(durable), Index(last_old), Index(last_lost), peers)
@@ -65,7 +65,7 @@ def test_more_log_is_kept_for_a_larger_snapshot_unless_space_is_short() -> None:
     assert policy.lowest_kept_for_lagging(50, snapshot_bytes=1000, is_space_low=True) == 48
 
 
-def test_where_space_is_short_nobody_far_behind_is_waited_for() -> None:
+def test_lagging_followers_are_not_waited_for_when_space_is_low() -> None:
     policy = CompactionPolicy(2, lagging_segments=8)
     assert policy.lowest_kept_for_lagging(20) == 12
     assert policy.lowest_kept_for_lagging(20, is_space_low=True) == policy.lowest_kept(20) == 18
@@ -85,7 +85,7 @@ def test_where_space_is_short_nobody_far_behind_is_waited_for() -> None:
         (0, 2, 1, 1, 0, True),
     ],
 )
-def test_it_begins_when_a_segment_is_too_many(
+def test_compaction_is_due_when_there_is_one_segment_too_many(
     kept: int, active: int, released: int, last_active: int, waited: int, due: bool
 ) -> None:
     policy = CompactionPolicy(kept, retry_ticks=10)
@@ -102,6 +102,6 @@ def test_the_lowest_segment_that_any_log_begins_in_is_needed() -> None:
 
 
 @pytest.mark.parametrize("values", [{"kept_segments": -1}, {"retry_ticks": 0}])
-def test_values_that_are_too_low_are_refused(values: dict[str, int]) -> None:
+def test_policy_values_that_are_too_low_are_refused(values: dict[str, int]) -> None:
     with pytest.raises(ValueError, match="needs kept_segments >= 0 and retry_ticks >= 1"):
         CompactionPolicy(**values)

@@ -1,4 +1,4 @@
-"""What the commit log lets go of, and not before the last that needs it has let go, too."""
+"""The commit log drops entries and segments only after nothing needs them any more."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ LATE, BUSY = GroupId(1), GroupId(2)
 
 @pytest.fixture
 def world() -> World:
-    """Leadership is at rest, and every segment before the one that is written to may go."""
+    """A cluster with stable leaders, in which every segment but the active one may be deleted."""
     world = World(partitions=2, segment_bytes=2048, compaction=CompactionPolicy(0))
     world.until(world.serves)
     world.tick(LONG_TICKS)
@@ -47,7 +47,7 @@ def load(world: World, puts: int) -> None:
 
 
 def hold_back(world: World, group: GroupId) -> None:
-    """From now on nobody acknowledges the group's entries, though all is well otherwise."""
+    """Drops the group's append responses from now on, and delivers all other messages."""
     deliver = world.deliver
 
     def without(sender: ReplicaId, to: ReplicaId, messages: tuple[GroupMessage, ...]) -> None:
@@ -61,7 +61,7 @@ def hold_back(world: World, group: GroupId) -> None:
     world.deliver = without  # type: ignore[method-assign]
 
 
-def test_what_is_applied_while_the_engine_flushes_stays_in_the_log(world: World) -> None:
+def test_entries_applied_during_an_engine_flush_stay_in_the_log(world: World) -> None:
     member = leader(world, LATE)
     late = member.host.replicas[LATE]
     deliver = world.deliver
@@ -80,21 +80,21 @@ def test_what_is_applied_while_the_engine_flushes_stays_in_the_log(world: World)
     assert late.log.first_index() == applied_before + 1
 
 
-def test_segments_wait_for_bounds_that_wait_for_another_write(world: World) -> None:
+def test_segments_are_kept_while_the_new_bounds_wait_behind_another_write(world: World) -> None:
     member = leader(world, BUSY)
     member.flush_worker.is_holding = True
     load(world, 40)
     member.worker.is_holding = True
     put(world, BUSY)
     world.run()
-    assert len(member.worker.held) == 1, "a write is under way"
+    assert len(member.worker.held) == 1, "a write is in flight"
     member.flush_worker.release()
     world.run()
     assert member.host.replicas[BUSY].log.first_index() > 1
-    assert len(member.worker.held) == 1, "nothing is let go behind it"
+    assert len(member.worker.held) == 1, "no segment deletion is queued behind it"
 
 
-def test_segments_of_a_group_that_is_not_there_yet_stay(world: World) -> None:
+def test_segments_of_a_group_that_is_not_started_yet_are_kept(world: World) -> None:
     member = leader(world, BUSY)
     first = member.commit_log.oldest_segment
     member.compactor._unclaimed = lambda: first

@@ -1,4 +1,4 @@
-"""The commit log under load: bounded, whatever happens in between."""
+"""Compaction keeps the commit log bounded under load, despite crashes and disk faults."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def world() -> World:
 
 
 def load(world: World, rounds: int, keys: int = 10) -> None:
-    """Puts in every partition, each acknowledged."""
+    """Writes to every partition, and waits for each write to be acknowledged."""
     for number in range(rounds):
         key = b"%d" % (number % keys)
         world.until(lambda key=key: leads(world, key))  # type: ignore[misc]
@@ -41,7 +41,7 @@ def load(world: World, rounds: int, keys: int = 10) -> None:
 
 
 def strain(world: World, member: Member) -> None:
-    """Puts until `member` has a problem."""
+    """Writes until `member` fails."""
     for number in range(500):
         if member.problem is not None:
             return
@@ -82,13 +82,13 @@ def test_a_long_load_keeps_few_segments(world: World) -> None:
 
 
 def entries_to_replay(world: World) -> int:
-    """How many entries of the first partition a crash of ONE would take from its engine."""
+    """Crashes node ONE, and returns how many applied entries of partition 0 its engine lost."""
     applied = world.members[ONE].host.replicas[GroupId(1)].core.applied
     return applied - load_position(world.crash(ONE).engine, GroupId(1)).applied_index
 
 
 @pytest.mark.parametrize(("puts", "is_flushed"), [(10, False), (30, True)])
-def test_a_node_flushes_many_entries_in_a_pause(puts: int, is_flushed: bool) -> None:
+def test_a_node_flushes_many_unflushed_entries_when_idle(puts: int, is_flushed: bool) -> None:
     policy = CompactionPolicy(replay_entries=20)
     world = World(partitions=1, compaction=policy)
     load(world, puts)
@@ -97,7 +97,7 @@ def test_a_node_flushes_many_entries_in_a_pause(puts: int, is_flushed: bool) -> 
 
 
 @pytest.mark.parametrize(("busy_ticks", "is_flushed"), [(1000, False), (50, True)])
-def test_a_busy_node_flushes_early_only_now_and_then(busy_ticks: int, is_flushed: bool) -> None:
+def test_a_busy_node_flushes_early_only_after_busy_ticks(busy_ticks: int, is_flushed: bool) -> None:
     world = World(
         partitions=1, compaction=CompactionPolicy(replay_entries=20, busy_ticks=busy_ticks)
     )
@@ -107,14 +107,14 @@ def test_a_busy_node_flushes_early_only_now_and_then(busy_ticks: int, is_flushed
     assert (entries_to_replay(world) < 60) is is_flushed
 
 
-def test_more_segments_are_kept_if_asked_for() -> None:
+def test_more_segments_are_kept_if_configured() -> None:
     world = World(partitions=2, segment_bytes=SEGMENT_BYTES, compaction=CompactionPolicy(4))
     world.until(world.serves)
     load(world, 300)
     assert max(segments(world)) == 6
 
 
-def test_a_group_without_work_holds_no_segments(world: World) -> None:
+def test_an_idle_group_pins_no_segments(world: World) -> None:
     # Only one partition is written to; the other one and the meta group wrote at the start.
     key = b"0"
     group = group_of(world.partition_of(key))
@@ -126,7 +126,7 @@ def test_a_group_without_work_holds_no_segments(world: World) -> None:
             assert status.first_index == status.last_index + 1
 
 
-def test_replicas_start_again_from_a_compacted_log(world: World) -> None:
+def test_replicas_restart_from_a_compacted_log(world: World) -> None:
     load(world, 200)
     world.until(lambda: all_the_same(world))
     before = {group: fingerprints(world, GroupId(group)) for group in (1, 2)}
@@ -159,9 +159,9 @@ def test_a_follower_that_was_down_gets_what_it_lacks_from_the_log() -> None:
     world.until(world.serves)
     crashed = world.crash(THREE)
     world.until(lambda: leads(world, b"0") and leads(world, b"1"), ticks=LONG_TICKS)
-    world.tick(LONG_TICKS)  # leadership has come to rest
+    world.tick(LONG_TICKS)  # leadership has settled
     load(world, 200)
-    assert max(segments(world)) > 10  # where the leader is
+    assert max(segments(world)) > 10  # on the leader
     world.start(THREE, crashed.files, crashed.engine)
     world.until(lambda: world.serves() and all_the_same(world))
     world.tick(LONG_TICKS)
@@ -170,8 +170,8 @@ def test_a_follower_that_was_down_gets_what_it_lacks_from_the_log() -> None:
 
 
 def test_a_disk_short_of_space_does_not_wait_for_a_follower_that_is_down() -> None:
-    """It gets a snapshot, then. The space is there at once: no new entries are taken that would
-    begin another segment."""
+    """The follower gets a snapshot instead. The space must be freed at once, because a full node
+    accepts no entries that would start another segment."""
     policy = CompactionPolicy(lagging_segments=100)
     world = World(partitions=2, segment_bytes=SEGMENT_BYTES, compaction=policy)
     world.until(world.serves)
@@ -185,7 +185,7 @@ def test_a_disk_short_of_space_does_not_wait_for_a_follower_that_is_down() -> No
     world.tick(LONG_TICKS)
     assert max(segments(world)) <= 3
     for member in world.members.values():
-        assert member.host.space.space is Space.ENOUGH, "it has made room by itself"
+        assert member.host.space.space is Space.ENOUGH, "it has freed space automatically"
         member.files.capacity_bytes = None
     world.start(THREE, crashed.files, crashed.engine)
     world.until(lambda: world.serves() and all_the_same(world))
@@ -210,7 +210,7 @@ def test_nothing_is_compacted_before_the_flush_has_ended(world: World) -> None:
     assert member.host.replicas[GroupId(1)].log.first_index() > 1
 
 
-def test_segments_go_only_after_the_bounds_are_persisted(world: World) -> None:
+def test_segments_are_deleted_only_after_the_bounds_are_persisted(world: World) -> None:
     member = world.members[ONE]
     member.flush_worker.is_holding = True
     load(world, 100)
@@ -224,7 +224,7 @@ def test_segments_go_only_after_the_bounds_are_persisted(world: World) -> None:
     assert world.members[ONE].host.replicas[GroupId(1)].log.first_index() == 1
 
 
-def test_a_full_disk_under_the_engine_puts_it_off(world: World) -> None:
+def test_a_full_disk_under_the_engine_postpones_compaction(world: World) -> None:
     member = world.members[ONE]
     full = True
 
@@ -299,5 +299,5 @@ class Crashes:
 
 
 @pytest.mark.parametrize("seed", range(15))
-def test_power_lost_at_any_step_loses_nothing(seed: int) -> None:
+def test_power_loss_at_any_step_of_a_compaction_loses_nothing(seed: int) -> None:
     Crashes(seed).run()

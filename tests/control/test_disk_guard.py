@@ -24,7 +24,7 @@ GROUP = GroupId(1)
 
 
 class PickyEngine(MemoryEngine):
-    """An engine that has no room while it is told so."""
+    """An engine that refuses writes while `is_full` is set."""
 
     is_full = False
 
@@ -53,7 +53,7 @@ def leader(world: World) -> ReplicaId:
 
 
 def put(world: World, key: bytes, value: bytes, at: ReplicaId | None = None) -> Status | None:
-    """How a write ended, within a moment."""
+    """Writes a key, and returns the status after five ticks (None if it is still pending)."""
     written = world.put(key, value, at)
     for _ in range(5):
         world.tick()
@@ -80,7 +80,7 @@ def empty(*members: Member) -> None:
         member.files.capacity_bytes = None
 
 
-def test_a_leader_short_of_space_hands_over_and_writes_go_on(world: World) -> None:
+def test_a_leader_short_of_space_transfers_leadership_and_writes_continue(world: World) -> None:
     old = leader(world)
     member = world.members[old]
     assert put(world, b"k", b"1") is Status.OK
@@ -89,7 +89,7 @@ def test_a_leader_short_of_space_hands_over_and_writes_go_on(world: World) -> No
     world.until(lambda: leader(world) != old)
     for number in range(20):
         assert put(world, b"k", b"%d" % number) is Status.OK
-    # It is the preferred leader, and is not given back what it could not serve.
+    # It is the preferred leader, but does not regain leadership while its disk is full.
     world.tick(10 * RAFT.election_ticks_max)
     assert not any(replica.is_leader for replica in member.host.replicas.values())
     empty(member)
@@ -98,7 +98,7 @@ def test_a_leader_short_of_space_hands_over_and_writes_go_on(world: World) -> No
     assert world.problems() == []
 
 
-def test_a_node_without_descriptors_refuses_writes_and_goes_on_by_itself(
+def test_a_node_without_descriptors_refuses_writes_and_recovers_automatically(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def no_file(_path: str, *, create: bool = False) -> NoReturn:
@@ -116,7 +116,9 @@ def test_a_node_without_descriptors_refuses_writes_and_goes_on_by_itself(
     assert world.problems() == []
 
 
-def test_a_follower_without_room_acknowledges_nothing_and_catches_up_later(world: World) -> None:
+def test_a_follower_with_a_full_disk_acknowledges_nothing_and_catches_up_later(
+    world: World,
+) -> None:
     at = leader(world)
     follower = next(m for me, m in world.members.items() if me != at)
     fill(follower)
@@ -132,7 +134,7 @@ def test_a_follower_without_room_acknowledges_nothing_and_catches_up_later(world
     assert world.problems() == []
 
 
-def test_where_all_are_full_writes_are_refused_for_certain_and_reads_go_on(world: World) -> None:
+def test_with_all_disks_full_writes_fail_definitely_and_reads_continue(world: World) -> None:
     assert put(world, b"k", b"1") is Status.OK
     fill(*world.nodes)
     world.until(lambda: all(m.host.space.space is Space.NONE for m in world.nodes))
@@ -143,7 +145,7 @@ def test_where_all_are_full_writes_are_refused_for_certain_and_reads_go_on(world
     assert f"n{leader(world)}" in refused.answer.detail
     assert "free some space" in refused.answer.detail
     assert get(world, b"k") == b"1"
-    world.crash(leader(world))  # an election, and what the new leader begins its term with
+    world.crash(leader(world))  # forces an election, and the new leader's first entry
     world.until(lambda: world.connect_to_leader(GROUP) is not None)
     assert get(world, b"k") == b"1"
     assert put(world, b"k", b"3") is Status.OVERLOADED
@@ -169,10 +171,10 @@ def test_writes_that_were_not_proposed_are_refused_when_space_runs_short(world: 
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_a_log_without_room_takes_up_where_it_was_and_nothing_is_written_past_a_hole(
+def test_a_log_that_ran_out_of_space_resumes_without_leaving_a_hole(
     size: int,
 ) -> None:
-    """Nothing is kept back: the log itself meets the end of the disk, in the middle of things."""
+    """Without a disk reserve, the log itself runs out of space in the middle of its writes."""
     world = settled(World(size=size, partitions=1, segment_bytes=2048, disk_reserve_bytes=0))
     answers = [world.put(b"%d" % n, bytes(200)) for n in range(3)]
     world.tick(5)
@@ -207,7 +209,7 @@ def test_a_log_without_room_takes_up_where_it_was_and_nothing_is_written_past_a_
         assert get(world, b"%d" % number) == bytes(200)
 
 
-def test_what_the_engine_has_no_room_for_is_applied_later_in_order() -> None:
+def test_entries_that_a_full_engine_refuses_are_applied_later_in_order() -> None:
     world = World(size=1, partitions=1)
     member = world.crash(ONE)
     engine = PickyEngine()
@@ -218,7 +220,7 @@ def test_what_the_engine_has_no_room_for_is_applied_later_in_order() -> None:
     answers = [world.put(b"k", b"%d" % number) for number in range(5)]
     world.tick(10)
     assert [each.status for each in answers] == [None] * 5
-    assert space_of(host) is Space.ENOUGH, "it may be that it only cannot keep up"
+    assert space_of(host) is Space.ENOUGH, "the engine may just be falling behind"
     world.tick(20)
     assert space_of(host) is Space.NONE
     assert world.put(b"k", b"refused").status is Status.OVERLOADED
@@ -231,9 +233,7 @@ def test_what_the_engine_has_no_room_for_is_applied_later_in_order() -> None:
 
 
 @pytest.mark.parametrize("error", [errno.EIO, errno.ENOSPC])
-def test_a_sync_that_fails_stops_the_node_whatever_the_system_says(
-    world: World, error: int
-) -> None:
+def test_a_failed_sync_stops_the_node_whatever_the_errno(world: World, error: int) -> None:
     member = world.members[leader(world)]
     member.files.fail("sync", error)
     world.put(b"k", b"1")
@@ -242,7 +242,7 @@ def test_a_sync_that_fails_stops_the_node_whatever_the_system_says(
     assert member.host.is_stopped
 
 
-def test_a_leader_whose_disk_is_stuck_hands_all_it_leads_over_and_wins_nothing_back() -> None:
+def test_a_leader_with_a_stuck_disk_transfers_all_groups_and_regains_none_meanwhile() -> None:
     world = World(partitions=6)
     world.until(world.serves)
     world.tick(4)
@@ -273,13 +273,13 @@ def test_a_leader_whose_disk_is_stuck_hands_all_it_leads_over_and_wins_nothing_b
     assert world.problems() == []
 
 
-def test_a_leader_whose_disk_is_stuck_steps_down_where_nobody_takes_over(world: World) -> None:
+def test_a_leader_with_a_stuck_disk_steps_down_if_no_transfer_is_possible(world: World) -> None:
     old = leader(world)
     member = world.members[old]
     member.worker.is_holding = True
     world.put(b"k", b"1")
     world.run()
-    # The others hear it, and it hears them; but they say that they should not lead either.
+    # All nodes are connected, but the others report that they are unfit to lead, too.
     for _ in range(TIMEOUT.step_down_ticks + RAFT.election_ticks_max):
         if not member.host.replicas[GROUP].is_leader:
             break
@@ -290,7 +290,7 @@ def test_a_leader_whose_disk_is_stuck_steps_down_where_nobody_takes_over(world: 
     world.until(lambda: world.connect_to_leader(GROUP) not in (None, old))
 
 
-def test_a_leader_that_nobody_could_replace_goes_on_and_serves_reads(world: World) -> None:
+def test_a_stuck_leader_that_no_node_could_replace_keeps_serving_reads(world: World) -> None:
     at = leader(world)
     assert put(world, b"k", b"1") is Status.OK
     down = next(me for me in world.members_ids if me != at)
@@ -308,7 +308,7 @@ def test_a_leader_that_nobody_could_replace_goes_on_and_serves_reads(world: Worl
     assert value_of(read) == b"1"
 
 
-def test_a_node_that_is_alone_does_not_step_down() -> None:
+def test_a_single_node_with_a_stuck_disk_does_not_step_down() -> None:
     world = settled(World(size=1, partitions=1))
     member = world.members[ONE]
     member.worker.is_holding = True

@@ -1,4 +1,4 @@
-"""When a home may forget how a transaction ended, and when nodes abort one."""
+"""When a primary partition may forget a transaction status, and when nodes abort a transaction."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ HELD = TxnStatusKind.HELD
         ({}, True),
         ({b"a": TxnStatus(HELD, 4)}, False),
         ({b"b": TxnStatus(HELD, 7)}, False),
-        ({b"b": TxnStatus(HELD, 8)}, True),  # a late step made it, and the fate says nothing of it
+        ({b"b": TxnStatus(HELD, 8)}, True),  # from a late step, which the status does not cover
         ({b"b": Unavailable("no leader")}, False),
     ],
 )
-async def test_a_txn_status_is_kept_while_a_hold_waits_for_it(
+async def test_a_txn_status_is_kept_while_an_intent_waits_for_it(
     there: dict[bytes, TxnStatus | Exception], is_unneeded: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def txn_statuses_of(
@@ -49,7 +49,7 @@ async def test_a_txn_status_is_kept_while_a_hold_waits_for_it(
 @pytest.mark.parametrize(
     ("age_ms", "aborts"), [(INTENT_MS_MAX - 1, []), (INTENT_MS_MAX, [b"T" * 16])]
 )
-async def test_a_transaction_is_aborted_in_time_whatever_it_asks_for(
+async def test_a_transaction_is_aborted_at_the_intent_age_limit_despite_a_longer_timeout(
     age_ms: int, aborts: list[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     aborted = []

@@ -1,4 +1,4 @@
-"""Groups come to have the members of the map: real hosts."""
+"""`MembershipReconciler` gives Raft groups the members that the map lists, on real hosts."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.replica.world import LONG_TICKS, RAFT, Member, World
 GROUP = GroupId(1)
 PERIOD_TICKS = 2 * RAFT.heartbeat_ticks
 Asked = tuple[int, GroupId, frozenset[ReplicaId], frozenset[ReplicaId]]
-"""When, of which group, and for which voters and learners."""
+"""A requested membership change: its tick, group, voters and learners."""
 
 
 def ids(*numbers: int) -> frozenset[ReplicaId]:
@@ -28,8 +28,10 @@ def ids(*numbers: int) -> frozenset[ReplicaId]:
 
 
 class Regrouped(World):
-    """A world in which each node regroups what it leads, once it `is_regrouping`; keeps what was
-    asked for."""
+    """A simulated cluster whose leaders reconcile membership while `is_reconciling` is set.
+
+    It records the requested changes.
+    """
 
     def __post_init__(self) -> None:
         self.is_regrouping = False
@@ -80,11 +82,11 @@ class Regrouped(World):
         learners: Iterable[ReplicaId] = (),
         group: GroupId = GROUP,
     ) -> None:
-        """Gives the group other members than the map says."""
+        """Gives the group members that differ from the map."""
         change = MembershipChange(frozenset(voters), frozenset(learners))
 
         def is_begun() -> bool:
-            # Refused until the others of a quiet group were heard of.
+            # Refused until the leader of a quiet group has had contact with its followers.
             with contextlib.suppress(ProposalRefused):
                 self.leader(group).host.change_members(group, change)
                 return True
@@ -100,7 +102,7 @@ class Regrouped(World):
         self.is_regrouping = False
 
     def regroup_until_asked(self, count: int = 1) -> None:
-        """Until so many changes were asked for; what was asked last has not been taken in."""
+        """Reconciles until `count` changes were requested. The last is not yet processed."""
         self.is_regrouping = True
         for _ in range(LONG_TICKS):
             self.tick_without_running()
@@ -137,14 +139,14 @@ def wanted(world: Regrouped) -> frozenset[ReplicaId]:
 # Members
 
 
-def test_a_group_as_the_map_wants_it_is_left_alone(world: Regrouped) -> None:
+def test_a_group_that_matches_the_map_is_left_alone(world: Regrouped) -> None:
     before = [member.host.rounds for member in world.nodes]
     world.regroup_for(10 * PERIOD_TICKS)
     assert world.asked == []
     assert [member.host.rounds for member in world.nodes] == before, "nothing was woken"
 
 
-def test_who_is_missing_becomes_a_learner_and_then_a_voter(world: Regrouped) -> None:
+def test_a_missing_member_becomes_a_learner_and_then_a_voter(world: Regrouped) -> None:
     lost = a_follower(world)
     everybody = wanted(world)
     world.set_members(everybody - {lost})
@@ -157,7 +159,7 @@ def test_who_is_missing_becomes_a_learner_and_then_a_voter(world: Regrouped) -> 
     ]
 
 
-def test_a_learner_that_has_not_caught_up_does_not_vote(world: Regrouped) -> None:
+def test_a_learner_that_has_not_caught_up_is_not_promoted(world: Regrouped) -> None:
     lost = a_follower(world)
     everybody = wanted(world)
     world.set_members(everybody - {lost})
@@ -172,12 +174,12 @@ def test_a_learner_that_has_not_caught_up_does_not_vote(world: Regrouped) -> Non
     world.until(lambda: world.has(everybody - {lost}, {lost}))
     world.tick(4 * PERIOD_TICKS)
     assert world.has(everybody - {lost}, {lost})
-    assert len(world.asked) == 1, "it was not even asked whether it may vote"
+    assert len(world.asked) == 1, "no promotion was even requested"
     world.heal()
     world.until(lambda: world.has(everybody))
 
 
-def test_who_is_not_in_the_map_goes() -> None:
+def test_a_member_that_is_not_in_the_map_is_removed() -> None:
     world = settled(Regrouped(size=4, partitions=1))
     inside = wanted(world)
     outsiders = frozenset(world.members) - inside
@@ -187,7 +189,7 @@ def test_who_is_not_in_the_map_goes() -> None:
     assert [asked[2:] for asked in world.asked] == [(inside, ids())]
 
 
-def test_a_learner_of_an_older_map_makes_room_for_the_one_that_is_wanted() -> None:
+def test_a_learner_from_an_older_map_is_replaced_by_the_wanted_one() -> None:
     world = settled(Regrouped(size=4, partitions=1))
     inside, lost = wanted(world), a_follower(world)
     world.set_members(inside - {lost}, frozenset(world.members) - inside)
@@ -205,10 +207,10 @@ def test_the_meta_group_follows_all_nodes_of_the_map() -> None:
     assert {asked[1] for asked in world.asked} == {META_GROUP}
 
 
-def test_a_learner_of_the_meta_group_votes_only_when_it_has_the_newest_map(
+def test_a_learner_of_the_meta_group_is_promoted_only_with_the_newest_map(
     world: Regrouped,
 ) -> None:
-    """It may have died just before it was chosen, and then the group would depend on it."""
+    """It may have died just before its promotion, and then the quorum would depend on it."""
     everybody, learner = frozenset(world.members), a_follower(world, META_GROUP)
     world.set_members(everybody - {learner}, {learner}, group=META_GROUP)
     world.isolate(learner)
@@ -221,7 +223,7 @@ def test_a_learner_of_the_meta_group_votes_only_when_it_has_the_newest_map(
     world.until(lambda: world.has(everybody, group=META_GROUP))
 
 
-def test_only_the_leader_of_a_group_asks(world: Regrouped) -> None:
+def test_only_the_leader_of_a_group_requests_membership_changes(world: Regrouped) -> None:
     lost = a_follower(world)
     world.set_members(wanted(world) - {lost})
     led_by = world.connect_to_leader(GROUP)
@@ -234,10 +236,10 @@ def test_only_the_leader_of_a_group_asks(world: Regrouped) -> None:
     assert world.asked == []
 
 
-def test_nothing_is_asked_for_while_a_change_is_under_way(world: Regrouped) -> None:
+def test_no_membership_change_is_requested_while_one_is_in_progress(world: Regrouped) -> None:
     lost = a_follower(world)
     member = world.leader()
-    world.put(b"key", b"value")  # nobody is quiet, so the change begins at once
+    world.put(b"key", b"value")  # wakes the group, so the change begins at once
     world.tick()
     world.isolate(member.replica_id)
     others = wanted(world) - {lost}
@@ -252,8 +254,8 @@ def test_nothing_is_asked_for_while_a_change_is_under_way(world: Regrouped) -> N
     assert world.asked == []
 
 
-def test_it_looks_once_in_two_heartbeats(world: Regrouped) -> None:
-    """What was asked for last time has been taken in by then."""
+def test_the_reconciler_checks_once_every_two_heartbeats(world: Regrouped) -> None:
+    """By then, the previous request has been processed."""
     lost, everybody = a_follower(world), wanted(world)
     world.set_members(everybody - {lost})
     world.is_regrouping = True
@@ -263,7 +265,7 @@ def test_it_looks_once_in_two_heartbeats(world: Regrouped) -> None:
     assert times[1] > times[0]
 
 
-def test_what_the_core_refuses_is_asked_for_again(world: Regrouped) -> None:
+def test_a_refused_membership_change_is_retried(world: Regrouped) -> None:
     lost, everybody = a_follower(world), wanted(world)
     world.set_members(everybody - {lost})
     host = world.leader().host
@@ -283,7 +285,7 @@ def test_what_the_core_refuses_is_asked_for_again(world: Regrouped) -> None:
     world.until(lambda: world.has(everybody))
 
 
-def test_the_next_leader_goes_on_where_the_last_one_stopped(world: Regrouped) -> None:
+def test_a_new_leader_continues_the_reconciliation(world: Regrouped) -> None:
     lost, everybody = a_follower(world), wanted(world)
     world.set_members(everybody - {lost})
     world.regroup_until_asked()

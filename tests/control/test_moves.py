@@ -1,5 +1,5 @@
-"""Partitions move from node to node: no write is lost, whoever leaves deletes its data, and a node
-that comes back begins with nothing, whatever ends in between."""
+"""Partition moves: no write is lost, a node that leaves deletes its data, and a node that returns
+starts empty, whatever crashes in between."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ KEYS_OF_GROUP = replica_prefix(GROUP, 0), replica_prefix(GroupId(GROUP + 1), 0)
 
 
 class Moving(World):
-    """A world of level 1, in which groups follow the map."""
+    """A simulated cluster at feature level 1, whose Raft groups follow the map."""
 
     def __post_init__(self) -> None:
         self.regroupings: dict[ReplicaId, MembershipReconciler] = {}
@@ -73,7 +73,7 @@ class Moving(World):
                 self.members[leader].host.propose_meta(command)
 
     def command(self, command: MetaCommand) -> None:
-        """Until the map says so everywhere."""
+        """Proposes `command` and runs until every node has a newer map."""
         before = max(member.host.meta.map.epoch for member in self.nodes if member.host.meta.map)
         self.propose(command)
         self.until(lambda: all(self.epoch_at(me) > before for me in self.members))
@@ -90,7 +90,7 @@ class Moving(World):
 
     @property
     def info(self) -> PartitionInfo:
-        """What the newest map says of PARTITION."""
+        """The entry of PARTITION in the newest map."""
         newest = max(self.members, key=self.epoch_at)
         cluster_map = self.members[newest].host.meta.map
         assert cluster_map is not None
@@ -101,7 +101,7 @@ class Moving(World):
         return next(me for me in self.members_ids if me not in self.info.replicas)
 
     def move(self, old: ReplicaId, new: ReplicaId) -> None:
-        """Until the partition has moved, and whoever left has nothing of it."""
+        """Moves PARTITION, and runs until the old node has deleted its data."""
         self.command(Move(PARTITION, self.member(old), new))
         self.until_moved()
 
@@ -114,7 +114,7 @@ class Moving(World):
         return next(each for each in (*info.members, *info.leaving) if replica_of(each) == me)
 
     def is_tidy(self) -> bool:
-        """Whether exactly those that hold PARTITION have something of it."""
+        """Returns whether exactly the nodes assigned to PARTITION have a replica and data of it."""
         holders = {*map(replica_of, (*self.info.members, *self.info.leaving))}
         return all(
             (GROUP in member.host.replicas) == has_state(member.engine, GROUP) == (me in holders)
@@ -122,7 +122,7 @@ class Moving(World):
         )
 
     def ask_all(self, ask: Callable[[bytes], Answers]) -> dict[bytes, Answers]:
-        """The answers for all of KEYS. Where leadership has just changed, asks again."""
+        """Runs `ask` for each of KEYS and returns the results. Retries after leader changes."""
         done: dict[bytes, Answers] = {}
         for _ in range(10):
             asked = {key: ask(key) for key in KEYS if key not in done}
@@ -144,7 +144,7 @@ class Moving(World):
 
 @pytest.fixture
 def world() -> Moving:
-    """Of four nodes, three of which hold the only partition."""
+    """A cluster of four nodes, three of which hold the only partition."""
     world = Moving(size=4, partitions=1, checkers=all_checkers(), compaction=POLICY)
     world.put_all(b"first ")
     return world
@@ -153,7 +153,7 @@ def world() -> Moving:
 POLICY = CompactionPolicy(kept_segments=0, lagging_segments=0, retry_ticks=20)
 
 
-def test_a_partition_moves_and_whoever_left_keeps_nothing_of_it(world: Moving) -> None:
+def test_a_partition_moves_and_the_old_node_keeps_none_of_its_data(world: Moving) -> None:
     old, new = world.info.replicas[1], world.spare()
     world.move(old, new)
     assert set(world.info.replicas) == {*world.members_ids} - {old}
@@ -177,7 +177,7 @@ def test_the_leader_can_be_the_one_that_leaves(world: Moving) -> None:
     world.check_all(b"first ")
 
 
-def test_a_node_that_comes_back_is_another_member_and_begins_with_nothing(world: Moving) -> None:
+def test_a_returning_node_is_a_new_member_and_starts_empty(world: Moving) -> None:
     old, new = world.info.replicas[2], world.spare()
     first = world.member(old)
     world.move(old, new)
@@ -188,8 +188,8 @@ def test_a_node_that_comes_back_is_another_member_and_begins_with_nothing(world:
     world.check_all(b"second ")
 
 
-def test_what_an_earlier_stay_had_acknowledged_does_not_count(world: Moving) -> None:
-    """Its acknowledgements were true, and are no more: the data are deleted."""
+def test_acknowledgements_from_an_earlier_member_epoch_are_ignored(world: Moving) -> None:
+    """The acknowledgements were true when sent, but the data has been deleted since."""
     old, new = world.info.replicas[2], world.spare()
     wire = Wire(world)
     world.put_all(b"second ")
@@ -224,7 +224,7 @@ def test_a_group_grows_and_shrinks() -> None:
     world.check_all(b"second ")
 
 
-def test_a_move_to_a_node_that_is_down_can_be_taken_back(world: Moving) -> None:
+def test_a_move_to_a_node_that_is_down_can_be_cancelled(world: Moving) -> None:
     old, new = world.info.replicas[1], world.spare()
     held = world.member(old)
     crashed = world.crash(new)
@@ -240,7 +240,9 @@ def test_a_move_to_a_node_that_is_down_can_be_taken_back(world: Moving) -> None:
     world.check_all(b"second ")
 
 
-def test_a_leader_changes_no_member_before_it_knows_that_its_map_is_new(world: Moving) -> None:
+def test_a_leader_changes_no_members_until_it_confirms_that_its_map_is_current(
+    world: Moving,
+) -> None:
     wire = Wire(world)
     wire.lose = lambda message: isinstance(message, ReadIndexResponse)
     leader = world.connect_to_leader(GROUP)
@@ -262,7 +264,7 @@ def test_a_leader_changes_no_member_before_it_knows_that_its_map_is_new(world: M
 
 @pytest.mark.parametrize("is_torn", [False, True])
 @pytest.mark.parametrize("steps", range(8))
-def test_power_lost_at_any_step_of_leaving_changes_nothing_of_the_outcome(
+def test_power_loss_at_any_step_of_leaving_a_group_does_not_change_the_outcome(
     steps: int, is_torn: bool
 ) -> None:
     world = Moving(size=4, partitions=1, checkers=all_checkers(), compaction=POLICY)
@@ -283,7 +285,9 @@ def test_power_lost_at_any_step_of_leaving_changes_nothing_of_the_outcome(
     world.check_all(b"first ")
 
 
-def test_the_log_lets_go_of_a_group_that_was_left_also_after_a_restart(world: Moving) -> None:
+def test_the_commit_log_releases_a_group_that_the_node_left_even_after_a_restart(
+    world: Moving,
+) -> None:
     old, new = world.info.replicas[1], world.spare()
     left = world.member(old)
     world.move(old, new)
@@ -299,8 +303,8 @@ def test_the_log_lets_go_of_a_group_that_was_left_also_after_a_restart(world: Mo
     assert member.replica_manager.first_unclaimed_segment is None
 
 
-def test_a_leader_that_hears_nobody_ends_no_move(world: Moving) -> None:
-    """Another may lead by now, and have taken the move back."""
+def test_an_isolated_leader_ends_no_move(world: Moving) -> None:
+    """Another node may lead by now, and may have cancelled the move."""
     world.balancers_rest = True
     world.propose_ends = False
     world.command(Move(PARTITION, world.info.members[2], world.spare()))
@@ -317,7 +321,7 @@ def test_a_leader_that_hears_nobody_ends_no_move(world: Moving) -> None:
     world.until_moved()
 
 
-def test_whoever_waits_for_a_replica_that_is_closed_is_answered(world: Moving) -> None:
+def test_removing_a_replica_completes_its_pending_requests(world: Moving) -> None:
     leader = world.connect_to_leader(GROUP)
     assert leader is not None
     world.isolate(leader)
@@ -332,7 +336,7 @@ def test_whoever_waits_for_a_replica_that_is_closed_is_answered(world: Moving) -
     host = world.members[leader].host
     host.remove_replica(host.replicas[GROUP])
     written, *reads = [each.status for each in waiting]
-    assert written is Status.UNKNOWN, "others may have it"
+    assert written is Status.UNKNOWN, "other replicas may have the entry"
     assert reads == [Status.NOT_LEADER, Status.BEHIND, Status.BEHIND]
     host.tick()
     world.run()
@@ -340,7 +344,9 @@ def test_whoever_waits_for_a_replica_that_is_closed_is_answered(world: Moving) -
 
 
 @pytest.mark.parametrize("ticks", range(6))
-def test_power_lost_soon_after_a_return_brings_back_nothing_of_the_earlier_stay(ticks: int) -> None:
+def test_power_loss_soon_after_a_return_restores_no_data_of_the_earlier_member_epoch(
+    ticks: int,
+) -> None:
     world = Moving(size=4, partitions=1, checkers=all_checkers())
     world.put_all(b"first ")
     old, new = world.info.replicas[1], world.spare()
@@ -357,7 +363,7 @@ def test_power_lost_soon_after_a_return_brings_back_nothing_of_the_earlier_stay(
 
 
 class Echo:
-    """Old messages come again, at any time: also such that were meant for an earlier stay."""
+    """Replays old messages at any time, including those for an earlier member epoch."""
 
     def __init__(self, world: World, random: Random) -> None:
         self._heard: list[tuple[ReplicaId, ReplicaId, tuple[GroupMessage, ...]]] = []
@@ -376,8 +382,8 @@ class Echo:
 
 
 @pytest.mark.parametrize("seed", range(16))
-def test_nothing_is_lost_whoever_crashes_while_old_messages_come_again(seed: int) -> None:
-    """All nodes come and go, so that most are members that others have known before."""
+def test_no_write_is_lost_despite_crashes_and_replayed_messages(seed: int) -> None:
+    """All nodes leave and return, so most members were known under an earlier member epoch."""
     random = Random(seed)
     world = Moving(
         size=4,

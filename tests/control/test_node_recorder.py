@@ -1,4 +1,5 @@
-"""The map comes to have what nodes say of themselves: their lives, and the level that all know."""
+"""`NodeRecorder` records in the map what nodes report in their handshakes: incarnations, addresses
+and the feature level that all support."""
 
 from __future__ import annotations
 
@@ -22,7 +23,7 @@ A_WHILE_TICKS = 2 * RAFT.election_ticks_max
 
 
 class Counted(World):
-    """A world whose nodes have all heard the same of each other; keeps what was proposed."""
+    """A simulated cluster whose nodes have all received the same handshakes. Records proposals."""
 
     def __post_init__(self) -> None:
         self.met: dict[ReplicaId, PeerHandshake] = {}
@@ -63,7 +64,7 @@ class Counted(World):
         return [node.host.meta.map for node in self.nodes if node.host.meta.map is not None]
 
     def incarnations(self) -> dict[ReplicaId, int]:
-        """As every node's map has them."""
+        """Returns the recorded incarnations, on which all maps must agree."""
         (incarnations,) = {
             tuple((node.replica, node.incarnation) for node in each.nodes if node.incarnation)
             for each in self.maps
@@ -71,7 +72,7 @@ class Counted(World):
         return dict(incarnations)
 
     def level(self) -> int:
-        """As every node's map has it."""
+        """Returns the feature level, on which all maps must agree."""
         (level,) = {each.level for each in self.maps}
         return level
 
@@ -85,7 +86,7 @@ def world() -> Counted:
     return world
 
 
-def test_the_map_comes_to_have_the_incarnations_that_were_met(world: Counted) -> None:
+def test_incarnations_from_handshakes_are_recorded_in_the_map(world: Counted) -> None:
     world.says(ONE, incarnation=11)
     world.says(THREE, incarnation=33)
     world.count()
@@ -93,7 +94,7 @@ def test_the_map_comes_to_have_the_incarnations_that_were_met(world: Counted) ->
     assert world.proposed == [RecordIncarnations({ONE: 11, THREE: 33})], "in one command, and once"
 
 
-def test_an_incarnation_that_is_in_the_map_stays(world: Counted) -> None:
+def test_a_recorded_incarnation_is_not_overwritten(world: Counted) -> None:
     world.says(ONE, incarnation=11)
     world.count()
     world.says(ONE, incarnation=99)
@@ -103,13 +104,13 @@ def test_an_incarnation_that_is_in_the_map_stays(world: Counted) -> None:
     assert world.proposed[1:] == [RecordIncarnations({TWO: 22})]
 
 
-def test_whoever_is_not_in_the_map_is_not_recorded(world: Counted) -> None:
+def test_a_node_that_is_not_in_the_map_is_not_recorded(world: Counted) -> None:
     world.says(ReplicaId(9), incarnation=99, level=LEVEL)
     world.count()
     assert world.proposed == []
 
 
-def test_the_level_rises_when_the_last_node_knows_the_next(world: Counted) -> None:
+def test_the_feature_level_rises_when_the_last_node_supports_it(world: Counted) -> None:
     for replica in (ONE, TWO, THREE):
         world.says(replica, incarnation=1, level=0)
     world.count()
@@ -123,8 +124,8 @@ def test_the_level_rises_when_the_last_node_knows_the_next(world: Counted) -> No
     assert world.proposed[1:] == [RaiseLevel(level) for level in range(1, LEVEL + 1)]
 
 
-def test_the_level_waits_for_a_silent_node(world: Counted) -> None:
-    """Its old release may be on the way back to it."""
+def test_the_feature_level_waits_for_a_silent_node(world: Counted) -> None:
+    """It may be restarting with its old release."""
     for replica in (ONE, TWO, THREE):
         world.says(replica, incarnation=1)
     world.count()
@@ -140,10 +141,10 @@ def test_the_level_waits_for_a_silent_node(world: Counted) -> None:
     assert world.level() == LEVEL
 
 
-def test_the_map_comes_to_have_the_addresses_that_nodes_say(world: Counted) -> None:
+def test_addresses_from_handshakes_are_recorded_in_the_map(world: Counted) -> None:
     for replica in (ONE, TWO, THREE):
         world.says(replica, incarnation=1, level=LEVEL)
-    world.met[TWO] = replace(world.met[TWO], address="")  # it has not found out yet
+    world.met[TWO] = replace(world.met[TWO], address="")  # it does not know its address yet
     world.met[THREE] = replace(world.met[THREE], address="new:1")
     world.count()
     before = {node.replica: node.address for node in world.first_map().nodes}
@@ -152,7 +153,7 @@ def test_the_map_comes_to_have_the_addresses_that_nodes_say(world: Counted) -> N
     ]
 
 
-def test_nothing_is_proposed_while_the_last_command_is_under_way(world: Counted) -> None:
+def test_nothing_is_proposed_while_the_last_command_is_in_flight(world: Counted) -> None:
     for worker in (member.worker for member in world.nodes):
         worker.is_holding = True  # nothing is persisted, so nothing is committed
     world.says(ONE, incarnation=11)
@@ -172,7 +173,7 @@ def test_only_the_leader_of_the_meta_group_records(world: Counted) -> None:
     assert world.proposed == []
 
 
-def test_what_is_refused_is_asked_for_again(world: Counted) -> None:
+def test_a_refused_proposal_is_retried(world: Counted) -> None:
     host = world.leader.host
     propose_meta = host.propose_meta
 

@@ -1,4 +1,4 @@
-"""The leader of the meta group has partitions move: what it asks for, when, and what it says."""
+"""The rebalancer on the meta group's leader: which moves it proposes, when, and what it logs."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ TICKS_PER_S = 20
 
 
 class Leader:
-    """The meta group's leader. All that it asks is answered by the next tick."""
+    """A fake leader of the meta group. Every poll completes by the next tick."""
 
     def __init__(self, cluster: ElasticCluster) -> None:
         self.cluster = cluster
@@ -74,7 +74,7 @@ class Leader:
                     self.cluster.follow(group)
 
 
-def test_a_node_that_joins_gets_its_share_and_then_nothing_is_asked_for_long() -> None:
+def test_a_joining_node_gets_its_share_and_then_polling_slows_down() -> None:
     leader = Leader(settled(elastic(3)))
     leader.cluster.join("n4")
     leader.wait(30)
@@ -85,7 +85,7 @@ def test_a_node_that_joins_gets_its_share_and_then_nothing_is_asked_for_long() -
     assert len(leader.asked_at) == 2
     leader.cluster.join("n5")
     leader.wait(0.2)
-    assert not leader.planning.is_settled, "a new map is planned for at once"
+    assert not leader.planning.is_settled, "a new map triggers planning at once"
 
 
 def test_only_a_leader_that_knows_the_newest_map_changes_it() -> None:
@@ -102,7 +102,7 @@ def test_only_a_leader_that_knows_the_newest_map_changes_it() -> None:
     assert leader.map is not before
 
 
-def test_what_is_refused_is_planned_again() -> None:
+def test_a_refused_move_is_planned_again() -> None:
     leader = Leader(settled(elastic(3)))
     leader.cluster.join("n4")
     leader.refuses = True
@@ -113,7 +113,7 @@ def test_what_is_refused_is_planned_again() -> None:
     assert leader.planning.is_settled
 
 
-def test_a_node_that_has_not_said_what_is_free_is_asked_again_soon() -> None:
+def test_a_node_that_has_not_reported_its_free_space_is_polled_again_soon() -> None:
     leader = Leader(settled(elastic(3)))
     newcomer = leader.cluster.join("n4")
     leader.cluster.free_bytes[newcomer] = cast("int", None)
@@ -124,7 +124,7 @@ def test_a_node_that_has_not_said_what_is_free_is_asked_again_soon() -> None:
     assert loads(leader.cluster)[newcomer] == 12
 
 
-def test_what_waits_is_logged_once_and_kept() -> None:
+def test_a_wait_reason_is_logged_once_and_kept() -> None:
     leader = Leader(settled(elastic(3)))
     leader.cluster.fail(3)
     with structlog.testing.capture_logs() as lines:
@@ -135,10 +135,10 @@ def test_what_waits_is_logged_once_and_kept() -> None:
     assert "unreachable" in line["reason"]
     leader.is_leader = False
     leader.wait()
-    assert leader.planning.last_plan.waiting == {}, "another leader knows better"
+    assert leader.planning.last_plan.waiting == {}, "only the leader keeps a plan"
 
 
-def test_an_older_cluster_stays_as_it_is() -> None:
+def test_a_cluster_at_feature_level_0_is_not_rebalanced() -> None:
     cluster = elastic(3)
     cluster.map = replace(cluster.map, level=0, meta_voters=())
     leader = Leader(cluster)

@@ -1,5 +1,5 @@
-"""A leader whose disk hangs leads on, and serves reads, where nobody could be elected instead: it
-cannot store a vote itself."""
+"""A leader whose disk hangs keeps leading, and serves reads, if no other node could be elected: the
+leader itself cannot persist a vote."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ TIMEOUT = DiskTimeout.from_election_timeout(RAFT.election_ticks_max)
 
 
 def stuck(world: World, nodes: list[ReplicaId]) -> None:
-    """Their disks hang in a write, for long."""
+    """Makes the disks of `nodes` hang in a write for longer than the step-down timeout."""
     for me in nodes:
         world.members[me].worker.is_holding = True
     world.put(b"key", b"value")
@@ -21,7 +21,7 @@ def stuck(world: World, nodes: list[ReplicaId]) -> None:
 
 
 def settled() -> tuple[World, ReplicaId, list[ReplicaId]]:
-    """A world, who leads its partition, and who follows."""
+    """Returns a settled cluster, the leader of its partition, and the followers."""
     world = World(partitions=1)
     world.until(world.serves)
     world.tick(RAFT.election_ticks_max)
@@ -37,14 +37,14 @@ def assert_reads_are_served(world: World, leader: ReplicaId) -> None:
     assert read.status is Status.OK
 
 
-def test_where_one_of_the_others_is_down() -> None:
+def test_a_stuck_leader_serves_reads_if_a_follower_is_down() -> None:
     world, leader, others = settled()
     world.crash(others[0])
     stuck(world, [leader])
     assert_reads_are_served(world, leader)
 
 
-def test_where_the_disk_of_one_of_the_others_hangs_too() -> None:
+def test_a_stuck_leader_serves_reads_if_a_followers_disk_hangs_too() -> None:
     world, leader, others = settled()
     stuck(world, [leader, others[0]])
     assert_reads_are_served(world, leader)

@@ -1,4 +1,4 @@
-"""A cluster that exists in answers only, for pages with more nodes than one machine can run."""
+"""A fake client with canned responses, to show more nodes than one machine can run."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ KEYS = (b"counter/views", b"user/{42}/name", b"<img src=x onerror=alert(1)>", b"
 
 
 class Canned:
-    """What the dashboard asks of a client. `found` may be replaced at any time."""
+    """The client methods that the dashboard calls. Tests may replace the status at any time."""
 
     def __init__(self, found: ClusterStatus) -> None:
         self.found: ClusterStatus | None = found
         self.looks = 0
         self.late = ""
-        """A node that does not answer the next time."""
+        """A node that appears to be down in the next poll only."""
         self.changes: list[tuple[str, str]] = []
         self._began_s = time.monotonic() - 300
 
@@ -66,7 +66,7 @@ class Canned:
         )
 
     def _metrics(self, name: NodeId, place: int) -> NodeMetrics:
-        """Counters that have grown since the start, by rates that go up and down."""
+        """Returns counters that have grown at oscillating rates since the start."""
         passed_s = time.monotonic() - self._began_s
         done = passed_s + 20 * math.sin(passed_s / 20 + place)
         histograms = {}
@@ -94,7 +94,7 @@ class Canned:
 def served(
     client: Canned | AsyncClient, listen: str | None = None, secret: str | None = None
 ) -> Iterator[str]:
-    """Serves the dashboard of a cluster on another thread; gives its address."""
+    """Serves the dashboard of a cluster on another thread, and yields its address."""
     started: Future[tuple[str, Callable[[], object]]] = Future()
 
     async def serve() -> None:
@@ -102,7 +102,7 @@ def served(
         async with serve_dashboard(cast("AsyncClient", client), listen, secret) as address:
             started.set_result((address, lambda: loop.call_soon_threadsafe(ended.set)))
             await ended.wait()
-        # A browser may have connected right before, and only a connection that is served is closed.
+        # A browser may have just connected, and a connection is closed only once it is served.
         await settled()
         if isinstance(client, AsyncClient):
             await client.aclose()

@@ -1,4 +1,4 @@
-"""Clusters as their nodes describe them, in any state."""
+"""Builds the `ClusterStatus` of a cluster in any state."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ def cluster_of(
     leaderless: int = 0,
     about: Mapping[str, Mapping[str, Any]] | None = None,
 ) -> ClusterStatus:
-    """A cluster that is well, except that the nodes in `down` are, and that the first partitions
-    have no leader. `about` has further fields of nodes."""
+    """Returns the status of a healthy cluster, except that the nodes in `down` are down and the
+    first `leaderless` partitions have no leader. `about` overrides fields of nodes, by name."""
     names = [NodeId(f"n{number}") for number in range(1, nodes + 1)]
     silent = down.split()
     groups = []

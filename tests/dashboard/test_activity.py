@@ -1,4 +1,4 @@
-"""Two answers of a node tell what it did in between."""
+"""Rates and latencies computed from two samples of the nodes' metrics."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ N1, N2 = NodeId("n1"), NodeId("n2")
 def node(
     node_id: NodeId, *, writes: int, took_s: float = 0.001, cpu_s: float, refused: int = 0
 ) -> NodeMetrics:
-    """A node that has done so much since its start."""
+    """Returns the metrics of a node with these totals since its start."""
     done = Histogram()
     done.observe(took_s, writes)
     lines = [
@@ -33,7 +33,7 @@ def node(
     return NodeMetrics(node_id, None, parse_metrics("\n".join(lines)))
 
 
-def test_rates_and_durations_are_those_of_the_time_in_between() -> None:
+def test_rates_and_latencies_cover_the_interval_between_two_samples() -> None:
     before = MetricsSample(100.0, {N1: node(N1, writes=50, cpu_s=1.0, refused=4)})
     now = MetricsSample(102.0, {N1: node(N1, writes=250, cpu_s=2.0, refused=10)})
     moment = activity_between(before, now, at_s=5.0)
@@ -45,7 +45,7 @@ def test_rates_and_durations_are_those_of_the_time_in_between() -> None:
     assert own.refused_per_s == {"overloaded": pytest.approx(3)}
 
 
-def test_the_cluster_does_what_its_nodes_do_together() -> None:
+def test_cluster_rates_aggregate_all_nodes() -> None:
     before = MetricsSample(0.0, {each: node(each, writes=0, cpu_s=1.0) for each in (N1, N2)})
     quick = node(N1, writes=99, cpu_s=2.0)
     slow = node(N2, writes=1, took_s=1.0, cpu_s=2.0)
@@ -56,7 +56,7 @@ def test_the_cluster_does_what_its_nodes_do_together() -> None:
     assert together.p50_ms == pytest.approx(1.0, rel=0.5)
 
 
-def test_a_node_that_has_restarted_counts_from_its_second_answer() -> None:
+def test_a_restarted_node_counts_only_from_its_second_sample() -> None:
     before = MetricsSample(0.0, {N1: node(N1, writes=1000, cpu_s=9.0)})
     again = MetricsSample(
         1.0, {N1: node(N1, writes=5, cpu_s=0.5), N2: node(N2, writes=7, cpu_s=0.1)}

@@ -1,5 +1,4 @@
-"""People who see no red, no green or no blue can tell the nodes apart, and no node looks like
-a warning."""
+"""Colour-blind users can tell the nodes apart, and no node's colour looks like a warning."""
 
 from __future__ import annotations
 
@@ -52,7 +51,7 @@ def times(matrix: Sequence[Sequence[float]], vector: Sequence[float]) -> list[fl
 
 
 def seen(colour: str, eyes: str) -> list[float]:
-    """A colour such as #55a59b in OKLab, as these eyes see it."""
+    """Converts a colour such as #55a59b to OKLab, as seen with the colour vision `eyes`."""
     parts = [int(colour[at : at + 2], 16) / 255 for at in (1, 3, 5)]
     linear = [c / 12.92 if c <= 0.04045 else ((c + 0.055) / 1.055) ** 2.4 for c in parts]
     left = [min(1.0, max(0.0, c)) for c in times(EYES[eyes], linear)]
@@ -72,7 +71,7 @@ def colours(name: str, theme: int) -> list[str]:
 
 @pytest.mark.parametrize("eyes", EYES)
 @pytest.mark.parametrize("theme", [0, 1], ids=["light", "dark"])
-def test_nodes_have_colours_of_their_own(theme: int, eyes: str) -> None:
+def test_node_colours_are_distinguishable_with_colour_blindness(theme: int, eyes: str) -> None:
     nodes = colours(r"node-\d", theme)
     assert len(nodes) == 8
     for one, other in combinations(nodes, 2):

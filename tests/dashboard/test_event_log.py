@@ -1,4 +1,4 @@
-"""What happened to a cluster is told in sentences."""
+"""The event log describes changes of the cluster in sentences."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.dashboard.clusters import cluster_of
 
 
 def told(*seen: ClusterStatus | None) -> list[str]:
-    """The events while these were seen one after the other; None: nobody answered."""
+    """Returns the events logged for this sequence of polls; None is a failed poll."""
     event_log = EventLog()
     last = cluster_of()
     for at_s, status in enumerate(seen):
@@ -21,11 +21,11 @@ def told(*seen: ClusterStatus | None) -> list[str]:
     return [event.text for event in event_log.events]
 
 
-def test_nothing_happens_to_a_cluster_that_stays_as_it_is() -> None:
+def test_an_unchanged_cluster_logs_no_events() -> None:
     assert told(cluster_of(), cluster_of()) == []
 
 
-def test_a_node_dies_and_comes_back() -> None:
+def test_a_node_failure_and_recovery_are_logged() -> None:
     without_leaders = cluster_of(down="n1", leaderless=16)
     assert told(cluster_of(), without_leaders, cluster_of(down="n1"), cluster_of()) == [
         "n1 does not answer any more",
@@ -35,7 +35,7 @@ def test_a_node_dies_and_comes_back() -> None:
     ]
 
 
-def test_partitions_without_a_majority() -> None:
+def test_loss_and_recovery_of_quorum_are_logged() -> None:
     assert told(cluster_of(), cluster_of(down="n1 n2"), cluster_of())[2:] == [
         "16 partitions cannot be used",
         "n1 answers again",
@@ -44,21 +44,21 @@ def test_partitions_without_a_majority() -> None:
     ]
 
 
-def test_silence_is_one_event() -> None:
+def test_consecutive_failed_polls_are_one_event() -> None:
     assert told(cluster_of(), None, None, cluster_of()) == [
         "No node answers any more",
         "Nodes answer again",
     ]
 
 
-def test_restarts_arrivals_and_departures() -> None:
+def test_node_restarts_joins_and_removals_are_logged() -> None:
     young = cluster_of(about={"n2": {"uptime_s": 1.0}})
     assert told(cluster_of(), young) == ["n2 has restarted"]
     assert "n4 has joined the cluster" in told(cluster_of(), cluster_of(4))
     assert "n4 has left the cluster" in told(cluster_of(4), cluster_of())
 
 
-def test_balance() -> None:
+def test_rebalancing_and_partition_moves_are_logged() -> None:
     status = cluster_of()
     assert status.shape is not None
     moving = replace(status, shape=replace(status.shape, moves=2, is_settled=False, is_paused=True))

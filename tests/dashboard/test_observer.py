@@ -1,4 +1,4 @@
-"""The observer goes on whatever becomes of the cluster."""
+"""The observer keeps working with unreachable or older nodes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from kvstore.dashboard.observer import ClusterObserver
 from tests.client.fake_cluster import running
 
 
-async def test_nobody_answers() -> None:
+async def test_a_poll_of_an_unreachable_cluster_reports_the_problem() -> None:
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))  # and never listens
         async with AsyncClient(f"127.0.0.1:{silent.getsockname()[1]}", timeout_s=0.2) as kv:

@@ -1,4 +1,4 @@
-"""The dashboard in a real browser: what people see while a cluster lives, dies and comes back."""
+"""The dashboard in a real browser, while a cluster runs, fails and recovers."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def browser() -> Iterator[Browser]:
 
 @contextmanager
 def dashboard(endpoints: str) -> Iterator[tuple[subprocess.Popen[str], str]]:
-    """The command, as people start it, and the address that it prints."""
+    """Starts `kvstore dashboard`, and yields the process and the address that it prints."""
     listen = f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}"
     command = ["dashboard", "--no-browser", "--allow-changes", "--listen", listen]
     with subprocess.Popen(
@@ -61,20 +61,20 @@ def page(browser: Browser, cluster: LocalCluster) -> Iterator[Page]:
 
 
 def says(page: Page, sentence: str, within_s: float = 15.0) -> None:
-    """Waits for the first sentence."""
+    """Waits until the page's headline contains `sentence`."""
     page.until(f"document.querySelector('h1').innerText.includes({json.dumps(sentence)})", within_s)
 
 
-def test_it_loads_and_asks_no_other_host(page: Page) -> None:
+def test_the_page_loads_and_contacts_no_other_host(page: Page) -> None:
     page.until("document.querySelectorAll('#nodes tbody tr').length == 3")
     assert page.text("#ring").split()[-2:] == ["16", "partitions"]
     assert len({re.match(r"http://[^/]+/", address) for address in page.asked}) > 0
     assert {address.split("/")[2] for address in page.asked} == {page.run("location.host")}
-    assert page.run("location.hash") == "", "the secret stays in the address"
+    assert page.run("location.hash") == "", "the secret was not removed from the URL"
     assert page.complaints == []
 
 
-def test_it_shows_new_load(page: Page, cluster: LocalCluster) -> None:
+def test_the_charts_show_new_load(page: Page, cluster: LocalCluster) -> None:
     with Client(cluster.endpoints) as kv:
         for _ in range(10):
             kv.put_many({f"dashboard/{number}": "x" for number in range(100)})
@@ -84,7 +84,7 @@ def test_it_shows_new_load(page: Page, cluster: LocalCluster) -> None:
     )
 
 
-def test_a_key_is_explained_and_never_interpreted(page: Page) -> None:
+def test_a_key_is_explained_and_never_interpreted_as_html(page: Page) -> None:
     page.run(f"document.getElementById('key').value = {json.dumps(HOSTILE)}")
     page.run("document.getElementById('key').focus()")
     page.press("Enter")
@@ -108,7 +108,7 @@ def test_a_change_is_made_after_it_was_confirmed(page: Page) -> None:
     page.until(f"{button}.innerText == 'Pause balance'")
 
 
-def test_a_stranger_sees_that_a_node_died_and_nothing_was_lost(
+def test_the_page_shows_that_a_node_died_and_nothing_was_lost(
     page: Page, cluster: LocalCluster
 ) -> None:
     cluster.kill("n2")
@@ -122,7 +122,9 @@ def test_a_stranger_sees_that_a_node_died_and_nothing_was_lost(
     assert "n2 answers again" in page.text("#events")
 
 
-def test_a_paused_cluster_makes_the_figures_old(page: Page, cluster: LocalCluster) -> None:
+def test_figures_are_marked_stale_while_the_cluster_is_paused(
+    page: Page, cluster: LocalCluster
+) -> None:
     for node in cluster.node_ids:
         cluster.pause(node)
     try:
@@ -136,7 +138,7 @@ def test_a_paused_cluster_makes_the_figures_old(page: Page, cluster: LocalCluste
     page.until("!document.body.classList.contains('is-old')")
 
 
-def test_it_finds_the_cluster_again_after_a_restart_of_everything(
+def test_the_page_reconnects_after_a_restart_of_all_nodes(
     page: Page, cluster: LocalCluster
 ) -> None:
     cluster.kill_all()
@@ -173,7 +175,7 @@ def large(browser: Browser) -> Iterator[Page]:
 
 def test_a_large_cluster_is_drawn_quickly(large: Page) -> None:
     large.until("document.querySelectorAll('#nodes tbody tr').length == 64")
-    assert large.text("#nodes tbody tr").startswith("n7"), "who is down comes first"
+    assert large.text("#nodes tbody tr").startswith("n7"), "nodes that are down come first"
     assert large.text("#ring").split() == ["1,024", "partitions"]
     took_ms = large.run(
         "new Promise((done) => {"
@@ -193,13 +195,13 @@ def test_names_of_hot_keys_are_only_text(large: Page) -> None:
 
 
 @pytest.mark.parametrize("width", [1024, 1360, 1900, 2560])
-def test_nobody_scrolls_sideways(large: Page, width: int) -> None:
+def test_the_page_needs_no_horizontal_scrolling(large: Page, width: int) -> None:
     large.resize(width, 900)
     large.until(f"document.documentElement.clientWidth == {width}")
     assert large.run("document.documentElement.scrollWidth") == width
 
 
-def test_all_that_can_be_used_is_reached_by_keyboard_and_has_a_name(large: Page) -> None:
+def test_all_controls_are_keyboard_accessible_and_labelled(large: Page) -> None:
     unnamed = large.run(
         "[...document.querySelectorAll('button, input, select, [tabindex=\"0\"]')]"
         ".filter((each) => each.checkVisibility() && !each.innerText"
@@ -215,7 +217,7 @@ def test_all_that_can_be_used_is_reached_by_keyboard_and_has_a_name(large: Page)
     assert {"theme", "ring", "nodes", "hot-by", "key"} <= reached
 
 
-def test_light_and_dark_follow_the_system_until_somebody_chooses(large: Page) -> None:
+def test_the_theme_follows_the_system_until_the_user_chooses_one(large: Page) -> None:
     colour = "getComputedStyle(document.body).backgroundColor"
     large.prefer("light")
     light = large.run(colour)

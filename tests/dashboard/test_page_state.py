@@ -1,4 +1,4 @@
-"""What the page is told."""
+"""The JSON state that the dashboard server sends to its page."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def moment(at_s: float, **refused_per_s: float) -> ClusterActivity:
     return ClusterActivity(at_s, IDLE, {NodeId("n1"): node}, duration_s=2.0)
 
 
-def test_a_large_cluster_takes_little() -> None:
+def test_the_state_of_a_large_cluster_is_under_64_kib() -> None:
     view = PollResult(1.0, cluster_of(64, 1024), None, (), None)
     assert len(json.dumps(page_state(view, (), ()), separators=(",", ":"))) < 64 << 10
 
@@ -63,21 +63,21 @@ def test_a_node_that_is_down_has_no_figures_and_a_reason() -> None:
         ),
     ],
 )
-def test_the_reason_for_silence_is_in_plain_words(problem: str, reason: str) -> None:
+def test_an_unreachable_node_is_explained_in_plain_words(problem: str, reason: str) -> None:
     assert explain_unreachable(problem) == reason
 
 
-def test_old_figures_are_not_shown_as_new_ones() -> None:
+def test_stale_figures_are_not_shown() -> None:
     view = PollResult(100.0, cluster_of(), None, (), None)
     assert page_state(view, [moment(20.0)], ())["nodes"][0]["cpu"] is None
 
 
-def test_nobody_counts_as_up_while_nobody_answers() -> None:
+def test_all_nodes_are_shown_as_down_after_a_failed_poll() -> None:
     picture = page_state(PollResult(100.0, cluster_of(), "no connection", (), None), (), ())
     assert {node["state"] for node in picture["nodes"]} == {"down"}
 
 
-def test_a_page_asks_for_the_moments_that_it_lacks() -> None:
+def test_chart_rows_include_only_samples_after_the_given_time() -> None:
     rows = chart_rows([moment(1.0), moment(3.0), moment(5.0, overloaded=2.0)], after_s=1.0)
     assert [row[:3] for row in rows] == [[3.0, 2.0, 0.0], [5.0, 2.0, 2.0]]
 
@@ -87,6 +87,6 @@ def test_refusals_are_counted_by_reason() -> None:
     assert list(count_refusals(moments).items()) == [("overloaded", 6), ("not_leader", 3)]
 
 
-def test_any_key_can_be_read_and_asked_for_again() -> None:
+def test_a_binary_hot_key_has_a_printable_and_a_url_encoded_form() -> None:
     (key,) = hot_keys_to_json([HotKey(b"\x00\xff/<b>", PartitionId(1), 10.0, 0.5)])
     assert (key["text"], key["query"]) == ("\\x00\\xff/<b>", "%00%FF%2F%3Cb%3E")

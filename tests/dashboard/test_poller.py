@@ -1,4 +1,4 @@
-"""A cluster is asked often while somebody watches, and seldom otherwise."""
+"""The cluster is polled often while a page is open, and rarely otherwise."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ from tests.dashboard.canned import Canned
 from tests.dashboard.clusters import cluster_of
 
 
-async def test_it_rests_until_a_page_asks(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_poller_idles_until_a_page_sends_a_request(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(poller, "_INTERVAL_S", 0.01)
     monkeypatch.setattr(poller, "_OPEN_FOR_S", 0.05)
     canned = Canned(cluster_of())
@@ -31,7 +33,7 @@ async def test_it_rests_until_a_page_asks(monkeypatch: pytest.MonkeyPatch) -> No
     task.cancel()
 
 
-async def test_a_node_that_is_late_once_is_not_said_to_be_down(
+async def test_a_node_that_misses_one_poll_is_not_reported_as_down(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(poller, "_INTERVAL_S", 0.01)

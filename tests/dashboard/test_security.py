@@ -27,7 +27,7 @@ def test_nodes_that_agree_need_no_warning() -> None:
     assert summarize_health(three(SECURE)).mood is Severity.GOOD
 
 
-def test_the_weakest_node_counts_and_is_named() -> None:
+def test_the_least_secure_node_determines_the_summary_and_is_named() -> None:
     found = security_of(three({"tls": "optional", "auth": "off"}))
     assert found.summary == "encryption optional, no users required"
     assert [each.partition("): ")[0] for each in found.warnings] == [
@@ -36,7 +36,7 @@ def test_the_weakest_node_counts_and_is_named() -> None:
     ]
 
 
-def test_a_difference_is_a_warning_also_beside_other_trouble() -> None:
+def test_differing_settings_are_a_warning_even_alongside_other_problems() -> None:
     verdict = summarize_health(three(OPEN))
     assert verdict.mood is Severity.WARNING
     assert verdict.more[0].startswith("Nodes differ in --auth")
@@ -45,13 +45,13 @@ def test_a_difference_is_a_warning_also_beside_other_trouble() -> None:
     assert verdict.more[-1].startswith("Nodes differ in --auth")
 
 
-def test_an_older_node_is_not_taken_for_secure_or_for_open() -> None:
+def test_an_older_node_is_assumed_neither_secure_nor_open() -> None:
     found = security_of(three({"tls": "", "auth": ""}))
     assert found.summary == "encrypted, users required; not reported by the older release of n3"
     assert not found.warnings
 
 
-def test_an_open_older_node_that_its_peers_have_found_is_a_warning() -> None:
+def test_an_older_node_that_its_peers_report_as_open_is_a_warning() -> None:
     found = "nodes differ in --auth: the node at 10.0.0.3:7001 serves its keys to anybody"
     peer = {**SECURE, "warnings": (found,)}
     status = cluster_of(about={"n1": peer, "n2": peer})

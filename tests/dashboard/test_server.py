@@ -1,4 +1,4 @@
-"""The dashboard answers its own page, and nobody else's."""
+"""The dashboard server serves its own page, and rejects requests from other sites."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def port(canned: Canned) -> Iterator[int]:
 def ask(
     port: int, method: str, path: str, body: bytes | None = None, **headers: str
 ) -> tuple[int, dict[str, str], bytes]:
-    """The status, headers and body of an answer."""
+    """Sends an HTTP request, and returns the status, headers and body of the response."""
     connection = HTTPConnection("127.0.0.1", port, timeout=10)
     named = {name.replace("_", "-"): value for name, value in headers.items()}
     try:
@@ -47,7 +47,7 @@ def ask(
         connection.close()
 
 
-def test_the_page_may_load_nothing_from_elsewhere(port: int) -> None:
+def test_the_content_security_policy_forbids_external_resources(port: int) -> None:
     status, headers, body = ask(port, "GET", "/")
     assert status == 200
     assert b"<h1" in body
@@ -71,13 +71,13 @@ def test_the_page_may_load_nothing_from_elsewhere(port: int) -> None:
         ("/", {"Sec_Fetch_Site": "cross-site", "Sec_Fetch_Mode": "navigate"}, 200),  # a link
     ],
 )
-def test_other_sites_get_no_answer(
+def test_cross_site_requests_are_rejected(
     port: int, path: str, headers: dict[str, str], expected: int
 ) -> None:
     assert ask(port, "GET", path, **headers)[0] == expected
 
 
-def test_changes_need_the_secret_and_the_page(port: int, canned: Canned) -> None:
+def test_changes_need_the_secret_and_the_same_origin(port: int, canned: Canned) -> None:
     origin = f"http://127.0.0.1:{port}"
     for headers in (
         {},
@@ -97,7 +97,7 @@ def test_changes_need_the_secret_and_the_page(port: int, canned: Canned) -> None
     assert canned.changes == [("drain", "n2")]
 
 
-def test_without_allow_changes_there_are_none() -> None:
+def test_changes_are_refused_without_allow_changes() -> None:
     canned = Canned(cluster_of())
     (port,) = free_ports("127.0.0.1", 1)
     with served(canned, f"127.0.0.1:{port}"):
@@ -123,13 +123,15 @@ def test_without_allow_changes_there_are_none() -> None:
         (b"POST /change HTTP/1.1\r\nHost: localhost\r\nContent-Length: x\r\n\r\n", b"400"),
     ],
 )
-def test_what_no_browser_sends_is_refused(port: int, request_: bytes, expected: bytes) -> None:
+def test_malformed_or_unsupported_requests_are_refused(
+    port: int, request_: bytes, expected: bytes
+) -> None:
     with socket.create_connection(("127.0.0.1", port), timeout=10) as connection:
         connection.sendall(request_)
         assert connection.recv(100).split(b" ")[1] == expected
 
 
-def test_all_pages_share_one_look(port: int, canned: Canned) -> None:
+def test_all_pages_share_one_poll(port: int, canned: Canned) -> None:
     before = canned.looks
     for _ in range(50):
         assert ask(port, "GET", "/state")[0] == 200
@@ -137,13 +139,13 @@ def test_all_pages_share_one_look(port: int, canned: Canned) -> None:
     assert canned.looks <= before + 3
 
 
-def test_a_page_gets_only_what_is_new(port: int) -> None:
+def test_a_page_that_is_up_to_date_gets_no_content(port: int) -> None:
     number = json.loads(ask(port, "GET", "/state")[2])["number"]
     statuses = {ask(port, "GET", f"/state?after={number + ahead}")[0] for ahead in (0, 1)}
     assert statuses == {200, 204}
 
 
-def test_the_next_port_does_where_none_was_asked_for(
+def test_the_next_free_port_is_used_if_the_default_is_taken(
     port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "DEFAULT_LISTEN", f"127.0.0.1:{port}")
@@ -153,7 +155,7 @@ def test_the_next_port_does_where_none_was_asked_for(
         assert ask(found, "GET", "/")[0] == 200
 
 
-def test_a_port_that_is_taken_is_named(port: int) -> None:
+def test_a_port_in_use_is_reported(port: int) -> None:
     with (
         pytest.raises(ConfigurationError, match=f"--listen 127.0.0.1:{port}"),
         served(Canned(cluster_of()), f"127.0.0.1:{port}"),
@@ -161,7 +163,7 @@ def test_a_port_that_is_taken_is_named(port: int) -> None:
         pass
 
 
-def test_the_page_has_no_way_to_make_html_of_text() -> None:
+def test_the_scripts_use_no_html_injection_sinks() -> None:
     page = Path(__file__).parents[2] / "kvstore" / "dashboard" / "page"
     scripts = "".join(file.read_text() for file in page.glob("*.js"))
     assert not re.findall(

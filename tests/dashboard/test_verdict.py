@@ -1,4 +1,4 @@
-"""The first sentence of the dashboard says what a stranger has to know."""
+"""The dashboard's headline summarizes the cluster's health for someone new to it."""
 
 from __future__ import annotations
 
@@ -73,13 +73,15 @@ SPOT = HotSpot(PartitionId(3), 0.6, (), "use finer tags")
         ),
     ],
 )
-def test_the_worst_is_said_first(status: ClusterStatus, mood: Severity, sentence: str) -> None:
+def test_the_worst_problem_is_reported_first(
+    status: ClusterStatus, mood: Severity, sentence: str
+) -> None:
     verdict = summarize_health(status)
     assert (verdict.mood, verdict.sentence) == (mood, sentence)
     assert verdict.more
 
 
-def test_many_nodes_are_not_all_named() -> None:
+def test_a_long_list_of_down_nodes_is_abbreviated() -> None:
     verdict = summarize_health(cluster_of(nodes=64, partitions=8, down="n20 n30 n40 n50 n60"))
     assert (
         verdict.sentence
@@ -87,7 +89,7 @@ def test_many_nodes_are_not_all_named() -> None:
     )
 
 
-def test_moves_are_no_reason_to_worry() -> None:
+def test_partition_moves_count_as_healthy() -> None:
     status = cluster_of()
     assert status.shape is not None
     nodes = {**status.shape.nodes, NodeId("n3"): replace(NODE_SHAPE, is_draining=True)}
@@ -97,14 +99,14 @@ def test_moves_are_no_reason_to_worry() -> None:
     assert verdict.sentence == "All is well; n3 is draining; partitions move between nodes"
 
 
-def test_a_follower_that_lacks_much_catches_up() -> None:
+def test_a_lagging_follower_is_reported_as_catching_up() -> None:
     first, *others = cluster_of().partitions
     behind = replace(first, lag={NodeId("n2"): 9_000, NodeId("n3"): 3})
     verdict = summarize_health(replace(cluster_of(), partitions=(behind, *others)))
     assert verdict.sentence == "All is well; n2 catches up"
 
 
-def test_silence_is_not_called_a_loss() -> None:
+def test_an_unreachable_cluster_is_not_reported_as_data_loss() -> None:
     assert summarize_health(None, "nobody there").mood is Severity.UNKNOWN
     verdict = summarize_health(cluster_of(), "no connection")
     assert (verdict.mood, verdict.sentence) == (Severity.UNKNOWN, "None of the 3 nodes answers")

@@ -107,7 +107,7 @@ def replica_ids(nodes: Supervisor) -> dict[str, int]:
         return {node.node_id: node.replica for node in client.status().nodes}
 
 
-def test_one_command_founds_joins_and_joins_again_after_a_removal(
+def test_one_command_bootstraps_joins_and_rejoins_after_a_removal(
     nodes: Supervisor, command: Command
 ) -> None:
     nodes.start(*NODES)
@@ -130,14 +130,14 @@ def test_one_command_founds_joins_and_joins_again_after_a_removal(
     assert (nodes.folder / "n4" / "set-aside" / "engine").is_dir()
 
 
-def test_lost_disks_are_replaced_one_by_one_and_never_found_a_second_cluster(
+def test_lost_disks_are_replaced_one_by_one_and_never_bootstrap_a_second_cluster(
     nodes: Supervisor,
 ) -> None:
     nodes.start(*FOUNDERS)
     with nodes.client() as client:
         client.put("key", "value")
     nodes.until_caught_up(*FOUNDERS)
-    for node in FOUNDERS:  # as in a rollout, only the probe says when the next node may go
+    for node in FOUNDERS:  # as in a rollout, only the probe gates the next restart
         nodes.wipe(node)
         nodes.start(node)
         nodes.until_caught_up(node)
@@ -173,7 +173,9 @@ def test_empty_nodes_that_a_recovery_removes_while_they_wait_join_as_new_nodes(
         assert client.get("key") == b"value"
 
 
-def test_systemd_learns_when_the_node_has_caught_up_and_when_it_stops(nodes: Supervisor) -> None:
+def test_systemd_is_notified_when_the_node_has_caught_up_and_when_it_stops(
+    nodes: Supervisor,
+) -> None:
     name = f"kvstore-test-{os.getpid()}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(f"\0{name}")

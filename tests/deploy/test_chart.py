@@ -151,7 +151,7 @@ def test_all_pods_are_restricted_and_only_nodes_and_admins_get_the_key(
     assert with_key == {"StatefulSet/kvstore", "Job/kvstore-users"}
 
 
-def test_services_lead_only_to_their_own_pods(everything: Manifests) -> None:
+def test_services_select_only_their_own_pods(everything: Manifests) -> None:
     def selected_by(service: str) -> set[str]:
         selector = everything[f"Service/{service}"]["spec"]["selector"].items()
         pods = pod_templates(everything).items()

@@ -36,7 +36,7 @@ set -o pipefail
 
 
 class Operator:
-    """Follows one page, block by block."""
+    """Runs the console blocks of one page, as an operator would."""
 
     def __init__(self, page: str, folder: Path) -> None:
         self.folder = folder
@@ -47,7 +47,7 @@ class Operator:
         self._command_lines: dict[str, str] = {}
         self._require_process: dict[str, ProcessIdentity] = {}
         self._node = ""
-        """On whose machine the operator is."""
+        """The node on whose machine commands currently run."""
         inherited = {name: value for name, value in os.environ.items() if "KVSTORE_" not in name}
         self._node_environment = inherited
         self._environment = inherited | {
@@ -67,7 +67,7 @@ class Operator:
             del self.unread[heading]
 
     def type(self, command: str, *, exit_code: int = 0) -> str:
-        """Runs one command, and returns what it printed. Variables stay for the next one."""
+        """Runs one command, and returns what it printed. Variables persist for the next one."""
         if on := re.search(r"(?:# on|--node-id) (n\d)", command):
             self._node = on[1]
         if command.startswith("systemctl stop kvstore"):
@@ -96,7 +96,7 @@ class Operator:
         return finished.stdout
 
     def like(self, other: str, node: str) -> None:
-        """Starts `node` with the command of `other`, as pages leave it to their readers."""
+        """Starts `node` with the command of `other`, a step that pages leave to their readers."""
         command = self._command_lines[other]
         command = re.sub(rf"(?<=--node-id ){other}|(?<=kvstore/){other}", node, command)
         self.type(re.sub(r"(?<=--listen 10\.0\.0\.)\d", node[1:], command))
@@ -119,7 +119,7 @@ class Operator:
         return log.read_text()
 
     def stop(self, node: str, how: signal.Signals = signal.SIGTERM) -> str:
-        """Ends a node if it runs. Like systemctl, it prints nothing."""
+        """Stops a node if it is running. Like systemctl, it prints nothing."""
         if process := self._require_process.pop(node, None):
             send_signal(process, how)
             assert wait_until(process, ProcessState.DOWN, _TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""The reference of the Python library is what the docstrings say, and leaves nothing out."""
+"""The API reference of the Python library matches the docstrings, and is complete."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ def test_the_page_is_up_to_date() -> None:
     assert TARGET.read_text() == render(), "run tools/generate_api_docs.py"
 
 
-def test_every_public_name_has_its_place() -> None:
+def test_every_public_name_has_a_heading() -> None:
     headings = re.findall(r"^### (\w+)", render(), re.MULTILINE)
     assert sorted(headings) == sorted(kvstore.__all__)
 
 
-def test_methods_stand_with_their_signature_and_their_words() -> None:
+def test_methods_are_listed_with_signature_and_docstring() -> None:
     page = render()
     assert "#### AsyncClient.put\n\n```python\nawait put(\n    key: bytes | str," in page
     assert "return_previous: bool = False,\n" in page
@@ -54,7 +54,7 @@ def test_every_type_in_a_signature_is_explained() -> None:
     assert not unexplained, "add them to OTHER_TYPES or ALIASES in tools/generate_api_docs.py"
 
 
-def test_what_has_no_docstring_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_docstring_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kvstore.Put, "__doc__", None)
     with pytest.raises(Undocumented, match="Put has no docstring"):
         render()

@@ -36,7 +36,7 @@ def found(operator: Operator, node: str, address: str, certs: str, token: str) -
     operator.type(f"kvstore user token ada {at} > {token}")
 
 
-def test_the_commands_for_backups_and_standbys(tmp_path: Path) -> None:
+def test_the_backup_and_standby_commands_work_as_documented(tmp_path: Path) -> None:
     with closing(Operator("backup-and-recovery.md", tmp_path)) as operator:
         found(operator, "n1", "10.0.0.1:7001", "certs", "ada.token")
         found(operator, "n2", "10.0.1.1:7001", "standby", "standby/mirror.token")

@@ -32,7 +32,9 @@ def endpoints(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("block", BLOCKS)
-def test_a_block_does_what_it_shows(block: str, endpoints: str, tmp_path: Path) -> None:
+def test_a_console_block_prints_the_documented_output(
+    block: str, endpoints: str, tmp_path: Path
+) -> None:
     environment = {
         **{name: value for name, value in os.environ.items() if not name.startswith("KVSTORE_")},
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
@@ -40,7 +42,7 @@ def test_a_block_does_what_it_shows(block: str, endpoints: str, tmp_path: Path) 
         "KVSTORE_TIMEOUT": "20",
     }
     for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
-        # A line that ends with a backslash goes on.
+        # A trailing backslash continues the line.
         line, _end, shown = re.sub(r"\\\n", "", part).partition("\n")
         finished = subprocess.run(
             line,

@@ -25,7 +25,7 @@ _TIMEOUT_S = 60.0
 
 
 def _examples(page: Path) -> list[Any]:
-    """Each block with the heading that it stands under."""
+    """Returns each Python block as a test parameter, named after its heading."""
     title, examples = page.stem, []
     for part in re.split(r"^## (.*)$", page.read_text(), flags=re.MULTILINE):
         blocks = _BLOCK.findall(part)
@@ -65,7 +65,7 @@ async def _execute(block: str, endpoints: str) -> None:
             await asyncio.to_thread(exec, code, names)
 
 
-def test_there_are_examples_of_everything() -> None:
+def test_the_examples_cover_the_main_operations() -> None:
     text = PAGE.read_text()
     assert len(EXAMPLES) >= 11
     for name in ("put", "delete", "increment", "append", "touch", "transaction", "lock"):
@@ -75,14 +75,14 @@ def test_there_are_examples_of_everything() -> None:
 
 
 @pytest.mark.parametrize("block", EXAMPLES)
-def test_it_does_what_it_says_on_the_model(block: str) -> None:
+def test_an_example_runs_on_the_model(block: str) -> None:
     with in_background() as background:
         _run(block, ",".join(background.cluster.endpoints))
 
 
 @pytest.mark.process
 @pytest.mark.parametrize("block", EXAMPLES + _examples(TRANSACTIONS) + _examples(SNAPSHOTS))
-def test_it_does_what_it_says_on_a_real_cluster(cluster: LocalCluster, block: str) -> None:
+def test_an_example_runs_on_a_real_cluster(cluster: LocalCluster, block: str) -> None:
     _run(block, cluster.endpoints)
 
 
@@ -91,7 +91,7 @@ def test_it_does_what_it_says_on_a_real_cluster(cluster: LocalCluster, block: st
     ["get_running_loop().call_soon(lambda: 1 / 0)", "create_task(asyncio.sleep('1 s'))"],
     ids=["callback", "task"],
 )
-def test_an_example_fails_by_an_exception_that_only_the_loop_sees(start: str) -> None:
+def test_an_exception_in_a_task_or_callback_fails_an_example(start: str) -> None:
     block = f"import asyncio\nasyncio.{start}\nawait asyncio.sleep(0)"
     with in_background() as background, pytest.raises(AssertionError, match="Error"):
         _run(block, ",".join(background.cluster.endpoints))

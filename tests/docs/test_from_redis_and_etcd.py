@@ -40,11 +40,11 @@ def test_each_call_has_the_effect_of_its_command(node: LocalCluster, command: Co
 
 
 @pytest.mark.parametrize("program", PROGRAMS, ids=["connect", "redis", "etcd"])
-def test_a_program_does_what_it_says(node: LocalCluster, program: str) -> None:
+def test_an_example_program_runs(node: LocalCluster, program: str) -> None:
     exec(program, {"endpoints": node.endpoints})
 
 
-def test_the_copy_brings_every_type_with_its_expiry(node: LocalCluster) -> None:
+def test_the_migration_script_copies_every_redis_type_with_its_ttl(node: LocalCluster) -> None:
     """Another database of the gateway stands in for the Redis server."""
     url = node.start_redis(timeout_s=60)
     address = re.sub(r"/\d*$", "", url)

@@ -43,13 +43,13 @@ def test_the_package_has_the_proto_files() -> None:
 
 
 @pytest.mark.process
-def test_grpcio(cluster: LocalCluster) -> None:
+def test_the_grpcio_example_works(cluster: LocalCluster) -> None:
     assert output_of(sys.executable, "-c", at(cluster, block("python"))) == "user/1 Ada\n"
 
 
 @pytest.mark.process
 @pytest.mark.skipif(not shutil.which("grpcurl"), reason="needs grpcurl")
-def test_grpcurl(cluster: LocalCluster) -> None:
+def test_the_grpcurl_examples_work(cluster: LocalCluster) -> None:
     put, watch = (shlex.split(at(cluster, each)) for each in COMMANDS[1:])
     assert '"revision"' in output_of(*put)
     with subprocess.Popen(watch, stdout=subprocess.PIPE, text=True) as watching:
@@ -60,7 +60,7 @@ def test_grpcurl(cluster: LocalCluster) -> None:
 
 
 @pytest.mark.process
-def test_node_js(cluster: LocalCluster, tmp_path: Path) -> None:
+def test_the_node_js_example_works(cluster: LocalCluster, tmp_path: Path) -> None:
     probe = ("node", "-e", "require('@grpc/grpc-js'); require('@grpc/proto-loader')")
     if not shutil.which("node") or subprocess.call(probe, stderr=subprocess.DEVNULL):
         pytest.skip("needs Node.js, with @grpc/grpc-js and @grpc/proto-loader in NODE_PATH")

@@ -1,4 +1,4 @@
-"""No page or message installs kvstore by its name: on PyPI, that is another project's."""
+"""No page or message installs kvstore by its name: on PyPI, that name is another project's."""
 
 from __future__ import annotations
 

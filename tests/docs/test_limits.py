@@ -108,7 +108,7 @@ LIMITS = {
     "backups of one user": BACKUPS_PER_USER_MAX,
     "backups": BACKUPS_PER_NODE_MAX,
 }
-"""By the beginning of each row."""
+"""The limits in the code, keyed by the beginning of their table row."""
 
 
 def test_each_row_has_the_number_of_its_constant() -> None:

@@ -20,7 +20,7 @@ NODES = ("n1", "n2", "n3")
 
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="the page uses the openssl command")
-def test_the_commands_of_the_security_page(tmp_path: Path) -> None:
+def test_the_commands_of_the_security_page_work_as_documented(tmp_path: Path) -> None:
     with closing(Operator("security.md", tmp_path)) as operator:
         operator.follow("Set it up")
         operator.follow("Set it up")
@@ -39,7 +39,7 @@ def test_the_commands_of_the_security_page(tmp_path: Path) -> None:
         assert not operator.unread
 
 
-def test_the_commands_of_the_operating_page(tmp_path: Path) -> None:
+def test_the_commands_of_the_operating_page_work_as_documented(tmp_path: Path) -> None:
     with closing(Operator("operating.md", tmp_path)) as operator:
         operator.type(
             "kvstore serve --node-id n1 --listen 10.0.0.1:7001 --data-dir /var/lib/kvstore"
@@ -64,4 +64,4 @@ def test_the_commands_of_the_operating_page(tmp_path: Path) -> None:
         operator.stop("n3", signal.SIGKILL)
         operator.follow("Replace")
         assert operator.type("kvstore get greeting").strip() == "hello"
-        assert list(operator.unread) == ["Containers"], "which tests/docker/compose_check.sh runs"
+        assert list(operator.unread) == ["Containers"], "tests/docker/compose_check.sh runs that"

@@ -1,4 +1,4 @@
-"""Links between pages lead somewhere, and files that a page names are there."""
+"""Links between pages resolve, and the files that a page mentions exist."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ _FILE = re.compile(r"`((?:benchmarks|cluster|examples|kvstore|proto|tests|tools)
 
 
 def _anchors(page: Path) -> set[str]:
-    """As GitHub makes them of headings."""
+    """Returns the anchors that GitHub generates from the page's headings."""
     headings = re.findall(r"^#+ (.+)$", _FENCED.sub("", page.read_text()), re.MULTILINE)
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_its_links_lead_somewhere(page: Path) -> None:
+def test_the_links_of_a_page_resolve(page: Path) -> None:
     for file, anchor in _LINK.findall(_FENCED.sub("", page.read_text())):
         target = (page.parent / file).resolve() if file else page
         assert target.exists(), f"{page.name} links to {file}"
@@ -30,6 +30,6 @@ def test_its_links_lead_somewhere(page: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_the_files_that_it_names_are_there(page: Path) -> None:
+def test_the_files_that_a_page_mentions_exist(page: Path) -> None:
     missing = [name for name in _FILE.findall(page.read_text()) if not (ROOT / name).exists()]
     assert not missing, f"{page.name} names files that have moved: {missing}"

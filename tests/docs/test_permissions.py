@@ -1,4 +1,4 @@
-"""docs/security.md says what each call needs, as the nodes have it."""
+"""docs/security.md lists the permission that the nodes require for each RPC."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kvstore.service.auth.permissions import REQUIRED_CALLERS
 PAGE = Path(__file__).parents[2] / "docs" / "security.md"
 
 
-def test_the_page_has_every_call_beside_what_it_needs() -> None:
+def test_the_page_lists_every_rpc_with_its_required_permission() -> None:
     rows = re.findall(r"^\| ([^|`]+) \| (`\w+\.\w+`.*) \|$", PAGE.read_text(), re.MULTILINE)
     told = {call: need for need, calls in rows for call in re.findall(r"`(\w+\.\w+)`", calls)}
     assert told == {

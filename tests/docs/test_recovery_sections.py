@@ -17,7 +17,7 @@ LOST = "A majority is lost for good"
 ROLLED_BACK = "All volumes were rolled back"
 
 
-def test_two_of_three_nodes_are_lost_and_later_all_are_rolled_back(tmp_path: Path) -> None:
+def test_the_commands_recover_from_a_lost_majority_and_from_a_rollback(tmp_path: Path) -> None:
     with closing(Operator("backup-and-recovery.md", tmp_path)) as operator:
         operator.type(
             "kvstore serve --node-id n1 --listen 10.0.0.1:7001 --data-dir /var/lib/kvstore"

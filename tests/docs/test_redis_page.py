@@ -33,7 +33,7 @@ def test_the_commands_start_gateways_that_serve_the_same_data(tmp_path: Path) ->
     with closing(Operator("redis.md", tmp_path)) as operator:
         ports = {"up --redis": f"up --redis {small}", "redis-cli": f"redis-cli -p {first}"}
         adapt(operator, "The Redis gateway", ports)
-        # The page's gateway runs until it is stopped, so it runs beside a client.
+        # The page's gateway runs until it is stopped, so it runs in the background here.
         beside = (
             f"{HOST}:{second} & until redis-cli -p {second} ping || ! kill -0 $!; do sleep 0.2;"
             f" done; redis-cli -p {second} get greeting; kill $!; wait $!\nhello"

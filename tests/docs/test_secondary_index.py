@@ -62,7 +62,9 @@ async def until_found(kv: AsyncClient, city: str, *numbers: int) -> None:
             await asyncio.sleep(0.01)
 
 
-async def test_it_is_built_from_what_there_is_and_follows_every_change(kv: AsyncClient) -> None:
+async def test_the_index_is_built_from_existing_keys_and_follows_every_change(
+    kv: AsyncClient,
+) -> None:
     await moves(kv, 1, "Oslo")
     await moves(kv, 2, "Rome")
     async with kept(kv):
@@ -74,7 +76,7 @@ async def test_it_is_built_from_what_there_is_and_follows_every_change(kv: Async
         await until_found(kv, "Oslo", 2)
 
 
-async def test_it_goes_on_where_the_last_run_ended(
+async def test_the_index_resumes_from_its_saved_cursor(
     kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with kept(kv):
@@ -88,7 +90,7 @@ async def test_it_goes_on_where_the_last_run_ended(
         await until_found(kv, "Oslo", 2)
 
 
-async def test_it_is_built_anew_where_it_was_away_for_too_long(
+async def test_the_index_is_rebuilt_when_its_cursor_is_in_trimmed_history(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     async with kept(kv):
@@ -102,7 +104,7 @@ async def test_it_is_built_anew_where_it_was_away_for_too_long(
         await until_found(kv, "Oslo", 2)
 
 
-async def test_a_check_names_who_was_wrong_and_puts_that_right(kv: AsyncClient) -> None:
+async def test_a_check_reports_and_repairs_wrong_entries(kv: AsyncClient) -> None:
     await moves(kv, 1, "Oslo")
     await moves(kv, 2, "Rome")
     assert sorted(await index.check(kv)) == ["{1}", "{2}"]

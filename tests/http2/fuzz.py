@@ -1,11 +1,11 @@
-"""Bytes that nobody wrote, for both ends of a connection: from one seed, as many as wanted.
+"""Fuzzes both ends of a connection with any number of inputs, generated from one seed.
 
     python -m tests.http2.fuzz --count 100000 --seed 1
 
-An input is random bytes, frames whose fields are any, or a valid conversation with random damage;
-it comes in pieces. Nothing may be raised but for the calls, no call may stay without an end, what
-is counted of unfinished messages must be nothing in the end, and what is answered must be frames.
-A caller whose frames are valid keeps its connection, whatever its headers and messages hold.
+An input is random bytes, frames with random fields, or a valid conversation with random damage,
+and arrives in fragments. Only calls may fail with an exception, every call must end, the byte
+count of incomplete messages must return to zero, and the output must consist of complete frames.
+A client whose frames are valid keeps its connection, whatever its headers and messages contain.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from tests.http2.support import (
 )
 
 _WRITTEN_BYTES_MAX = 1 << 20
-"""What an input of some kilobytes may be answered with."""
+"""The most bytes that may be written in response to an input of a few kilobytes."""
 _ODD_HEADERS = (
     (":method", "GET"),
     ("content-type", "text/plain"),
@@ -55,14 +55,14 @@ _ODD_HEADERS = (
 
 
 class Fuzzer:
-    """Makes inputs and checks what becomes of them."""
+    """Generates inputs and checks how the links handle them."""
 
     def __init__(self, seed: int) -> None:
         self._random = Random(seed)
         self.outcomes: Counter[str] = Counter()
 
     def run(self, count: int) -> None:
-        with capture_logs():  # handlers that break say so, each time
+        with capture_logs():  # every handler that raises is logged
             asyncio.run(self._run(count))
 
     async def _run(self, count: int) -> None:
@@ -104,7 +104,7 @@ class Fuzzer:
         assert link.waiting_bytes == 0 or link.is_closed
 
     async def _check_odd_calls(self) -> None:
-        """Each call ends with a status, and each failure says whether anything was done."""
+        """Checks that each call ends with a status, and that each failure reports its outcome."""
         link, pipe = served(Service())
         numbers = range(1, 2 * self._random.randint(1, 4), 2)
         self._feed(link, SETTINGS + b"".join(self._odd_call(number) for number in numbers))
@@ -177,7 +177,7 @@ class Fuzzer:
         return SETTINGS + data if self._random.random() < 0.5 else data
 
     def _forged(self) -> bytes:
-        """Frames that are whole; their fields are any."""
+        """Returns complete frames with random fields."""
         random = self._random
         parts = []
         for _ in range(random.randint(1, 12)):

@@ -1,4 +1,4 @@
-"""What the tests of HTTP/2 share: a transport that only notes, a service of raw bytes, servers."""
+"""Shared helpers for HTTP/2 tests: a recording transport, a service of raw bytes, and servers."""
 
 from __future__ import annotations
 
@@ -44,29 +44,29 @@ async def until(condition: Callable[[], object], within_s: float = 30) -> None:
 
 
 def with_prefix(message: bytes) -> bytes:
-    """A message as gRPC writes it."""
+    """Returns `message` with gRPC's length prefix."""
     return prefix_of(message) + message
 
 
 def holds(value: object) -> bool:
-    """Whether it does now: for what changes while type checkers think that it does not."""
+    """Returns `bool(value)`, so that type checkers do not narrow a value that changes later."""
     return bool(value)
 
 
 def frames_of(data: bytes) -> list[Frame]:
-    """The frames in `data`, all of them whole."""
+    """Parses `data`, which must consist of complete frames."""
     found: list[Frame] = []
     while data:
         high, low, kind, flags, number = frames.HEADER.unpack_from(data)
         stop = frames.HEADER_BYTES + (high << 16 | low)
-        assert len(data) >= stop, "a frame is not whole"
+        assert len(data) >= stop, "a frame is truncated"
         found.append((kind, flags, number, data[frames.HEADER_BYTES : stop]))
         data = data[stop:]
     return found
 
 
 class Pipe(asyncio.Transport):
-    """Notes what is written to it."""
+    """A fake transport that records what is written to it."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -83,13 +83,13 @@ class Pipe(asyncio.Transport):
         self.writes += 1
 
     def taken(self) -> list[Frame]:
-        """The frames written since it was last asked."""
+        """Returns the frames written so far, and clears the buffer."""
         data = bytes(self.written)
         self.written.clear()
         return frames_of(data.removeprefix(frames.PREFACE))
 
     def kinds(self) -> list[int]:
-        """The types of the frames written since it was last asked."""
+        """Returns the types of the frames written so far, and clears the buffer."""
         return [kind for kind, _flags, _stream, _payload in self.taken()]
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
@@ -115,7 +115,7 @@ class Pipe(asyncio.Transport):
 
 
 class Service:
-    """Methods whose messages are any bytes."""
+    """A test service whose messages are raw bytes."""
 
     def __init__(self) -> None:
         self.running = 0
@@ -124,7 +124,7 @@ class Service:
         self.left_s: float | None = None
         self.read: list[bytes] = []
         self.go = asyncio.Event()
-        """Set: those who wait may read, or answer."""
+        """Set this to let the waiting handlers read or respond."""
 
     def handler(self) -> dict[str, Handler]:
         answers = {
@@ -214,14 +214,14 @@ def path(method: str) -> str:
 def headers_frame(
     number: int, method: str, *, is_last: bool = False, more: tuple[tuple[str, str], ...] = ()
 ) -> bytes:
-    """Opens a call."""
+    """Returns the HEADERS frame that opens a call."""
     block = encode([*GRPC, (":path", path(method)), *more])
     flags = frames.END_HEADERS | (frames.END_STREAM if is_last else 0)
     return frames.frame(FrameType.HEADERS, flags, number, block)
 
 
 def block_frames(number: int, block: bytes) -> bytes:
-    """A header block of any size, in frames that every receiver takes."""
+    """Splits a header block of any size into frames of the default maximum size."""
     size = frames.FRAME_BYTES_DEFAULT
     return b"".join(
         frames.frame(
@@ -239,12 +239,13 @@ def data_frame(number: int, data: bytes, *, is_last: bool = False) -> bytes:
 
 
 def call_frames(number: int, method: str, request: bytes = b"") -> bytes:
-    """A whole unary call."""
+    """Returns the frames of a complete unary request."""
     return headers_frame(number, method) + data_frame(number, with_prefix(request), is_last=True)
 
 
 def served(service: Service) -> tuple[ServerLink, Pipe]:
-    """The server's end of a connection to the test, which has read and said the opening words."""
+    """Returns a server link on a fake transport, after it has received the preface and sent its
+    settings."""
     link, pipe = ServerLink(service.handler(), {}), Pipe()
     link.connection_made(pipe)
     link.data_received(frames.PREFACE)
@@ -253,7 +254,7 @@ def served(service: Service) -> tuple[ServerLink, Pipe]:
 
 
 def calling() -> tuple[ClientLink, Pipe]:
-    """The caller's end; the peer has said its settings, and the opening has been read."""
+    """Returns a client link on a fake transport, after both sides have sent their settings."""
     client, pipe = ClientLink("host:1"), Pipe()
     client.connection_made(pipe)
     client.data_received(SETTINGS)
@@ -269,7 +270,7 @@ def answer(number: int, message: bytes) -> bytes:
 
 
 def code_of(pipe: Pipe) -> ErrorCode:
-    """Why the connection was ended, by the last frame written."""
+    """Returns the error code of the GOAWAY frame, which must be the last frame written."""
     kind, _flags, _number, payload = pipe.taken()[-1]
     assert kind == FrameType.GOAWAY
     assert pipe.is_shut
@@ -291,7 +292,7 @@ async def direct_server(
     port: int = 0,
     host: str = "127.0.0.1",
 ) -> AsyncIterator[str]:
-    """The address of ServerLink, for all who come."""
+    """Runs a server that gives each connection a `ServerLink`, and yields its address."""
     made: list[ServerLink] = [] if links is None else links
     methods = service.handler()
 
@@ -310,7 +311,7 @@ async def direct_server(
 
 
 class _GenuineCall:
-    """A call of gRPC's own server, as handlers know it."""
+    """Adapts the context of a grpcio call to the interface that our handlers expect."""
 
     def __init__(self, context: Any) -> None:
         self._context = context
@@ -324,7 +325,7 @@ class _GenuineCall:
 
 
 def generic(methods: Mapping[str, Handler]) -> grpc.GenericRpcHandler[Any, Any]:
-    """The same methods, for gRPC's own server."""
+    """Wraps `methods` as a handler for a grpcio server."""
 
     def served_there(handler: Handler) -> Any:
         async def answer(request: Any, context: Any) -> Any:
@@ -347,7 +348,7 @@ def generic(methods: Mapping[str, Handler]) -> grpc.GenericRpcHandler[Any, Any]:
 async def genuine_server(
     service: Service, *options: tuple[str, Any]
 ) -> AsyncIterator[tuple[str, grpc.aio.Server]]:
-    """The address of gRPC's own server, and the server."""
+    """Runs a grpcio server, and yields its address and the server."""
     server = grpc.aio.server(options=[*OPTIONS, *options])
     server.add_generic_rpc_handlers((generic(service.handler()),))
     port = server.add_insecure_port("127.0.0.1:0")

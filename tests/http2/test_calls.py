@@ -1,4 +1,4 @@
-"""The caller's end against gRPC's own server."""
+"""The client side of a connection, against a grpcio server."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ async def test_messages_of_any_size_go_both_ways(link: ClientLink, size: int) ->
     assert not link.outflow.is_full
 
 
-async def test_a_server_whose_windows_are_small_is_sent_no_more_than_it_takes(
+async def test_the_client_respects_the_small_windows_of_a_server(
     service: Service,
 ) -> None:
     small = (("grpc.http2.lookahead_bytes", 1024), ("grpc.http2.bdp_probe", 0))
@@ -67,14 +67,14 @@ async def test_a_server_whose_windows_are_small_is_sent_no_more_than_it_takes(
         await dialer.close()
 
 
-async def test_a_hundred_calls_at_once(link: ClientLink) -> None:
+async def test_a_hundred_concurrent_calls_get_their_own_responses(link: ClientLink) -> None:
     requests = [b"%d" % number for number in range(100)]
     futures = [link.unary(path("Echo"), each, 60, bytes) for each in requests]
     assert await asyncio.gather(*futures) == requests
     assert not link.streams
 
 
-async def test_an_error_comes_with_its_sentence_and_metadata(link: ClientLink) -> None:
+async def test_an_error_carries_its_message_and_metadata(link: ClientLink) -> None:
     with pytest.raises(CallFailed) as caught:
         await link.unary(path("Fail"), "größer als 100% ≤".encode(), 60, bytes)
     assert caught.value.code is Code.FAILED_PRECONDITION
@@ -82,13 +82,13 @@ async def test_an_error_comes_with_its_sentence_and_metadata(link: ClientLink) -
     assert caught.value.trailers["reason"] == "tested"
 
 
-async def test_a_handler_that_breaks_is_unknown(link: ClientLink) -> None:
+async def test_an_unexpected_exception_in_a_handler_gives_status_unknown(link: ClientLink) -> None:
     with pytest.raises(CallFailed, match="KeyError") as caught:
         await link.unary(path("Break"), b"x", 60, bytes)
     assert caught.value.code is Code.UNKNOWN
 
 
-async def test_a_method_that_is_not_there_is_unimplemented(link: ClientLink) -> None:
+async def test_an_unknown_method_is_unimplemented(link: ClientLink) -> None:
     with pytest.raises(CallFailed) as caught:
         await link.unary("/no.Such/Method", b"", 60, bytes)
     assert caught.value.code is Code.UNIMPLEMENTED
@@ -127,7 +127,7 @@ async def test_many_messages_go_to_the_server_on_one_stream(link: ClientLink) ->
     assert await asyncio.wait_for(ended, 60) == (Code.OK, "")
 
 
-async def test_a_stream_that_the_server_ends_says_why(link: ClientLink) -> None:
+async def test_a_stream_that_the_server_ends_reports_its_status(link: ClientLink) -> None:
     ended: asyncio.Future[tuple[Code, str]] = link.loop.create_future()
     stream = link.open_stream(path("Leave"), lambda *end: ended.set_result(end))
     for _ in range(50):
@@ -138,7 +138,7 @@ async def test_a_stream_that_the_server_ends_says_why(link: ClientLink) -> None:
     assert await link.unary(path("Echo"), b"after", 60, bytes) == b"after"
 
 
-async def test_a_server_that_stops_lets_calls_finish_and_takes_no_more(service: Service) -> None:
+async def test_a_stopping_server_lets_calls_finish_and_accepts_no_more(service: Service) -> None:
     async with genuine_server(service) as (address, server):
         dialer = dialer_to(address)
         link = await link_of(dialer)
@@ -154,7 +154,7 @@ async def test_a_server_that_stops_lets_calls_finish_and_takes_no_more(service: 
         await dialer.close()
 
 
-async def test_no_more_calls_are_open_than_the_server_takes(service: Service) -> None:
+async def test_calls_beyond_max_concurrent_streams_use_a_new_connection(service: Service) -> None:
     async with genuine_server(service, ("grpc.max_concurrent_streams", 2)) as (address, _server):
         dialer = dialer_to(address)
         first = await link_of(dialer)
@@ -169,7 +169,7 @@ async def test_no_more_calls_are_open_than_the_server_takes(service: Service) ->
         await dialer.close()
 
 
-async def test_closing_ends_what_is_under_way(service: Service) -> None:
+async def test_closing_fails_the_calls_in_flight(service: Service) -> None:
     async with genuine_server(service) as (address, _server):
         dialer = dialer_to(address)
         future = (await link_of(dialer)).unary(path("Wait"), b"", 60, bytes)
@@ -180,7 +180,7 @@ async def test_closing_ends_what_is_under_way(service: Service) -> None:
         await until(lambda: service.cancelled == 1)
 
 
-async def test_a_stream_of_answers_is_read_to_its_end(link: ClientLink) -> None:
+async def test_a_response_stream_is_read_to_its_end(link: ClientLink) -> None:
     call = link.read_stream(path("Many"), b"part", bytes)
     assert [await call.read() for _ in range(4)] == [b"part"] * 3 + [None]
     failing = link.read_stream(path("Nothing"), b"", bytes)
@@ -189,7 +189,7 @@ async def test_a_stream_of_answers_is_read_to_its_end(link: ClientLink) -> None:
     assert caught.value.code is Code.UNIMPLEMENTED
 
 
-async def test_nothing_is_read_from_the_peer_while_answers_wait_for_their_reader(
+async def test_reading_pauses_while_responses_wait_for_their_reader(
     link: ClientLink,
 ) -> None:
     large = bytes(5 << 20)

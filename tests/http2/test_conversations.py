@@ -1,4 +1,4 @@
-"""A conversation is the same wherever its bytes are cut."""
+"""The server responds the same however a client's bytes are fragmented."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.http2.support import (
 
 
 def conversation() -> bytes:
-    """What a caller says who uses all that there is."""
+    """Returns the bytes of a client that uses every protocol feature."""
     padded = b"\x03" + with_prefix(b"padded") + bytes(3)
     block = encode([*GRPC, (":path", path("Count"))])
     return b"".join(
@@ -56,7 +56,7 @@ def conversation() -> bytes:
 
 
 async def replies(pieces: list[bytes]) -> dict[int, list[Frame]]:
-    """What a server answers to bytes that come in `pieces`, by stream."""
+    """Feeds `pieces` to a server and returns the frames that it sends, by stream."""
     server, pipe = served(Service())
     for piece in pieces:
         server.data_received(piece)
@@ -77,7 +77,7 @@ EXPECTED: dict[int, list[Frame]] = {}
 
 @settings(max_examples=60, suppress_health_check=list(HealthCheck))
 @given(st.data())
-def test_a_conversation_is_the_same_wherever_it_is_cut(data: st.DataObject) -> None:
+def test_responses_are_the_same_however_the_input_is_fragmented(data: st.DataObject) -> None:
     said = conversation()
     if not EXPECTED:
         EXPECTED.update(asyncio.run(replies([said])))
@@ -89,11 +89,11 @@ def test_a_conversation_is_the_same_wherever_it_is_cut(data: st.DataObject) -> N
     assert asyncio.run(replies(pieces)) == EXPECTED
 
 
-def test_a_conversation_is_the_same_byte_by_byte() -> None:
+def test_responses_are_the_same_when_the_input_arrives_byte_by_byte() -> None:
     said = conversation()
     whole = asyncio.run(replies([said]))
     assert asyncio.run(replies([said[at : at + 1] for at in range(len(said))])) == whole
 
 
-def test_frames_are_told_apart() -> None:
+def test_frames_of_splits_concatenated_frames() -> None:
     assert [kind for kind, *_ in frames_of(SETTINGS + frames.window_update(0, 1))] == [4, 8]

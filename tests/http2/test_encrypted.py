@@ -1,4 +1,4 @@
-"""TLS between two links in memory, however the bytes are cut on their way."""
+"""TLS between two links in memory, however the bytes are fragmented."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ def certs(tmp_path_factory: pytest.TempPathFactory) -> Certs:
 
 
 class Wire:
-    """Carries bytes both ways, in pieces of sizes that `size` gives, until both ends are silent."""
+    """Connects a client and a server over TLS in memory, in fragments whose sizes `size`
+    returns."""
 
     def __init__(self, certs: Certs, size: Callable[[], int]) -> None:
         self.service = Service()
@@ -43,7 +44,7 @@ class Wire:
             end.connection_made(pipe)
 
     def relay(self) -> int:
-        """How many bytes it has carried."""
+        """Delivers bytes both ways until both ends are idle. Returns how many it delivered."""
         count = 0
         while any(pipe.written for pipe in self.pipes):
             for pipe, other in ((self.pipes[0], self.ends[1]), (self.pipes[1], self.ends[0])):
@@ -63,7 +64,9 @@ class Wire:
 
 
 @pytest.mark.parametrize("seed", range(8))
-async def test_messages_are_whole_wherever_the_bytes_are_cut(certs: Certs, seed: int) -> None:
+async def test_messages_arrive_intact_however_the_bytes_are_fragmented(
+    certs: Certs, seed: int
+) -> None:
     random = Random(seed)
     most = 1 if seed == 0 else random.choice([3, 100, 5000, 40_000])
     wire = Wire(certs, lambda: random.randint(1, most))
@@ -76,7 +79,7 @@ async def test_messages_are_whole_wherever_the_bytes_are_cut(certs: Certs, seed:
         assert await wire.result(call) == message
 
 
-async def test_nothing_is_said_before_the_node_has_proven_itself(certs: Certs) -> None:
+async def test_neither_the_preface_nor_a_request_is_sent_in_plaintext(certs: Certs) -> None:
     wire = Wire(certs, lambda: 1)
     hello = bytes(wire.pipes[0].written)
     assert hello[0] == 22
@@ -100,7 +103,7 @@ async def test_a_changed_byte_ends_the_connection(certs: Certs) -> None:
     assert caught.value.code is Code.UNAVAILABLE
 
 
-async def test_each_end_hears_that_the_other_has_closed(certs: Certs) -> None:
+async def test_each_end_notices_that_the_other_has_closed(certs: Certs) -> None:
     for closing in (0, 1):
         wire = Wire(certs, lambda: 1 << 20)
         wire.relay()
@@ -111,7 +114,7 @@ async def test_each_end_hears_that_the_other_has_closed(certs: Certs) -> None:
         assert all(pipe.is_shut for pipe in wire.pipes)
 
 
-async def test_a_connection_that_is_cut_in_the_handshake_is_lost(certs: Certs) -> None:
+async def test_a_connection_lost_during_the_handshake_fails_to_open(certs: Certs) -> None:
     wire = Wire(certs, lambda: 1 << 20)
     wire.ends[0].connection_lost(ConnectionResetError("cut"))
     with pytest.raises(ConnectionError, match="cut"):
@@ -119,7 +122,7 @@ async def test_a_connection_that_is_cut_in_the_handshake_is_lost(certs: Certs) -
 
 
 @pytest.mark.timeout(20)
-async def test_bytes_behind_the_closing_alert_are_ignored(certs: Certs) -> None:
+async def test_bytes_after_the_closing_alert_are_ignored(certs: Certs) -> None:
     wire = Wire(certs, lambda: 1 << 20)
     wire.relay()
     wire.ends[0].close()

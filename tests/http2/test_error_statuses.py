@@ -1,4 +1,5 @@
-"""Calls that no node has answered: what their callers are told, and whether a write may be done."""
+"""Calls that get no response from a node: their errors, and whether a write may have been
+applied."""
 
 from __future__ import annotations
 
@@ -21,7 +22,7 @@ def page(status: str, body: bytes, kind: str = "text/html") -> bytes:
 
 
 async def failure_of(said: bytes) -> CallFailed:
-    """What a call is told whose peer has said that; other calls of the connection go on."""
+    """Returns the error of a call that receives `data`. Another call must be unaffected."""
     client, _pipe = calling()
     future, other = (client.unary(path("Echo"), b"", None, bytes) for _ in range(2))
     client.data_received(said)
@@ -51,7 +52,7 @@ async def failure_of(said: bytes) -> CallFailed:
         ("599", Code.UNKNOWN, RetryVerdict.UNKNOWN),
     ],
 )
-async def test_a_proxy_s_page_says_whether_a_write_may_have_been_applied(
+async def test_the_http_status_of_a_proxy_decides_whether_a_write_may_have_been_applied(
     status: str, code: Code, verdict: RetryVerdict, body: bytes
 ) -> None:
     problem = await failure_of(page(status, body))
@@ -61,14 +62,14 @@ async def test_a_proxy_s_page_says_whether_a_write_may_have_been_applied(
     assert classify_error(problem, "n1").verdict is verdict
 
 
-async def test_a_page_where_an_answer_should_be_is_no_answer() -> None:
+async def test_an_html_page_with_status_200_has_an_unknown_outcome() -> None:
     problem = await failure_of(page("200", PAGE))
     assert problem.code is Code.UNKNOWN
     assert "text/html" in (problem.details or "")
     assert classify_error(problem, "n1").verdict is RetryVerdict.UNKNOWN
 
 
-async def test_what_comes_before_the_answer_is_passed_over() -> None:
+async def test_an_informational_response_is_ignored() -> None:
     client, pipe = calling()
     future = client.unary(path("Echo"), b"", None, bytes)
     hints = frames.headers(1, encode([(":status", "103"), ("link", "x")]))
@@ -86,11 +87,13 @@ async def test_what_comes_before_the_answer_is_passed_over() -> None:
     ],
     ids=["refused", "cancelled", "failed"],
 )
-async def test_a_stream_that_was_refused_was_not_read(said: bytes, verdict: RetryVerdict) -> None:
+async def test_of_the_reset_codes_only_refused_stream_is_safe_to_retry(
+    said: bytes, verdict: RetryVerdict
+) -> None:
     assert classify_error(await failure_of(said), "n1").verdict is verdict
 
 
-async def test_calls_above_the_last_of_a_goaway_may_be_sent_again_and_others_are_unknown() -> None:
+async def test_only_calls_above_the_last_stream_id_of_a_goaway_are_safe_to_retry() -> None:
     client, _pipe = calling()
     futures = [client.unary(path("Echo"), b"", None, bytes) for _ in range(2)]
     client.data_received(frames.goaway(1, ErrorCode.NO_ERROR, "stopping"))

@@ -26,7 +26,7 @@ def test_settings_are_pairs_of_a_name_and_a_value() -> None:
 
 
 @pytest.mark.parametrize("length", [1, 5, 7, 13])
-def test_settings_of_another_length_are_refused(length: int) -> None:
+def test_settings_of_an_invalid_length_are_refused(length: int) -> None:
     with pytest.raises(ProtocolViolation, match="SETTINGS has") as caught:
         frames.read_settings(bytes(length))
     assert caught.value.code is ErrorCode.FRAME_SIZE_ERROR
@@ -45,11 +45,13 @@ def test_settings_of_another_length_are_refused(length: int) -> None:
         ),
     ],
 )
-def test_frames_of_fixed_form(written: bytes, expected: str) -> None:
+def test_window_update_reset_and_goaway_frames_have_the_expected_bytes(
+    written: bytes, expected: str
+) -> None:
     assert written == bytes.fromhex(expected)
 
 
-def test_a_goaway_is_read_and_its_reserved_bit_passed_over() -> None:
+def test_the_reserved_bit_of_a_goaway_is_ignored() -> None:
     payload = bytes.fromhex("80000005 00000002") + b"why \xff"
     assert frames.read_goaway(payload) == (5, 2, "why \N{REPLACEMENT CHARACTER}")
 
@@ -60,7 +62,7 @@ def test_the_reason_in_a_goaway_is_bounded() -> None:
 
 
 @pytest.mark.parametrize("length", [0, 3, 5, 8])
-def test_numbers_of_another_length_are_refused(length: int) -> None:
+def test_a_uint32_payload_of_the_wrong_length_is_refused(length: int) -> None:
     with pytest.raises(ProtocolViolation) as caught:
         frames.read_uint32(bytes(length))
     assert caught.value.code is ErrorCode.FRAME_SIZE_ERROR
@@ -83,7 +85,7 @@ def test_a_goaway_that_is_too_short_is_refused() -> None:
         (frames.END_STREAM, b"", b""),
     ],
 )
-def test_padding_and_priority_are_taken_off(flags: int, payload: bytes, rest: bytes) -> None:
+def test_padding_and_priority_are_stripped(flags: int, payload: bytes, rest: bytes) -> None:
     assert frames.without_padding(flags, payload) == rest
 
 
@@ -97,6 +99,6 @@ def test_padding_and_priority_are_taken_off(flags: int, payload: bytes, rest: by
         (frames.PADDED | frames.PRIORITY, b"\x01\0\0\0\0\x10"),
     ],
 )
-def test_padding_that_leaves_less_than_nothing_is_refused(flags: int, payload: bytes) -> None:
+def test_padding_or_priority_longer_than_the_payload_is_refused(flags: int, payload: bytes) -> None:
     with pytest.raises(ValueError, match="fram"):
         frames.without_padding(flags, payload)

@@ -1,11 +1,11 @@
-"""A sample of what `python -m tests.http2.fuzz` runs at length."""
+"""A short run of the fuzzer, `python -m tests.http2.fuzz`."""
 
 from __future__ import annotations
 
 from tests.http2.fuzz import Fuzzer
 
 
-def test_bytes_that_nobody_wrote_end_a_connection_and_nothing_else() -> None:
+def test_fuzzed_input_at_worst_ends_its_connection() -> None:
     fuzzer = Fuzzer(seed=0)
     fuzzer.run(3_000)
     outcomes = fuzzer.outcomes

@@ -1,4 +1,4 @@
-"""Header blocks, as an implementation that others wrote reads and writes them."""
+"""Header blocks, checked against the third-party `hpack` encoder and decoder."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def read(block: bytes) -> list[tuple[str, str]]:
 
 
 @pytest.mark.parametrize("length", [0, 1, 126, 127, 128, 254, 255, 256, 16_510, 16_511, 40_000])
-def test_strings_of_any_length_are_read_by_others(length: int) -> None:
+def test_hpack_decodes_our_strings_of_any_length(length: int) -> None:
     value = "v" * length
     assert read(blocks.encode([("name", value), ("after", "x")])) == [
         ("name", value),
@@ -24,7 +24,7 @@ def test_strings_of_any_length_are_read_by_others(length: int) -> None:
     ]
 
 
-def test_what_others_compress_is_read() -> None:
+def test_huffman_coded_headers_from_hpack_are_decoded() -> None:
     encoder = Encoder()
     encoder.header_table_size = 0
     written = [
@@ -86,18 +86,18 @@ def test_the_last_of_two_headers_of_one_name_counts() -> None:
     ],
     ids=["half", "index 0", "no entry", "length", "string", "table", "added", "number"],
 )
-def test_blocks_that_cannot_be_read_are_refused(block: bytes) -> None:
+def test_malformed_blocks_are_refused(block: bytes) -> None:
     with pytest.raises(ProtocolViolation, match="headers cannot be read") as caught:
         blocks.decode(block)
     assert caught.value.code is ErrorCode.COMPRESSION_ERROR
 
 
-def test_a_small_block_that_stands_for_very_much_is_refused() -> None:
+def test_a_small_block_that_expands_beyond_the_limit_is_refused() -> None:
     with pytest.raises(blocks.HeadersTooLarge):
-        blocks.decode(b"\x90" * 8000)  # "accept-encoding: gzip, deflate", by its number
+        blocks.decode(b"\x90" * 8000)  # "accept-encoding: gzip, deflate", by its index
 
 
-def test_a_request_is_what_grpc_asks_for() -> None:
+def test_a_request_has_the_headers_that_grpc_requires() -> None:
     block = blocks.request_block("/a.B/C", "host:1", 250)
     assert read(block) == [
         (":method", "POST"),
@@ -143,7 +143,7 @@ def test_timeouts_have_units(said: str, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("said", ["", "S", "1", "1s", "-1S", "+1S", "1.5S", "123456789S", "١S"])
-def test_what_is_no_timeout_is_refused(said: str) -> None:
+def test_an_invalid_grpc_timeout_is_refused(said: str) -> None:
     with pytest.raises(ValueError, match="grpc-timeout"):
         blocks.timeout_s({"grpc-timeout": said})
 
@@ -152,7 +152,7 @@ def test_what_is_no_timeout_is_refused(said: str) -> None:
     "details",
     ["", "plain words, with: marks!", "100% of it", "a\nb\r\0", "größer als ≤ 7 🙂", "%41"],
 )
-def test_details_come_through_as_they_were(details: str) -> None:
+def test_error_details_round_trip(details: str) -> None:
     block = blocks.error_response(9, details)
     said = dict(read(block))
     assert said["grpc-status"] == "9"
@@ -161,21 +161,21 @@ def test_details_come_through_as_they_were(details: str) -> None:
     assert blocks.details_of(blocks.decode(block)) == details
 
 
-def test_details_of_any_length_stay_below_what_a_receiver_takes() -> None:
+def test_long_error_details_are_truncated_to_fit_the_header_limit() -> None:
     for details in ("x" * 100_000, "🙂" * 100_000, "\n" * 100_000):
         block = blocks.error_response(2, details, [("outcome", "unknown")])
         assert len(block) < blocks.BLOCK_BYTES_MAX // 2
         assert details.startswith(blocks.details_of(blocks.decode(block))[:500])
 
 
-def test_details_that_are_wrongly_written_are_read_as_far_as_can_be() -> None:
+def test_malformed_error_details_are_decoded_leniently() -> None:
     assert blocks.details_of({"grpc-message": "50% off %zz %ff"}) == (
         "50% off %zz \N{REPLACEMENT CHARACTER}"
     )
     assert blocks.details_of({}) == ""
 
 
-def test_a_response_that_is_only_an_error_has_all_in_one_block() -> None:
+def test_a_trailers_only_response_has_all_headers_in_one_block() -> None:
     assert read(blocks.error_response(5, "no", [("a", "b")])) == [
         (":status", "200"),
         ("content-type", "application/grpc"),
@@ -195,9 +195,9 @@ def test_a_response_that_is_only_an_error_has_all_in_one_block() -> None:
     ],
     ids=["request", "response", "error"],
 )
-def test_peers_may_have_a_table_of_headers_of_any_size(block: bytes, table_bytes: int) -> None:
+def test_blocks_decode_whatever_the_peers_header_table_size(block: bytes, table_bytes: int) -> None:
     decoder = Decoder()
-    decoder.max_allowed_table_size = table_bytes  # it was announced, and has to be confirmed
+    decoder.max_allowed_table_size = table_bytes  # advertised, so it must be acknowledged
     found = {str(name): str(value) for name, value in decoder.decode(block)}
     assert found == blocks.decode(block)
     assert [str(value) for _name, value in decoder.decode(blocks.OK_TRAILERS)] == ["0"]

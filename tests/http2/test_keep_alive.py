@@ -1,4 +1,4 @@
-"""Peers that fall silent are asked and given up; those that cannot answer are not."""
+"""Keep-alive: a silent peer is pinged and then disconnected, unless it had no chance to reply."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.http2.support import (
 )
 
 
-async def test_a_silent_peer_is_asked_and_given_up() -> None:
+async def test_a_silent_peer_is_pinged_and_then_disconnected() -> None:
     client, pipe = calling()
     future = client.unary(path("Wait"), b"", None, bytes)
     pipe.taken()
@@ -32,10 +32,10 @@ async def test_a_silent_peer_is_asked_and_given_up() -> None:
         await asyncio.wait_for(future, 20)
     assert caught.value.code is Code.UNAVAILABLE
     assert pipe.taken() == [(FrameType.PING, 0, 0, bytes(8))]
-    assert pipe.is_aborted, "nothing that was written will be taken"
+    assert pipe.is_aborted, "the peer will never read the buffered bytes"
 
 
-async def test_a_peer_that_answers_is_kept() -> None:
+async def test_a_peer_that_acknowledges_pings_stays_connected() -> None:
     client, pipe = calling()
     client.unary(path("Wait"), b"", None, bytes)
     pipe.taken()
@@ -47,7 +47,7 @@ async def test_a_peer_that_answers_is_kept() -> None:
     client.disconnect("done")
 
 
-async def test_without_calls_a_caller_does_not_ask_and_a_server_does() -> None:
+async def test_without_calls_only_the_server_sends_pings() -> None:
     client, client_pipe = calling()
     server, server_pipe = served(Service())
     client.keep_alive(0.001, 0.001)
@@ -59,7 +59,7 @@ async def test_without_calls_a_caller_does_not_ask_and_a_server_does() -> None:
     client.disconnect("done")
 
 
-async def test_a_peer_that_takes_what_is_written_is_not_given_up() -> None:
+async def test_a_peer_that_drains_the_write_buffer_stays_connected() -> None:
     server, pipe = served(Service())
     server.data_received(SETTINGS + call_frames(1, "Wait"))
     pipe.unwritten_bytes = 1 << 30
@@ -79,7 +79,7 @@ async def test_a_peer_that_takes_what_is_written_is_not_given_up() -> None:
     await until(lambda: server.is_closed)
 
 
-async def test_a_peer_whose_answer_would_not_be_read_is_not_given_up(
+async def test_a_peer_is_not_pinged_or_disconnected_while_reading_is_paused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(server_end, "_INBOX_BYTES_MAX", 10)
@@ -103,7 +103,7 @@ async def test_a_peer_whose_answer_would_not_be_read_is_not_given_up(
     await server.stop(None)
 
 
-async def test_what_is_written_at_the_end_has_a_bounded_time_to_go_out(
+async def test_a_closing_connection_is_aborted_after_the_linger_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(link, "_LINGER_S", 0.01)

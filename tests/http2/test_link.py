@@ -1,4 +1,4 @@
-"""A connection as a machine: how it opens, and its end when the peer breaks a rule or floods it."""
+"""A connection on a fake transport: its handshake, protocol violations and floods."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.http2.support import (
 )
 
 
-async def test_the_opening_says_what_is_taken_and_that_it_speaks_directly() -> None:
+async def test_the_client_preface_advertises_its_settings_and_the_direct_extension() -> None:
     client, pipe = ClientLink("host:1"), Pipe()
     client.connection_made(pipe)
     assert pipe.written.startswith(frames.PREFACE)
@@ -45,13 +45,13 @@ async def test_the_opening_says_what_is_taken_and_that_it_speaks_directly() -> N
     assert (window[0], window[2], grown) == (FrameType.WINDOW_UPDATE, 0, frames.WINDOW_MAX)
 
 
-async def test_a_server_says_how_many_calls_it_takes_at_once() -> None:
+async def test_a_server_advertises_max_concurrent_streams() -> None:
     server, pipe = serving.ServerLink({}, {}), Pipe()
     server.connection_made(pipe)
     assert dict(frames.read_settings(pipe.taken()[0][3]))[Setting.MAX_CONCURRENT_STREAMS] == 4096
 
 
-async def test_settings_and_pings_are_confirmed() -> None:
+async def test_settings_and_pings_are_acknowledged() -> None:
     server, pipe = served(Service())
     server.data_received(SETTINGS + frames.frame(FrameType.PING, 0, 0, b"8 bytes!"))
     assert pipe.taken() == [
@@ -63,13 +63,13 @@ async def test_settings_and_pings_are_confirmed() -> None:
     assert pipe.taken() == []
 
 
-async def test_frames_of_unknown_types_are_passed_over() -> None:
+async def test_frames_of_unknown_types_are_ignored() -> None:
     server, pipe = served(Service())
     server.data_received(SETTINGS + frames.frame(2, 0, 1, bytes(5)) + frames.frame(200, 7, 9, b"x"))
     assert pipe.kinds() == [FrameType.SETTINGS]
 
 
-async def test_a_caller_may_use_a_table_of_headers_until_it_has_heard_that_there_is_none() -> None:
+async def test_a_client_may_use_the_dynamic_header_table_until_it_sets_the_size_to_zero() -> None:
     service = Service()
     server, pipe = served(service)
     encoder = Encoder()
@@ -85,7 +85,7 @@ async def test_a_caller_may_use_a_table_of_headers_until_it_has_heard_that_there
 
     server.data_received(SETTINGS)
     assert await ask(1) > 80
-    late = encoder.encode([("late", "trailer")])  # of a call that has ended; what it adds stays
+    late = encoder.encode([("late", "trailer")])  # for an ended call, but it updates the table
     server.data_received(frames.headers(1, late, is_last=True))
     assert await ask(3) < 20
     encoder.header_table_size = 0
@@ -97,7 +97,7 @@ async def test_a_caller_may_use_a_table_of_headers_until_it_has_heard_that_there
     assert code_of(pipe) is ErrorCode.COMPRESSION_ERROR
 
 
-# --- rules that a peer breaks
+# --- protocol violations
 
 
 GREAT = frames.settings([(Setting.INITIAL_WINDOW_SIZE, frames.WINDOW_MAX)])
@@ -222,7 +222,7 @@ BROKEN: dict[str, tuple[bytes, ErrorCode]] = {
 
 
 @pytest.mark.parametrize("name", list(BROKEN))
-async def test_a_peer_that_breaks_a_rule_is_told_which_and_left(name: str) -> None:
+async def test_a_protocol_violation_ends_the_connection_with_its_error_code(name: str) -> None:
     data, code = BROKEN[name]
     server, pipe = served(Service())
     server.data_received(SETTINGS + data)
@@ -234,13 +234,13 @@ async def test_a_peer_that_breaks_a_rule_is_told_which_and_left(name: str) -> No
 @pytest.mark.parametrize(
     "first", [frames.window_update(0, 1), call_frames(1, "Echo"), frames.frame(9, 4, 1)]
 )
-async def test_settings_come_first(first: bytes) -> None:
+async def test_the_first_frame_must_be_settings(first: bytes) -> None:
     server, pipe = served(Service())
     server.data_received(first)
     assert code_of(pipe) is ErrorCode.PROTOCOL_ERROR
 
 
-async def test_a_frame_as_large_as_the_limit_is_taken() -> None:
+async def test_a_frame_as_large_as_the_limit_is_accepted() -> None:
     service = Service()
     server, pipe = served(service)
     message = bytes(frames.FRAME_BYTES_MAX - 5)
@@ -251,7 +251,7 @@ async def test_a_frame_as_large_as_the_limit_is_taken() -> None:
     assert pipe.is_shut
 
 
-async def test_what_comes_for_calls_that_have_ended_is_passed_over() -> None:
+async def test_frames_for_ended_calls_are_ignored() -> None:
     server, pipe = served(Service())
     server.data_received(SETTINGS + call_frames(1, "Nothing") + call_frames(3, "Nothing"))
     pipe.taken()
@@ -265,7 +265,7 @@ async def test_what_comes_for_calls_that_have_ended_is_passed_over() -> None:
     assert not server.is_closed
 
 
-# --- floods: each ends the connection, after no more than so many frames
+# --- floods: each ends the connection after a bounded number of frames
 
 
 FLOODS = {
@@ -298,7 +298,7 @@ async def test_a_flood_ends_the_connection(name: str, monkeypatch: pytest.Monkey
     await server.stop(None)
 
 
-async def test_a_header_block_is_not_continued_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_continuation_flood_ends_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link, "_CONTROL_FRAMES_MAX", 100)
     server, pipe = served(Service())
     server.data_received(SETTINGS + frames.frame(FrameType.HEADERS, 0, 1, b""))
@@ -306,7 +306,7 @@ async def test_a_header_block_is_not_continued_for_ever(monkeypatch: pytest.Monk
     assert code_of(pipe) is ErrorCode.ENHANCE_YOUR_CALM
 
 
-async def test_frames_that_carry_something_excuse_pings(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_pings_between_data_frames_are_not_a_flood(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link, "_CONTROL_FRAMES_MAX", 4)
     server, _pipe = served(Service())
     server.data_received(SETTINGS + headers_frame(1, "Count"))
@@ -317,7 +317,7 @@ async def test_frames_that_carry_something_excuse_pings(monkeypatch: pytest.Monk
     await server.stop(None)
 
 
-async def test_a_caller_may_confirm_each_message_of_a_stream(
+async def test_a_window_update_and_a_ping_per_streamed_response_are_not_a_flood(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     class Teller(Service):
@@ -340,7 +340,7 @@ async def test_a_caller_may_confirm_each_message_of_a_stream(
     await server.stop(None)
 
 
-async def test_calls_that_are_reset_as_soon_as_they_run_are_bounded(
+async def test_a_rapid_reset_flood_starts_a_bounded_number_of_handlers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(serving, "_STREAMS_MAX", 10)
@@ -359,7 +359,7 @@ async def test_calls_that_are_reset_as_soon_as_they_run_are_bounded(
     assert not server.streams
 
 
-async def test_no_more_calls_are_taken_at_once_than_was_said(
+async def test_calls_beyond_max_concurrent_streams_are_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(serving, "_STREAMS_MAX", 3)
@@ -374,7 +374,7 @@ async def test_no_more_calls_are_taken_at_once_than_was_said(
     assert FrameType.RST_STREAM not in pipe.kinds()
 
 
-async def test_messages_that_are_not_whole_take_a_bounded_room(
+async def test_the_memory_for_incomplete_requests_is_bounded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(link, "_WAITING_BYTES_MAX", 10_000)
@@ -386,20 +386,20 @@ async def test_messages_that_are_not_whole_take_a_bounded_room(
     assert server.waiting_bytes == 9000
     server.data_received(frames.reset_stream(1, ErrorCode.CANCEL))
     assert server.waiting_bytes == 6000
-    # One that is whole waits for the end of its call.
+    # A complete message still counts until its request stream ends.
     server.data_received(headers_frame(7, "Echo") + data_frame(7, with_prefix(bytes(2000))))
     assert server.waiting_bytes == 8000
     server.data_received(data_frame(7, b"", is_last=True))
     assert server.waiting_bytes == 6000
     server.data_received(data_frame(3, bytes(1101)) + data_frame(5, bytes(1101)))
-    assert server.waiting_bytes == 2 * 4096, "whole now, but their calls have not ended"
+    assert server.waiting_bytes == 2 * 4096, "complete, but their calls have not ended"
     assert not server.is_closed
     server.data_received(headers_frame(9, "Echo") + data_frame(9, half))
     assert code_of(pipe) is ErrorCode.ENHANCE_YOUR_CALM
     await server.stop(None)
 
 
-async def test_a_refused_message_leaves_the_count_as_it_was() -> None:
+async def test_a_refused_message_leaks_no_waiting_bytes() -> None:
     server, pipe = served(Service())
     server.data_received(SETTINGS)
     for number in range(1, 9, 2):

@@ -1,4 +1,4 @@
-"""Unusual requests fail as gRPC and RFC 9113 say, and no other call of their connection does."""
+"""Unusual requests fail as gRPC and RFC 9113 specify, without affecting other calls."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ Header = tuple[str, str | bytes]
 
 
 class Caller:
-    """A connection on which another program's call is under way."""
+    """A client connection to a server, with an unrelated call in flight."""
 
     def __init__(self) -> None:
         self.service = Service()
@@ -50,7 +50,7 @@ class Caller:
         flag: int = 0,
         method: str = "Echo",
     ) -> dict[str, str]:
-        """The headers and trailers of the response."""
+        """Makes a call and returns the headers and trailers of its response."""
         self._number += 2
         headers = {**dict(GRPC), ":path": path(method), **dict(more)}
         block = self.encoder.encode(headers, huffman=False)
@@ -163,7 +163,7 @@ async def test_large_headers_of_a_response_fail_one_call() -> None:
     ],
     ids=["gzip", "deflate", "no encoding", "damaged", "cut", "flag"],
 )
-async def test_compressed_messages(
+async def test_valid_compressed_messages_are_accepted_and_invalid_ones_refused(
     caller: Caller, encoding: str, flag: int, message: bytes, end: object
 ) -> None:
     assert end_of(await caller.call([("grpc-encoding", encoding)], message, flag)) == end
@@ -175,18 +175,18 @@ async def test_a_refused_compression_names_the_accepted_ones(caller: Caller) -> 
     assert said["grpc-accept-encoding"] == "identity,gzip,deflate"
 
 
-async def test_a_handler_that_breaks_may_have_written(caller: Caller) -> None:
+async def test_an_unexpected_exception_in_a_handler_has_an_unknown_outcome(caller: Caller) -> None:
     assert end_of(await caller.call(method="Break")) == (200, Code.UNKNOWN, "unknown")
 
 
-async def test_a_stopping_node_says_unavailable(caller: Caller) -> None:
+async def test_a_stopping_node_fails_running_calls_as_unavailable(caller: Caller) -> None:
     await until(lambda: caller.service.running)
     await caller.link.stop(None)
     ((*_, block),) = of_kind(caller.pipe.taken(), FrameType.HEADERS)
     assert end_of(dict(Decoder().decode(block))) == (200, Code.UNAVAILABLE, "unknown")
 
 
-async def test_a_stopping_node_sends_no_trailers_behind_half_a_message() -> None:
+async def test_a_stopping_node_sends_no_trailers_after_a_partial_message() -> None:
     link, pipe = served(Service())
     link.data_received(SETTINGS + call_frames(1, "Endless"))
     await until(lambda: link.streams[1].unsent)

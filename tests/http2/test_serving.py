@@ -1,4 +1,4 @@
-"""The server's end against gRPC's own clients, and against ours."""
+"""The server side of a connection, against grpcio clients and our own."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tests.http2.support import (
 
 SIZES = (0, 1, 16 << 10, 1 << 20, 20 << 20)
 Channel = Any
-"""The stubs ask for serializers, without which messages are bytes."""
+"""Untyped: the type stubs require serializers, but these tests send raw bytes."""
 
 
 @pytest.fixture
@@ -81,12 +81,12 @@ async def test_responses_go_out_no_faster_than_the_windows_of_a_client_allow(
     assert [len(each) for each in answers] == [400_000] * 8
 
 
-async def test_a_hundred_calls_at_once(channel: Channel) -> None:
+async def test_a_hundred_concurrent_calls_get_their_own_responses(channel: Channel) -> None:
     requests = [b"%d" % number for number in range(100)]
     assert await asyncio.gather(*[unary(channel, "Echo", each) for each in requests]) == requests
 
 
-async def test_an_abort_comes_with_its_sentence_and_metadata(channel: Channel) -> None:
+async def test_an_error_carries_its_message_and_metadata(channel: Channel) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await unary(channel, "Fail", "größer als 100% ≤".encode())
     assert caught.value.code() is grpc.StatusCode.FAILED_PRECONDITION
@@ -95,31 +95,31 @@ async def test_an_abort_comes_with_its_sentence_and_metadata(channel: Channel) -
     assert metadata["reason"] == "tested"
 
 
-async def test_a_handler_that_breaks_is_unknown(channel: Channel) -> None:
+async def test_an_unexpected_exception_in_a_handler_gives_status_unknown(channel: Channel) -> None:
     code, details = await status_of(unary(channel, "Break", b"x"))
     assert (code, details) == (grpc.StatusCode.UNKNOWN, "Unexpected <class 'KeyError'>: 'x'")
 
 
-async def test_what_is_not_served_is_unimplemented(channel: Channel) -> None:
+async def test_an_unknown_method_is_unimplemented(channel: Channel) -> None:
     code, details = await status_of(unary(channel, "Nothing", b"x" * 100_000))
     assert code is grpc.StatusCode.UNIMPLEMENTED
     assert details == "there is no method /test.Service/Nothing here"
 
 
 @pytest.mark.parametrize("size", [0, 10, 3 << 20])
-async def test_a_handler_may_answer_with_many_messages(channel: Channel, size: int) -> None:
+async def test_a_handler_may_stream_many_responses(channel: Channel, size: int) -> None:
     call = channel.unary_stream(path("Many"))(bytes(size), timeout=60)
     assert [len(each) async for each in call] == [size] * 3
 
 
-async def test_many_answers_may_end_with_an_error(channel: Channel) -> None:
+async def test_a_response_stream_may_end_with_an_error(channel: Channel) -> None:
     call = channel.unary_stream(path("Some"))(b"and no more", timeout=60)
     assert await call.read() == b"and no more"
     code, details = await status_of(call.read())
     assert (code, details) == (grpc.StatusCode.DATA_LOSS, "that was all")
 
 
-async def test_many_answers_come_no_faster_than_the_caller_reads(
+async def test_a_response_stream_is_sent_no_faster_than_the_client_reads(
     service: Service, links: list[ServerLink]
 ) -> None:
     # Otherwise grpcio widens its window by the round-trip time, which grows on a busy machine.
@@ -154,7 +154,7 @@ async def test_clients_may_compress(service: Service, way: grpc.Compression) -> 
 async def test_a_handler_knows_the_deadline(channel: Channel, service: Service) -> None:
     await unary(channel, "Echo", b"", timeout=50)
     assert service.left_s is not None
-    assert 30 < service.left_s < 51  # what is said of it is rounded up
+    assert 30 < service.left_s < 51  # the client rounds the timeout up
     await channel.unary_unary(path("Echo"))(b"")
     assert service.left_s is None
 
@@ -177,7 +177,7 @@ async def test_a_call_that_is_cancelled_cancels_its_handler(
     await until(lambda: not links[0].tasks)
 
 
-async def test_a_client_that_goes_cancels_its_handlers(service: Service) -> None:
+async def test_a_client_that_disconnects_cancels_its_handlers(service: Service) -> None:
     async with direct_server(service) as address:
         async with grpc.aio.insecure_channel(address, options=OPTIONS) as channel:
             calls = [unary(channel, "Wait", b"") for _ in range(3)]
@@ -216,7 +216,7 @@ async def test_an_abort_in_the_middle_of_a_stream_ends_it_and_nothing_else(
     other.cancel()
 
 
-async def test_messages_are_taken_as_they_come_in(service: Service) -> None:
+async def test_a_message_callback_gets_messages_as_they_arrive(service: Service) -> None:
     link, pipe = served(service)
     link.data_received(SETTINGS + headers_frame(1, "Take") + data_frame(1, with_prefix(b"a")))
     await until(lambda: service.read == [b"a"])
@@ -226,14 +226,14 @@ async def test_messages_are_taken_as_they_come_in(service: Service) -> None:
     await until(lambda: with_prefix(b"3") in pipe.written)
 
 
-async def test_a_message_that_is_not_taken_ends_its_call(channel: Channel) -> None:
+async def test_an_error_in_a_message_callback_ends_its_call(channel: Channel) -> None:
     call = channel.stream_unary(path("Take"))(timeout=60)
     await call.write(b"a")
     await call.write(b"wrong")
     assert await status_of(call) == (grpc.StatusCode.DATA_LOSS, "that is wrong")
 
 
-async def test_a_handler_that_does_not_read_holds_its_sender_up(
+async def test_a_handler_that_does_not_read_applies_backpressure_to_its_sender(
     channel: Channel,
     service: Service,
     links: list[ServerLink],
@@ -262,7 +262,7 @@ async def test_a_handler_that_does_not_read_holds_its_sender_up(
     assert [len(each) for each in service.read] == [1 << 20] * 64
 
 
-async def test_a_message_over_the_limit_is_refused_and_the_connection_goes_on(
+async def test_a_message_over_the_limit_is_refused_and_the_connection_survives(
     service: Service, links: list[ServerLink], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     unlimited = [*OPTIONS[2:], ("grpc.max_send_message_length", -1)]
@@ -294,7 +294,7 @@ async def test_a_request_that_cannot_be_decoded_is_refused() -> None:
     assert (code, details) == (grpc.StatusCode.INTERNAL, "unreadable: nonsense")
 
 
-async def test_a_port_that_serves_nobody_tells_every_kind_of_caller_why() -> None:
+async def test_a_server_that_refuses_connections_fails_grpcio_and_direct_clients() -> None:
     loop = asyncio.get_running_loop()
     links: dict[ServerLink, None] = {}
     server = await loop.create_server(lambda: ServerLink({}, links, refusal="no"), "127.0.0.1", 0)
@@ -307,7 +307,7 @@ async def test_a_port_that_serves_nobody_tells_every_kind_of_caller_why() -> Non
         await until(lambda: not links)
 
 
-async def test_stopping_lets_calls_finish_within_the_grace(
+async def test_stopping_lets_calls_finish_within_the_grace_period(
     channel: Channel, service: Service, links: list[ServerLink]
 ) -> None:
     call = asyncio.ensure_future(unary(channel, "Wait", b"answer"))
@@ -322,7 +322,7 @@ async def test_stopping_lets_calls_finish_within_the_grace(
 
 
 @pytest.mark.parametrize("grace_s", [None, 0.05])
-async def test_stopping_ends_calls_after_the_grace(
+async def test_stopping_ends_calls_after_the_grace_period(
     channel: Channel, service: Service, links: list[ServerLink], grace_s: float | None
 ) -> None:
     call = asyncio.ensure_future(unary(channel, "Wait", b"answer"))
@@ -333,7 +333,7 @@ async def test_stopping_ends_calls_after_the_grace(
     assert service.cancelled == 1
 
 
-async def test_a_client_with_threads_is_served_too(service: Service) -> None:
+async def test_a_synchronous_grpcio_client_is_served(service: Service) -> None:
     def talk(address: str) -> tuple[bytes, bytes, grpc.StatusCode]:
         def messages() -> Iterator[bytes]:
             yield from (b"a", b"bc", bytes(100_000))

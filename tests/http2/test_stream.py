@@ -1,4 +1,4 @@
-"""Messages out of pieces of bytes."""
+"""Reassembly of gRPC messages from fragments."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Messages(Stream):
         self.found.append(message)
 
 
-def test_a_message_is_a_zero_its_length_and_itself() -> None:
+def test_a_message_is_prefixed_with_a_zero_flag_and_its_length() -> None:
     assert with_prefix(b"abc") == b"\0\0\0\0\x03abc"
     assert with_prefix(b"") == bytes(5)
 
@@ -31,7 +31,9 @@ def test_a_message_is_a_zero_its_length_and_itself() -> None:
     st.lists(st.binary(max_size=40), max_size=8),
     st.lists(st.integers(min_value=0, max_value=400), max_size=30),
 )
-def test_messages_come_out_whole_wherever_they_are_cut(sent: list[bytes], cuts: list[int]) -> None:
+def test_messages_are_reassembled_however_they_are_fragmented(
+    sent: list[bytes], cuts: list[int]
+) -> None:
     stream = Messages()
     data = b"".join(map(with_prefix, sent))
     edges = sorted({0, len(data), *(cut for cut in cuts if cut < len(data))})
@@ -41,7 +43,7 @@ def test_messages_come_out_whole_wherever_they_are_cut(sent: list[bytes], cuts: 
     assert not stream.partial
 
 
-def test_what_is_kept_is_what_has_come_of_the_message_that_is_not_whole() -> None:
+def test_only_the_incomplete_message_is_buffered() -> None:
     stream = Messages()
     stream.feed_data(with_prefix(b"first") + b"\0\0\0", 1000)
     assert (stream.found, len(stream.partial)) == ([b"first"], 3)

@@ -1,4 +1,4 @@
-"""What depends on the loop, on the one that nodes run on: it refuses what the other lets pass."""
+"""Scenarios on uvloop, which nodes run on and which is stricter than asyncio's event loop."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.service.door import Door, link_of, visit
 
 
 class Room(Door):
-    """A node's port, and one caller of it."""
+    """A node's server, with one client."""
 
     async def __aenter__(self) -> Room:
         await super().__aenter__()
@@ -119,7 +119,7 @@ SCENES = (
 
 
 @pytest.mark.parametrize("scene", SCENES, ids=lambda scene: str(scene.__name__))
-def test_on_the_loop_of_nodes(scene: Any) -> None:
+def test_a_scenario_raises_no_unhandled_exception_on_uvloop(scene: Any) -> None:
     told: list[dict[str, Any]] = []
 
     async def watched(work: Coroutine[Any, Any, None]) -> None:
@@ -132,5 +132,5 @@ def test_on_the_loop_of_nodes(scene: Any) -> None:
         runner.run(watched(scene()))
         runner.close()
         gc.collect()
-    # The streams of these tests leave it that they were reset.
+    # The tests' own streams report that they were reset; ignore those errors.
     assert [each for each in told if not isinstance(each.get("exception"), OSError)] == []

@@ -1,6 +1,6 @@
-"""What is asked on a connection that leads nowhere any more is not left to its deadline.
+"""The client's keep-alive detects a dead connection before the deadlines of its calls.
 
-In virtual time, with a transport that only notes.
+The tests run in virtual time, on a fake transport.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ ANSWER_S = 5.0
 
 
 class Watched:
-    """A connection that is looked after."""
+    """A client link that `ClientKeepAlive` monitors."""
 
     def __init__(self) -> None:
         self.link, self.pipe = calling()
@@ -33,7 +33,7 @@ class Watched:
         self.silences += 1
 
     def call(self) -> asyncio.Future[bytes]:
-        """As a channel does it."""
+        """Starts a call and wakes the keep-alive, as a channel does."""
         future = self.link.unary(path("Wait"), b"", None, bytes)
         if self.watch.is_idle:
             self.watch.wake()
@@ -49,7 +49,7 @@ def in_virtual_time(test: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[
 
 
 @in_virtual_time
-async def test_a_ping_goes_with_the_first_call_after_a_rest() -> None:
+async def test_the_first_call_after_an_idle_period_sends_a_ping() -> None:
     watched = Watched()
     watched.call()
     assert FrameType.PING not in watched.pipe.kinds()
@@ -62,7 +62,7 @@ async def test_a_ping_goes_with_the_first_call_after_a_rest() -> None:
 
 
 @in_virtual_time
-async def test_silence_is_told_soon_although_the_call_was_given_up_before() -> None:
+async def test_silence_is_reported_soon_even_if_the_call_was_cancelled() -> None:
     watched = Watched()
     await asyncio.sleep(3 * CHECK_INTERVAL_S)
     watched.call().cancel()
@@ -74,7 +74,7 @@ async def test_silence_is_told_soon_although_the_call_was_given_up_before() -> N
 
 
 @in_virtual_time
-async def test_a_peer_that_answers_pings_may_take_its_time() -> None:
+async def test_a_call_may_take_long_if_the_peer_acknowledges_pings() -> None:
     watched = Watched()
     call = watched.call()
     pings = 0
@@ -89,7 +89,7 @@ async def test_a_peer_that_answers_pings_may_take_its_time() -> None:
 
 
 @in_virtual_time
-async def test_a_connection_that_rests_is_not_asked() -> None:
+async def test_an_idle_connection_is_not_pinged() -> None:
     watched = Watched()
     await asyncio.sleep(10 * IDLE_S)
     assert not watched.pipe.kinds()
@@ -132,7 +132,7 @@ async def test_a_peer_that_vanishes_during_a_slow_call_is_noticed_before_the_tim
 
 
 @in_virtual_time
-async def test_another_call_beside_a_slow_one_is_checked_as_soon_as_ever() -> None:
+async def test_a_slow_call_does_not_delay_the_check_for_a_normal_call() -> None:
     watched = Watched()
     slow = slow_call(watched)
     await asyncio.sleep(1.0)

@@ -1,4 +1,5 @@
-"""What is sent keeps to the peer's windows, in order; what comes is read no faster than used."""
+"""Flow control: data is sent in order within the peer's windows, and read no faster than it is
+consumed."""
 
 from __future__ import annotations
 
@@ -23,7 +24,7 @@ from tests.http2.support import (
 )
 
 
-async def test_what_has_no_room_waits_and_goes_out_in_order_and_the_end_with_its_last() -> None:
+async def test_blocked_data_is_sent_in_order_with_end_stream_on_the_last_frame() -> None:
     client, pipe = calling()
     small_window(client, 10)
     pipe.taken()
@@ -39,7 +40,7 @@ async def test_what_has_no_room_waits_and_goes_out_in_order_and_the_end_with_its
     client.disconnect("done")
 
 
-async def test_a_frame_is_no_larger_than_the_peer_takes() -> None:
+async def test_a_frame_does_not_exceed_the_peers_max_frame_size() -> None:
     client, pipe = calling()
     small_window(client, 1 << 20)
     client.data_received(frames.window_update(0, 1 << 20))
@@ -68,11 +69,11 @@ async def test_the_window_of_the_connection_bounds_all_streams_together() -> Non
     client.disconnect("done")
 
 
-async def test_a_window_that_settings_shrink_below_nothing_is_waited_for() -> None:
+async def test_a_window_that_settings_make_negative_blocks_sending() -> None:
     client, pipe = calling()
     small_window(client, 100)
     client.unary(path("Echo"), bytes(145), None, bytes)
-    small_window(client, 20)  # 100 are on their way: 80 too many
+    small_window(client, 20)  # 100 bytes are in flight: 80 too many
     pipe.taken()
     client.data_received(frames.window_update(1, 80))
     assert of_kind(pipe.taken(), FrameType.DATA) == []
@@ -83,7 +84,7 @@ async def test_a_window_that_settings_shrink_below_nothing_is_waited_for() -> No
     client.disconnect("done")
 
 
-async def test_trailers_come_behind_a_response_that_had_to_wait() -> None:
+async def test_trailers_follow_a_response_that_was_blocked_by_flow_control() -> None:
     server, pipe = served(Service())
     server.data_received(frames.settings([(Setting.INITIAL_WINDOW_SIZE, 1000)]))
     server.data_received(call_frames(1, "Size", b"4000"))
@@ -97,7 +98,7 @@ async def test_trailers_come_behind_a_response_that_had_to_wait() -> None:
     assert not server.streams
 
 
-async def test_windows_are_opened_again_before_they_are_used_up(
+async def test_windows_are_refilled_before_they_are_exhausted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(link, "_WINDOW_REFILL", 1000)
@@ -114,7 +115,7 @@ async def test_windows_are_opened_again_before_they_are_used_up(
     await server.stop(None)
 
 
-async def test_data_of_ended_calls_count_for_the_connection(
+async def test_data_for_an_ended_call_counts_against_the_connection_window(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(link, "_WINDOW_REFILL", 1000)
@@ -127,7 +128,7 @@ async def test_data_of_ended_calls_count_for_the_connection(
     assert frames.read_uint32(update[3]) >= 1000
 
 
-async def test_whoever_waits_for_room_is_told_when_a_blocked_call_ends() -> None:
+async def test_on_writable_is_called_when_a_blocked_call_ends() -> None:
     client, _pipe = calling()
     small_window(client, 10)
     told: list[bool] = []
@@ -139,10 +140,10 @@ async def test_whoever_waits_for_room_is_told_when_a_blocked_call_ends() -> None
     assert told == [False]
 
 
-# --- reading no more than is worked off
+# --- backpressure on reading
 
 
-async def test_a_handler_that_does_not_read_stops_the_connection_and_one_that_reads_starts_it(
+async def test_reading_pauses_while_a_handler_does_not_read_and_resumes_when_it_does(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(server_end, "_INBOX_BYTES_MAX", 1000)
@@ -161,7 +162,7 @@ async def test_a_handler_that_does_not_read_stops_the_connection_and_one_that_re
 
 
 @pytest.mark.parametrize("end", ["it is reset", "it aborts"])
-async def test_a_call_that_ends_unread_does_not_leave_the_connection_stopped(
+async def test_a_call_that_ends_with_unread_messages_resumes_reading(
     end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server_end, "_INBOX_BYTES_MAX", 1000)
@@ -178,7 +179,7 @@ async def test_a_call_that_ends_unread_does_not_leave_the_connection_stopped(
     assert data_frame(3, with_prefix(b"next")) in bytes(pipe.written)
 
 
-async def test_a_large_request_does_not_stop_the_connection(
+async def test_a_large_unary_request_does_not_pause_reading(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(server_end, "_INBOX_BYTES_MAX", 1000)
@@ -191,7 +192,7 @@ async def test_a_large_request_does_not_stop_the_connection(
     assert data_frame(1, with_prefix(bytes(5000))) in bytes(pipe.written)
 
 
-async def test_a_caller_that_does_not_read_its_answers_is_not_listened_to() -> None:
+async def test_reading_pauses_while_the_client_does_not_read_its_responses() -> None:
     server, pipe = served(Service())
     server.pause_writing()
     assert holds(server.outflow.is_full)

@@ -10,13 +10,13 @@ _IMPOSSIBLE = b"not a value"
 
 
 def is_linearizable(operations: Sequence[Operation]) -> bool:
-    """Whether some order of all that certainly took effect, and of any of the unknown, is valid."""
+    """Whether the successful operations, plus any of unknown outcome, have a valid order."""
     left = [each for each in operations if each.outcome is not OpOutcome.FAIL]
     return _can_go_on(left, None)
 
 
 def is_valid_order(order: Sequence[Operation]) -> bool:
-    """Whether `order` keeps to real time and every answer is right."""
+    """Whether `order` respects real time and explains every result."""
     value: bytes | None = None
     for place, operation in enumerate(order):
         if any(_precedes(later, operation) for later in order[place + 1 :]):

@@ -1,9 +1,9 @@
-"""Synthetic histories of registers: good ones, and violations planted in them.
+"""Synthetic histories of registers: valid ones, and planted violations.
 
-A good history comes from a register that is atomic by construction: each operation takes effect at
-one moment between its invocation and its return. What is planted carries its own proof, so that no
-judge is needed to know that it is bad: some operations follow each other without overlap, and what
-the last one read cannot be what the others left.
+A valid history comes from a register that is atomic by construction: each operation takes effect at
+one moment between its invocation and its return. A planted violation is evident without a judge:
+some operations follow each other without overlap, and the last one reads a value that the others
+cannot have left.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ REGISTER = (OpKind.GET, OpKind.GET, OpKind.PUT, OpKind.PUT, OpKind.DELETE, OpKin
 
 @dataclass(frozen=True)
 class Shape:
-    """What a history is like."""
+    """The parameters of a generated history."""
 
     operations: int = 2000
     keys: int = 1
@@ -28,14 +28,14 @@ class Shape:
     kinds: tuple[OpKind, ...] = REGISTER
     unique_values: bool = True
     unknown: float = 0.03
-    """The share of operations whose client never learns what became of them."""
+    """The share of operations with an unknown outcome."""
     failed: float = 0.03
     duration_ns_max: int = 1000
     pause_ns_max: int = 200
 
 
 def good_history(random: Random, shape: Shape) -> History:
-    """From atomic registers with random delays; by invocation."""
+    """Returns a history of atomic registers with random delays, sorted by invocation time."""
     registers: dict[bytes, bytes | None] = {}
     history = History()
     for effect_ns, client, invoked_ns, returned_ns in _schedule(random, shape):
@@ -68,7 +68,7 @@ def _ask(
     key: bytes,
     effect_ns: int,
 ) -> Operation:
-    """A question whose outcome is open."""
+    """Draws an operation that has no outcome yet."""
     kind = random.choice(shape.kinds)
     value = b"%d/%d" % (effect_ns, random.getrandbits(40))
     if not shape.unique_values:
@@ -114,11 +114,10 @@ def _take_effect(
     )
 
 
-# What is planted
+# Planted violations
 
 Plant = Callable[[Random, History], bool]
-"""Changes answers in a history with unique values so that it is bad; False where it finds no place
-for that."""
+"""Changes results to make a history with unique values invalid. Returns False if it cannot."""
 
 
 def _of_some_key(random: Random, history: History) -> list[Operation]:
@@ -134,14 +133,14 @@ def _is_get(operation: Operation) -> bool:
 
 
 def _after(operations: list[Operation], first: Operation) -> Iterator[Operation]:
-    """Those that began after `first` had ended."""
+    """Returns the operations that began after `first` had ended."""
     assert first.returned_ns is not None
     end_ns = first.returned_ns
     return (each for each in operations if each.invoked_ns > end_ns)
 
 
 def _first(operations: Iterator[Operation], is_wanted: Callable[[Operation], bool]) -> Operation:
-    """Raises StopIteration where there is none."""
+    """Returns the first wanted operation. Raises StopIteration if there is none."""
     return next(each for each in operations if is_wanted(each))
 
 

@@ -1,7 +1,7 @@
-"""Synthetic histories of counters, lists and sets: good ones, and violations planted in them.
+"""Synthetic histories of counters, lists and sets: valid ones, and planted violations.
 
-Like those of registers: each operation takes effect at one moment between invocation and return.
-What is planted is wrong by itself, whatever a judge says.
+As in register histories, each operation takes effect at one moment between invocation and return. A
+planted violation is invalid by construction, independently of the judge.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from kvstore.proof.judge.operation import SEPARATOR, Operation, OpKind, OpOutcom
 
 @dataclass(frozen=True)
 class ObjectShape:
-    """What a history is like."""
+    """The parameters of a generated history."""
 
     operations: int = 2000
     keys: int = 5
@@ -46,7 +46,7 @@ def _schedule(random: Random, shape: ObjectShape) -> list[Times]:
 def _ends(
     random: Random, shape: ObjectShape, returned_ns: int
 ) -> tuple[OpOutcome, int | None, bool]:
-    """How a write ends, and whether it takes effect."""
+    """Draws the outcome of a write, its return time, and whether it takes effect."""
     fate = random.random()
     if fate < shape.failed:
         return OpOutcome.FAIL, returned_ns, False
@@ -56,7 +56,7 @@ def _ends(
 
 
 def good_counters(random: Random, shape: ObjectShape) -> History:
-    """Counters that go up."""
+    """Returns a valid history of counters that only increase."""
     held: dict[bytes, int] = {}
     history = History()
     for _effect_ns, client, invoked_ns, returned_ns in _schedule(random, shape):
@@ -82,7 +82,7 @@ def good_counters(random: Random, shape: ObjectShape) -> History:
 
 
 def good_lists(random: Random, shape: ObjectShape) -> History:
-    """Lists that grow."""
+    """Returns a valid history of append-only lists."""
     held: dict[bytes, list[bytes]] = {}
     history = History()
     for number, (_effect_ns, client, invoked_ns, returned_ns) in enumerate(
@@ -108,7 +108,7 @@ def good_lists(random: Random, shape: ObjectShape) -> History:
 
 
 def good_sets(random: Random, shape: ObjectShape) -> History:
-    """Sets that elements come to and go from."""
+    """Returns a valid history of sets with adds and removes."""
     held: dict[bytes, set[bytes]] = {}
     history = History()
     for number, (_effect_ns, client, invoked_ns, returned_ns) in enumerate(
@@ -138,13 +138,13 @@ def good_sets(random: Random, shape: ObjectShape) -> History:
     return history
 
 
-# What is planted
+# Planted violations
 
 Plant = Callable[[Random, History], None]
 
 
 def _last_read(random: Random, history: History, kind: OpKind) -> Operation:
-    """Of some key that is read late enough for much to have come before."""
+    """Picks one of the last reads, so that many writes precede it."""
     reads = [e for e in history.operations if e.op is kind and (e.output or e.outputs)]
     return random.choice(reads[-20:])
 
@@ -161,14 +161,14 @@ def _done_before(history: History, read: Operation, kind: OpKind) -> list[Operat
 
 
 def lose_an_increment(random: Random, history: History) -> None:
-    """A read holds less than all that was acknowledged before it."""
+    """A read returns less than the sum of the increments acknowledged before it."""
     read = _last_read(random, history, OpKind.GET)
     done = _done_before(history, read, OpKind.INCREMENT)
     read.output = b"%d" % (sum(int(each.input or b"0") for each in done) - 1)
 
 
 def count_twice(random: Random, history: History) -> None:
-    """A read holds more than all that had begun."""
+    """A read returns more than the sum of all increments."""
     read = _last_read(random, history, OpKind.GET)
     every = [e for e in history.operations if e.key == read.key and e.op is OpKind.INCREMENT]
     read.output = b"%d" % (sum(int(each.input or b"0") for each in every) + 1)

@@ -1,7 +1,8 @@
-"""Synthetic histories of change streams: good ones, and mistakes planted in them.
+"""Synthetic histories of change streams: valid ones, and planted bugs.
 
-Partitions are logs of changes. Writers add to them at one moment between invocation and return, and
-watchers are given what stands there. What is planted is wrong by itself, whatever a judge says.
+Each partition is a log of changes. Writers append to it at one moment between invocation and
+return, and watchers receive its contents. A planted bug is invalid by construction, independently
+of the judge.
 """
 
 from __future__ import annotations
@@ -20,17 +21,17 @@ PUT, DELETE, EXPIRY = ChangeKind.PUT, ChangeKind.DELETE, ChangeKind.EXPIRY
 
 @dataclass(frozen=True)
 class StreamShape:
-    """What a history is like."""
+    """The parameters of a generated history."""
 
     writes: int = 300
     partitions: int = 2
     keys: int = 5
-    """Of each kind in each partition: registers, counters, and keys with a lifetime."""
+    """The number of keys per kind and partition: registers, counters, and keys with a TTL."""
     clients: int = 6
     unknown: float = 0.1
     watchers: int = 4
     parts: int = 6
-    """Of each watcher: it goes on where the last one ended."""
+    """The number of streams per watcher. Each resumes where the previous one ended."""
 
 
 class Store:
@@ -44,7 +45,7 @@ class Store:
         self.now_ns = 10
 
     def write(self) -> None:
-        """One more, of any kind; others overlap it."""
+        """Adds a write of a random kind, which may overlap other operations."""
         random = self.random
         partition = random.randrange(self.shape.partitions)
         kind, place = random.choice("rrcm"), random.randrange(self.shape.keys)
@@ -68,7 +69,7 @@ class Store:
         else:
             asked.op, asked.input = OpKind.PUT, b"%d.%d" % (client, self.now_ns)
             change = (PUT, asked.input)
-        if kind == "m":  # it may end at any time from now on
+        if kind == "m":  # it may expire at any time from now on
             self.history.add(Operation(0, OpKind.DELETE, key, begins_ns, OpOutcome.UNKNOWN))
         is_unknown = random.random() < self.shape.unknown
         if not is_unknown or random.random() < 0.5:
@@ -93,7 +94,7 @@ class Store:
         return change.revision
 
     def look(self) -> None:
-        """Somebody reads a key of each partition, and is told how far that has come."""
+        """Reads a key of each partition, which records the partition's current revision."""
         for partition, log in enumerate(self.logs):
             self.now_ns += 10
             key = PREFIX + b"%dnever" % partition
@@ -106,11 +107,11 @@ class Store:
             )
 
     def position(self) -> dict[int, int]:
-        """Of all partitions, now."""
+        """Returns the current revision of each partition."""
         return {partition: len(log) for partition, log in enumerate(self.logs)}
 
     def watch(self, client: int, after: dict[int, int] | None) -> dict[int, int]:
-        """One watcher is given all there is after a position, or a snapshot."""
+        """Delivers all changes after a position to one watcher, or a snapshot if it has none."""
         self.now_ns += 10
         through, given = self.position(), []
         if after is None:
@@ -124,7 +125,7 @@ class Store:
 
 
 def good_streams(random: Random, shape: StreamShape) -> History:
-    """Writers and watchers; some of these begin with a snapshot."""
+    """Returns a valid history of writers and watchers. Some watchers begin with a snapshot."""
     store = Store(random, shape)
     at: dict[int, dict[int, int] | None] = {
         100 + number: dict.fromkeys(range(shape.partitions), 0) if number % 2 else None
@@ -143,7 +144,7 @@ def good_streams(random: Random, shape: StreamShape) -> History:
     return store.history
 
 
-# What is planted
+# Planted bugs
 
 Plant = Callable[[Random, History], None]
 
@@ -151,7 +152,7 @@ Plant = Callable[[Random, History], None]
 def _part(
     random: Random, history: History, kind: ChangeKind = PUT
 ) -> tuple[Operation, RecordedChange]:
-    """A stream that goes on from a cursor, and a change in it."""
+    """Picks a stream that resumes from a cursor, and a change in it."""
     parts = [each for each in history.operations if each.stream and each.stream.after]
     choices = [
         (part, change)
@@ -173,7 +174,7 @@ def _changes(part: Operation) -> list[RecordedChange]:
 
 
 def miss_a(kind: ChangeKind) -> Plant:
-    """One stream does not give a change that it is past."""
+    """One stream skips a change."""
 
     def plant(random: Random, history: History) -> None:
         part, change = _part(random, history, kind)
@@ -183,7 +184,7 @@ def miss_a(kind: ChangeKind) -> Plant:
 
 
 def lose_a_delete(random: Random, history: History) -> None:
-    """No stream gives a delete that was acknowledged."""
+    """No stream delivers an acknowledged delete."""
     gone = _part(random, history, DELETE)[1]
     while not _is_acknowledged(history, gone):
         gone = _part(random, history, DELETE)[1]
@@ -192,19 +193,19 @@ def lose_a_delete(random: Random, history: History) -> None:
 
 
 def _is_acknowledged(history: History, gone: RecordedChange) -> bool:
-    """Whether no delete of its key was left without an answer."""
+    """Whether every delete of the change's key was acknowledged."""
     deletes = [e for e in history.operations if e.op is OpKind.DELETE and e.key == gone.key]
     return all(each.is_ok for each in deletes)
 
 
 def give_twice(random: Random, history: History) -> None:
-    """A stream gives a change again, later."""
+    """A stream delivers a change twice."""
     part, change = _part(random, history)
     _give(part, [*_changes(part), change])
 
 
 def give_out_of_order(random: Random, history: History) -> None:
-    """Two changes of a partition change places."""
+    """A stream delivers the changes of a partition in reverse order."""
     part, change = _part(random, history)
     of_partition = [each for each in _changes(part) if each.partition == change.partition]
     while len(of_partition) < 2:
@@ -215,7 +216,7 @@ def give_out_of_order(random: Random, history: History) -> None:
 
 
 def begin_at_the_first_position(random: Random, history: History) -> None:
-    """A stream that goes on from a cursor gives again what came before it."""
+    """A stream that resumes from a cursor redelivers earlier changes."""
     parts = [each for each in history.operations if each.stream and each.stream.after]
     client = random.choice([each.client for each in parts if _changes(each)])
     of_client = [each for each in parts if each.client == client]
@@ -224,7 +225,7 @@ def begin_at_the_first_position(random: Random, history: History) -> None:
 
 
 def make_up(random: Random, history: History) -> None:
-    """Nobody wrote that."""
+    """Streams deliver a value that no client wrote."""
     _part_of, change = _part(random, history)
     made_up = replace(change, value=b"nobody")
     for each in [each for each in history.operations if each.stream]:
@@ -251,7 +252,7 @@ def write_twice(random: Random, history: History) -> None:
 
 
 def run_ahead(random: Random, history: History) -> None:
-    """A stream says that it is complete up to where its partition comes later only."""
+    """A stream reports progress up to revisions that its partitions reach only later."""
     parts = [each for each in history.operations if each.stream]
     part = random.choice(parts[: len(parts) // 2])
     assert part.stream is not None
@@ -260,7 +261,7 @@ def run_ahead(random: Random, history: History) -> None:
 
 
 def lack_a_key(random: Random, history: History) -> None:
-    """A snapshot lacks a counter, and the stream does not give it either."""
+    """A snapshot lacks a counter, and the stream does not deliver it either."""
     shown = [
         (part, change)
         for part in history.operations
@@ -272,13 +273,13 @@ def lack_a_key(random: Random, history: History) -> None:
 
 
 def tell_something_else(random: Random, history: History) -> None:
-    """Two streams give different values at one revision."""
+    """Two streams deliver different values at one revision."""
     part, change = _part(random, history)
     _give(part, [replace(e, value=b"else") if e == change else e for e in _changes(part)])
 
 
 def replace_an_older_record(random: Random, history: History) -> None:
-    """A change says that it replaced what was replaced before."""
+    """A change reports a previous record that had already been replaced."""
     by_key: dict[bytes, list[RecordedChange]] = {}
     for each in history.operations:
         for change in _changes(each) if each.stream and each.stream.after else ():

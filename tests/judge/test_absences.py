@@ -1,4 +1,4 @@
-"""Of the scans that did not find a key, few are looked at, and the verdict is that of all."""
+"""The judge checks only a few of the scans that missed a key, without changing the verdict."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def scan(begin_ns: int, end_ns: int, *found: bytes) -> Operation:
         ([(0, 3), (3, 9)], [(0, 1), (2, 3), (4, 5), (6, 7), (8, 9)]),
     ],
 )
-def test_between_two_operations_the_first_scan_tells_all(
+def test_only_the_first_scan_between_two_operations_on_a_key_is_relevant(
     busy: list[TimeInterval], told: list[TimeInterval]
 ) -> None:
     scans = ScanIndex([scan(begin_ns, begin_ns + 1) for begin_ns in (8, 4, 0, 6, 2)])
@@ -38,7 +38,7 @@ def test_between_two_operations_the_first_scan_tells_all(
 
 
 def random_history(random: Random) -> History:
-    """A few operations on one key, among them scans; the answers are right in about half of all."""
+    """Returns a few operations on one key, including scans. About half of the results are valid."""
     history = History()
     writes = random.choice(WRITES)
     length = random.choice((8, 30))
@@ -59,7 +59,9 @@ def random_history(random: Random) -> History:
     return history
 
 
-def test_the_verdict_is_that_of_all_scans(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_skipping_irrelevant_scans_does_not_change_the_verdict(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     histories = [random_history(Random(seed)) for seed in range(2000)]
     found = [judge(history).verdict for history in histories]
 
@@ -72,7 +74,7 @@ def test_the_verdict_is_that_of_all_scans(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 @pytest.mark.timeout(30)
-def test_many_scans_of_a_queue_take_time_in_proportion() -> None:
+def test_judging_many_scans_of_a_queue_takes_linear_time() -> None:
     history = History()
     for number in range(5000):
         at_ns = 10 * number

@@ -1,4 +1,4 @@
-"""Histories as files."""
+"""Reading and writing history files."""
 
 from __future__ import annotations
 
@@ -41,18 +41,18 @@ def step(**changes: object) -> dict[str, object]:
     return {"op": "append", "key": "k", "value": "1"} | changes
 
 
-def test_a_line_is_an_operation() -> None:
+def test_a_line_parses_into_an_operation() -> None:
     assert parse() == Operation(3, OpKind.PUT, b"a", 1200, OpOutcome.OK, 2100, input=b"1")
 
 
-def test_what_is_known_of_the_server_may_be_told() -> None:
+def test_a_line_may_give_the_node_partition_and_receipt() -> None:
     told = parse(node="n1", partition=5, receipt={"revision": 17, "term": 2, "level": "session"})
     assert (told.node, told.partition) == ("n1", 5)
     assert told.receipt == RecordedReceipt(17, 2, "session")
     assert parse(receipt={"revision": 17}).receipt == RecordedReceipt(17)
 
 
-def test_a_history_survives_its_file(tmp_path: Path) -> None:
+def test_a_history_round_trips_through_a_file(tmp_path: Path) -> None:
     history = good_history(Random(1), Shape(operations=200, unknown=0.1))
     history.add(Operation(1, OpKind.PUT, b"\xff", 1, OpOutcome.OK, 2, input=b"\x00\xfe"))
     history.add(Operation(1, OpKind.MEMBERS, b"s", 1, OpOutcome.OK, 2, outputs=(b"a", b"\xff")))
@@ -82,7 +82,7 @@ def test_a_history_survives_its_file(tmp_path: Path) -> None:
     assert len(path.read_bytes().splitlines()) == len(history.operations)
 
 
-def test_blank_lines_count_but_say_nothing() -> None:
+def test_blank_lines_are_skipped_but_count_toward_line_numbers() -> None:
     with pytest.raises(ConfigurationError, match=r"^h, line 3: "):
         History.parse([json.dumps(LINE), "\n", "{}"], "h")
 
@@ -117,7 +117,7 @@ def test_blank_lines_count_but_say_nothing() -> None:
         ({"steps": [step(value="1;2")]}, "value is b'1;2', which does not fit a step append"),
         ({"more": "x" * 100}, 'field more is not known; its value is "xxx.*…'),
         ({"op": "members", "input": None, "output": "a"}, 'output is "a", not a list'),
-        # Each right by itself, and wrong together.
+        # Fields that are valid alone, but not in combination.
         ({"returned_ns": None}, "returned_ns is None, which does not fit op put with outcome ok"),
         ({"outcome": "unknown"}, "returned_ns is 2100, which does not fit .* outcome unknown"),
         ({"returned_ns": 1199}, "returned_ns is 1199, which does not fit .* invoked_ns 1200"),
@@ -134,7 +134,7 @@ def test_blank_lines_count_but_say_nothing() -> None:
         ({"steps": []}, r"steps is \(\), which does not fit op put"),
     ],
 )
-def test_what_is_wrong_is_named(changes: dict[str, object], sentence: str) -> None:
+def test_an_invalid_field_is_named_in_the_error(changes: dict[str, object], sentence: str) -> None:
     with pytest.raises(ConfigurationError, match=f"^h, line 1: {sentence}"):
         parse(**changes)
 
@@ -147,12 +147,12 @@ def test_a_missing_field_is_named(name: str) -> None:
 
 
 @pytest.mark.parametrize("line", ["{", "[]", "7", "[" * 100_000, b"\xff"])
-def test_what_is_no_object_is_refused(line: str | bytes) -> None:
+def test_a_line_that_is_not_a_json_object_is_rejected(line: str | bytes) -> None:
     with pytest.raises(ConfigurationError, match=r"^h, line 1: not "):
         History.parse([line], "h")
 
 
-def test_the_lines_in_the_documentation_are_a_history() -> None:
+def test_the_example_lines_in_the_documentation_parse() -> None:
     page = Path(__file__).parents[2] / "docs" / "format-history.md"
     lines = [line for line in page.read_text().splitlines() if line.startswith('{"client"')]
     assert len(History.parse(lines, str(page)).operations) == 5

@@ -1,4 +1,4 @@
-"""The whole judge: what applies to which key, limits, and what it finds and does not accuse."""
+"""The judge as a whole: guarantees per key, limits, planted violations and false positives."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ ONE_OF_EACH = (
 )
 
 
-def test_what_is_done_to_a_key_says_what_is_promised_of_it() -> None:
+def test_the_operations_on_a_key_determine_which_guarantee_is_checked() -> None:
     judgement = judge(History(list(ONE_OF_EACH)))
     assert judgement.verdict is Verdict.FINE
     kept = (
@@ -64,7 +64,7 @@ def test_what_is_done_to_a_key_says_what_is_promised_of_it() -> None:
         (9, {"outputs": (b"4", b"5")}, Guarantee.BANKS),
     ],
 )
-def test_one_wrong_answer_breaks_the_promise_that_it_belongs_to(
+def test_one_wrong_result_violates_only_its_own_guarantee(
     place: int, change: dict[str, object], promise: Guarantee
 ) -> None:
     operations = list(ONE_OF_EACH)
@@ -80,7 +80,7 @@ def test_one_wrong_answer_breaks_the_promise_that_it_belongs_to(
     assert judgement.counterexample == finding
 
 
-def test_a_scan_is_held_against_the_keys_that_it_reads() -> None:
+def test_a_scan_is_checked_against_the_keys_that_it_reads() -> None:
     def scan(*outputs: bytes) -> Judgement:
         read = done(OpKind.SCAN, b"", 4, 5, outputs=outputs)
         return judge(History([*ONE_OF_EACH, read]))
@@ -95,7 +95,7 @@ def test_a_scan_is_held_against_the_keys_that_it_reads() -> None:
     assert verdicts(twice)[Guarantee.SCANS] is Verdict.VIOLATION
 
 
-def test_a_key_that_is_several_objects_is_undecided() -> None:
+def test_a_key_with_mixed_data_types_is_undecided() -> None:
     mixed = done(OpKind.PUT, b"c", 4, 5, input=b"0")
     judgement = judge(History([*ONE_OF_EACH, mixed]))
     assert judgement.verdict is Verdict.UNDECIDED
@@ -109,14 +109,14 @@ def test_a_history_without_operations_is_undecided() -> None:
     assert "no operation" in judgement.undecided[0].text()
 
 
-def test_without_time_nothing_is_fine() -> None:
+def test_everything_is_undecided_without_a_time_budget() -> None:
     judgement = judge(History(list(ONE_OF_EACH)), SearchLimits(should_stop=lambda: True))
     assert judgement.verdict is Verdict.UNDECIDED
     assert set(verdicts(judgement).values()) == {Verdict.UNDECIDED}
     assert judgement.undecided_objects == 5
 
 
-def test_one_large_object_does_not_take_longer_than_there_is_time() -> None:
+def test_judging_one_large_object_stops_when_time_runs_out() -> None:
     asked = [0]
 
     def is_over() -> bool:
@@ -132,7 +132,7 @@ def test_one_large_object_does_not_take_longer_than_there_is_time() -> None:
         assert "no time left" in judgement.undecided[0].reason
 
 
-def test_a_violation_stays_one_when_time_runs_out() -> None:
+def test_a_violation_already_found_stands_when_time_runs_out() -> None:
     asked = [0]
 
     def is_over() -> bool:
@@ -181,7 +181,7 @@ def test_sessions_are_judged_where_there_are_receipts() -> None:
     assert judgement.findings[0].guarantee == "read your writes"
 
 
-def test_the_total_of_a_bank_is_given_or_what_most_reads_say() -> None:
+def test_the_total_of_a_bank_is_given_or_inferred_from_the_most_common_sum() -> None:
     reads = [
         done(OpKind.BALANCES, b"b", at, at + 1, outputs=(b"4", b"%d" % other))
         for at, other in ((0, 5), (2, 6), (4, 6))
@@ -194,7 +194,7 @@ def test_the_total_of_a_bank_is_given_or_what_most_reads_say() -> None:
     assert (told.violations, told.notes) == (2, ())
 
 
-def test_of_many_findings_one_of_each_key_comes_first() -> None:
+def test_the_first_findings_cover_each_key_once() -> None:
     operations = [done(OpKind.APPEND, b"l", 0, 1, input=b"x"), done(OpKind.GET, b"l", 2, 3)]
     for at in range(10):
         operations.append(done(OpKind.BALANCES, b"a", at, at, outputs=(b"1",)))
@@ -204,12 +204,12 @@ def test_of_many_findings_one_of_each_key_comes_first() -> None:
     assert [each.key for each in judgement.findings[:5]] == [b"l", b"a", b"b", b"a", b"b"]
 
 
-def test_what_nobody_can_judge_is_refused() -> None:
+def test_a_history_with_invalid_input_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match="not a decimal number"):
         judge(History([done(OpKind.INCREMENT, b"c", 0, 1, input=b"x")]))
 
 
-def test_of_many_bad_registers_the_smallest_are_explained() -> None:
+def test_only_the_smallest_violating_registers_get_a_counterexample() -> None:
     operations = []
     for size in range(8, 2, -1):
         key = b"k%d" % size
@@ -234,7 +234,7 @@ def test_planted_violations_of_registers_are_found_and_shown(plant: str) -> None
         assert len(judgement.counterexample.operations) <= 8
 
 
-def test_deletes_and_cas_beside_it_do_not_make_a_counterexample_larger() -> None:
+def test_unrelated_deletes_and_cas_do_not_enlarge_a_counterexample() -> None:
     shape = Shape(
         operations=400,
         clients=3,
@@ -262,7 +262,7 @@ def test_planted_violations_of_other_objects_are_found(kind: str, plant: str) ->
 
 
 @pytest.mark.parametrize("kind", OBJECTS)
-def test_what_other_objects_did_is_not_accused(kind: str) -> None:
+def test_valid_counters_lists_and_sets_cause_no_false_positives(kind: str) -> None:
     make, _plants = OBJECTS[kind]
     for seed in range(8):
         random = Random(seed)
@@ -276,7 +276,7 @@ def test_what_other_objects_did_is_not_accused(kind: str) -> None:
         assert judgement.verdict is Verdict.FINE, judgement.findings[0].text()
 
 
-def test_a_large_history_is_judged_with_progress() -> None:
+def test_judging_a_large_history_reports_progress() -> None:
     told: list[tuple[int, int]] = []
     history = good_history(Random(1), Shape(operations=20_000, keys=200, clients=32))
     judgement = judge(history, progress=lambda operations, keys: told.append((operations, keys)))

@@ -1,4 +1,4 @@
-"""Reads of weaker levels: left out of what is judged as linearizable, held to their session."""
+"""Weaker reads are exempt from linearizability checks, but not from session guarantees."""
 
 from __future__ import annotations
 
@@ -65,13 +65,13 @@ def test_a_read_of_a_weaker_level_is_not_judged_as_linearizable(
     assert kept(judgement)[promise] == (Verdict.FINE, judged)
 
 
-def test_a_read_that_says_linearizable_is_judged_as_such() -> None:
+def test_a_read_with_a_linearizable_receipt_is_judged_as_linearizable() -> None:
     write, read = OUTDATED[Guarantee.REGISTERS]
     told = replace(read, **at(7, "linearizable"))  # type: ignore[arg-type]
     assert kept(judge(History([write, told])))[Guarantee.REGISTERS] == (Verdict.VIOLATION, 2)
 
 
-def test_a_key_that_is_only_read_weakly_breaks_nothing() -> None:
+def test_a_key_with_only_weak_reads_passes() -> None:
     read = done(OpKind.GET, 0, 1, output=b"1", **at(7, "session"))
     assert kept(judge(History([read]))) == {
         Guarantee.REGISTERS: (Verdict.FINE, 0),
@@ -84,10 +84,10 @@ RECORDED = """\
 {"client":3,"op":"get","key":"register/0/3","input":null,"expected":null,"output":"7.12","applied":null,"invoked_ns":2623,"returned_ns":2917,"outcome":"ok","node":"n2","partition":2,"receipt":{"revision":REVISION,"term":3,"level":"session"}}
 {"client":7,"op":"put","key":"register/0/3","input":"7.12","expected":null,"output":null,"applied":null,"invoked_ns":100,"returned_ns":900,"outcome":"ok","node":"n1","partition":2,"receipt":{"revision":48,"term":3}}
 """
-"""Of a run of `kvstore chaos` on nodes with the planted bug `session-index-ignored`, cut down."""
+"""An excerpt of a `kvstore chaos` run on nodes with the planted bug `session-index-ignored`."""
 
 
-def test_a_replica_that_answers_without_waiting_for_the_session_turns_the_verdict() -> None:
+def test_a_session_read_served_before_the_replica_caught_up_is_a_violation() -> None:
     judgement = judge(History.parse(RECORDED.replace("REVISION", "48").splitlines(), "h"))
     assert kept(judgement)[Guarantee.REGISTERS][0] is Verdict.FINE
     assert judgement.verdict is Verdict.VIOLATION
@@ -99,7 +99,7 @@ def test_a_replica_that_answers_without_waiting_for_the_session_turns_the_verdic
     assert 'session get "register/0/3"' in finding.text()
 
 
-def test_one_that_waits_is_fine() -> None:
+def test_a_session_read_served_after_the_replica_caught_up_passes() -> None:
     lines = RECORDED.replace("REVISION", "49").splitlines()
     read = json.loads(lines[1]) | {"output": "3.22"}
     judgement = judge(History.parse([lines[0], json.dumps(read), lines[2]], "h"))

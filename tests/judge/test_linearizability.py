@@ -1,4 +1,4 @@
-"""Registers: what can be ordered and what cannot."""
+"""The linearizability checker for registers."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ BAD = {
 
 
 @pytest.mark.parametrize("name", GOOD)
-def test_what_can_be_ordered_is_linearizable(name: str) -> None:
+def test_valid_histories_are_linearizable(name: str) -> None:
     asked = operations(*GOOD[name])
     assert is_linearizable(asked)
     assert check_linearizable(asked, NO_LIMIT).verdict is RegisterVerdict.LINEARIZABLE
@@ -114,7 +114,7 @@ def test_what_can_be_ordered_is_linearizable(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_what_cannot_be_ordered_is_a_violation(name: str) -> None:
+def test_invalid_histories_are_violations(name: str) -> None:
     asked = operations(*BAD[name])
     assert not is_linearizable(asked)
     assert check_linearizable(asked, NO_LIMIT).verdict is RegisterVerdict.VIOLATION
@@ -125,7 +125,7 @@ def test_what_cannot_be_ordered_is_a_violation(name: str) -> None:
 def small_histories(
     draw: st.DrawFn, *, kinds: tuple[OpKind, ...] = tuple(OpKind)[:4]
 ) -> list[Operation]:
-    """Up to six operations on one key, with few values and moments: good ones and bad ones."""
+    """Draws up to six operations on one key, valid or not, with few distinct values and times."""
     values = st.sampled_from([None, b"a", b"b", b"c"])
     found = []
     for client in range(draw(st.integers(0, 6))):
@@ -164,14 +164,14 @@ def small_histories(
 
 @settings(max_examples=100)
 @given(small_histories())
-def test_the_verdict_is_that_of_trying_all_orders(asked: list[Operation]) -> None:
+def test_the_verdict_agrees_with_brute_force(asked: list[Operation]) -> None:
     expected = RegisterVerdict.LINEARIZABLE if is_linearizable(asked) else RegisterVerdict.VIOLATION
     assert check_linearizable(asked, NO_LIMIT).verdict is expected
 
 
 @settings(max_examples=100)
 @given(small_histories(kinds=(OpKind.GET, OpKind.PUT)))
-def test_of_reads_and_writes_too(asked: list[Operation]) -> None:
+def test_the_verdict_on_only_gets_and_puts_agrees_with_brute_force(asked: list[Operation]) -> None:
     expected = RegisterVerdict.LINEARIZABLE if is_linearizable(asked) else RegisterVerdict.VIOLATION
     assert check_linearizable(asked, NO_LIMIT).verdict is expected
     assert LinearizationSearch(make_steps(asked)).run(1 << 40).verdict is expected
@@ -179,14 +179,14 @@ def test_of_reads_and_writes_too(asked: list[Operation]) -> None:
 
 @settings(max_examples=100)
 @given(small_histories())
-def test_the_search_alone_says_the_same(asked: list[Operation]) -> None:
+def test_the_search_alone_agrees_with_brute_force(asked: list[Operation]) -> None:
     found = LinearizationSearch(make_steps(asked)).run(1 << 40).verdict
     assert (found is RegisterVerdict.LINEARIZABLE) == is_linearizable(asked)
 
 
 @settings(max_examples=100)
 @given(small_histories())
-def test_the_order_that_was_found_is_valid_and_whole(asked: list[Operation]) -> None:
+def test_the_linearization_found_is_valid_and_complete(asked: list[Operation]) -> None:
     if is_linearizable(asked):
         order = LinearizationSearch(make_steps(asked)).run(NO_LIMIT.positions_max).order
         assert is_valid_order(order)
@@ -205,7 +205,7 @@ def known_at(operation: Operation, at_ns: int) -> Operation:
 
 @settings(max_examples=100)
 @given(small_histories())
-def test_a_counterexample_is_bad_by_itself_and_what_was_answered_before_is_good(
+def test_a_counterexample_is_a_violation_by_itself_and_ends_at_the_first_bad_result(
     asked: list[Operation],
 ) -> None:
     if not is_linearizable(asked):
@@ -215,13 +215,13 @@ def test_a_counterexample_is_bad_by_itself_and_what_was_answered_before_is_good(
         assert is_linearizable([known_at(each, until_ns - 1) for each in begun])
 
 
-def test_a_counterexample_holds_only_what_is_needed() -> None:
+def test_a_counterexample_has_only_a_few_operations() -> None:
     history = bad_history(Random(1), Shape(keys=5), PLANTS["stale read"])
     (finding,) = judge(history).findings
     assert 1 < len(finding.operations) <= 4
 
 
-def test_a_counterexample_reads_as_a_table() -> None:
+def test_a_counterexample_is_formatted_as_a_table() -> None:
     asked = operations(*BAD["a stale read"], "6-7 put c", "0-? put d", "8-9 get c")
     shown = [replace(e, invoked_ns=e.invoked_ns * 1000) for e in asked if e.returned_ns is None]
     shown += [
@@ -250,7 +250,7 @@ def test_planted_violations_are_found(plant: str, seed: int) -> None:
 
 @pytest.mark.parametrize("unique_values", [True, False])
 @pytest.mark.parametrize("seed", range(10))
-def test_what_an_atomic_register_did_is_not_accused(seed: int, unique_values: bool) -> None:
+def test_an_atomic_register_causes_no_false_positives(seed: int, unique_values: bool) -> None:
     random = Random(seed)
     shape = Shape(
         keys=random.choice([1, 5, 20]),
@@ -262,7 +262,7 @@ def test_what_an_atomic_register_did_is_not_accused(seed: int, unique_values: bo
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_proof_and_search_agree_where_there_is_a_proof(seed: int) -> None:
+def test_the_zone_check_and_the_search_agree_where_zones_decide(seed: int) -> None:
     random = Random(seed)
     shape = Shape(operations=300, clients=8, kinds=(OpKind.GET, OpKind.PUT))
     plant = random.choice([plant for name, plant in PLANTS.items() if "delete" not in name])
@@ -273,13 +273,13 @@ def test_proof_and_search_agree_where_there_is_a_proof(seed: int) -> None:
         assert is_refuted_by_zones(steps) == (found is RegisterVerdict.VIOLATION)
 
 
-def test_a_thousand_writes_without_an_answer_do_not_blow_up_the_search() -> None:
+def test_many_writes_of_unknown_outcome_do_not_blow_up_the_search() -> None:
     shape = Shape(unknown=0.5, kinds=(OpKind.GET, OpKind.PUT, OpKind.PUT, OpKind.DELETE))
     judgement = judge(good_history(Random(3), shape), SearchLimits(positions_max=20_000))
     assert judgement.verdict is Verdict.FINE
 
 
-def test_the_limit_says_undecided() -> None:
+def test_reaching_the_search_limit_makes_the_verdict_undecided() -> None:
     asked = operations(
         "0-1 put a", *["0-99 cas a b", "0-99 cas b c", "0-99 cas c a"] * 6, "0-99 cas a c"
     )
@@ -289,12 +289,12 @@ def test_the_limit_says_undecided() -> None:
     assert judge(History(asked)).verdict is not Verdict.UNDECIDED
 
 
-def test_a_caller_with_a_clock_may_end_it() -> None:
+def test_a_stop_request_makes_the_verdict_undecided() -> None:
     judgement = judge(History(operations("0-1 put a")), SearchLimits(should_stop=lambda: True))
     assert judgement.verdict is Verdict.UNDECIDED
 
 
-def test_reads_that_asked_for_less_are_not_judged() -> None:
+def test_stale_reads_are_not_judged() -> None:
     asked = operations(*BAD["a stale read"])
     asked[-1].receipt = RecordedReceipt(1, level="stale")
     assert judge(History(asked)).verdict is Verdict.FINE
@@ -302,7 +302,7 @@ def test_reads_that_asked_for_less_are_not_judged() -> None:
     assert judge(History(asked)).verdict is Verdict.VIOLATION
 
 
-def test_keys_are_judged_alone() -> None:
+def test_keys_are_judged_independently() -> None:
     asked = operations("0-1 put a", "2-3 get a")
     other = [replace(each, key=b"other") for each in asked]
     assert judge(History(asked + other)).verdict is Verdict.FINE

@@ -1,4 +1,4 @@
-"""Histories whose last line is torn: read as far as they go, and judged by what is certain."""
+"""Truncated histories: complete lines are read, and only certain violations are reported."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.judge.objects import OBJECTS, ObjectShape
 
 
 def written(history: History) -> History:
-    """`history` in the order in which a recorder writes it: by when operations end."""
+    """Returns `history` in the order in which a recorder writes it: by end time."""
     ends = [
         (each.returned_ns if each.returned_ns is not None else each.invoked_ns, number, each)
         for number, each in enumerate(history.operations)
@@ -28,7 +28,7 @@ def written(history: History) -> History:
 
 
 def file_of(path: Path, history: History, cut: int = 0) -> Path:
-    """A file of which the last `cut` bytes are missing."""
+    """Writes `history` to `path` without its last `cut` bytes."""
     history.write(path)
     content = path.read_bytes()
     path.write_bytes(content[: len(content) - cut])
@@ -51,7 +51,7 @@ def missing_its_end(*operations: Operation) -> History:
 # Reading
 
 
-def test_a_last_line_that_is_torn_anywhere_is_left_out_and_said(tmp_path: Path) -> None:
+def test_a_torn_last_line_is_dropped_and_reported(tmp_path: Path) -> None:
     history = History([put(1, 0, 1, b"a"), get(2, 2, 3, "ä".encode())])
     path = tmp_path / "history.jsonl"
     for cut in range(2, len(list(history.lines())[1].encode()) + 1):
@@ -61,7 +61,7 @@ def test_a_last_line_that_is_torn_anywhere_is_left_out_and_said(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("cut", [0, 1])
-def test_a_last_line_that_lacks_its_end_alone_is_whole(tmp_path: Path, cut: int) -> None:
+def test_a_last_line_that_lacks_only_its_newline_is_complete(tmp_path: Path, cut: int) -> None:
     history = History([put(1, 0, 1, b"a"), get(2, 2, 3, b"a")])
     assert History.read(file_of(tmp_path / "history.jsonl", history, cut)) == history
 
@@ -77,7 +77,7 @@ def test_a_torn_line_elsewhere_is_an_error_that_names_the_line(tmp_path: Path) -
         History.read(path)
 
 
-def test_a_last_line_that_is_json_and_no_operation_is_an_error(tmp_path: Path) -> None:
+def test_a_last_line_of_valid_json_that_is_not_an_operation_is_an_error(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     path.write_text('{"client": 1}')
     with pytest.raises(ConfigurationError, match="line 1: field op is missing"):
@@ -87,7 +87,7 @@ def test_a_last_line_that_is_json_and_no_operation_is_an_error(tmp_path: Path) -
 # Judging
 
 
-def test_what_is_whole_is_judged_and_the_rest_noted(tmp_path: Path) -> None:
+def test_complete_lines_are_judged_and_the_truncation_is_noted(tmp_path: Path) -> None:
     history = History([put(1, 0, 1, b"a"), get(2, 2, 3, b"a"), get(1, 4, 5, b"a")])
     judgement = judge(History.read(file_of(tmp_path / "h", history, 9)))
     assert (judgement.verdict, judgement.operations) == (Verdict.FINE, 2)
@@ -96,7 +96,7 @@ def test_what_is_whole_is_judged_and_the_rest_noted(tmp_path: Path) -> None:
     )
 
 
-def test_a_read_of_what_a_lost_line_may_have_written_is_undecided() -> None:
+def test_a_read_that_a_lost_line_could_explain_is_undecided() -> None:
     judgement = judge(missing_its_end(put(1, 0, 1, b"a"), get(2, 2, 3, b"b")))
     assert judgement.verdict is Verdict.UNDECIDED
     (undecided,) = judgement.undecided
@@ -105,12 +105,12 @@ def test_a_read_of_what_a_lost_line_may_have_written_is_undecided() -> None:
     assert judge(History([put(1, 0, 1, b"a"), get(2, 2, 3, b"b")])).verdict is Verdict.VIOLATION
 
 
-def test_what_was_wrong_before_anything_can_be_missing_is_a_violation() -> None:
+def test_an_anomaly_before_the_horizon_is_a_violation() -> None:
     judgement = judge(
         missing_its_end(
             put(1, 0, 1, b"a"),
             get(2, 2, 3, b"b"),
-            # Later than the read, each client is heard of once more.
+            # Each client has one more operation after the read.
             get(1, 10, 11, b"a"),
             get(2, 10, 11, b"a"),
         )
@@ -119,7 +119,7 @@ def test_what_was_wrong_before_anything_can_be_missing_is_a_violation() -> None:
     assert len(judgement.notes) == 1
 
 
-def test_a_client_of_which_nothing_is_known_may_have_done_anything() -> None:
+def test_a_client_without_recorded_operations_makes_an_anomaly_undecided() -> None:
     operations = [
         put(1, 0, 1, b"a"),
         get(2, 2, 3, b"b"),
@@ -130,7 +130,7 @@ def test_a_client_of_which_nothing_is_known_may_have_done_anything() -> None:
     assert judge(missing_its_end(*operations), clients=3).verdict is Verdict.UNDECIDED
 
 
-def test_what_a_session_saw_needs_nothing_that_is_missing() -> None:
+def test_a_session_violation_stands_despite_truncation() -> None:
     first, second = put(1, 0, 1, b"a"), get(1, 2, 3, None)
     first.partition = second.partition = 0
     first.receipt, second.receipt = RecordedReceipt(5), RecordedReceipt(4, level="session")
@@ -145,7 +145,9 @@ def test_what_a_session_saw_needs_nothing_that_is_missing() -> None:
         (OpKind.ADD, Operation(2, OpKind.MEMBERS, b"k", 2, OpOutcome.OK, 3, outputs=(b"1", b"2"))),
     ],
 )
-def test_counters_lists_and_sets_are_judged_as_carefully(kind: OpKind, wrong: Operation) -> None:
+def test_truncation_is_handled_alike_for_counters_lists_and_sets(
+    kind: OpKind, wrong: Operation
+) -> None:
     write = Operation(1, kind, b"k", 0, OpOutcome.OK, 1, input=b"1")
     assert judge(History([write, wrong])).verdict is Verdict.VIOLATION
     assert judge(missing_its_end(write, wrong)).verdict is Verdict.UNDECIDED
@@ -153,7 +155,7 @@ def test_counters_lists_and_sets_are_judged_as_carefully(kind: OpKind, wrong: Op
     assert judge(missing_its_end(write, wrong, *later)).verdict is Verdict.VIOLATION
 
 
-def test_the_horizon_is_where_the_first_client_was_heard_of_last() -> None:
+def test_the_horizon_is_the_earliest_of_the_last_known_times_of_the_clients() -> None:
     operations = [put(1, 0, 5, b"a"), put(2, 3, 7, b"b"), get(1, 6, 9, b"b"), put(3, 8, None, b"c")]
     assert horizon_ns(operations, 0) == 7
     assert horizon_ns(operations, 3) == 7
@@ -169,13 +171,13 @@ def test_the_horizon_is_where_the_first_client_was_heard_of_last() -> None:
     ],
     ids=["two at once", "out of order"],
 )
-def test_where_a_client_is_not_one_after_another_nothing_is_certain(
+def test_the_horizon_is_zero_if_the_operations_of_a_client_are_not_sequential(
     operations: list[Operation],
 ) -> None:
     assert horizon_ns(operations, 0) == 0
 
 
-def test_before_the_horizon_answers_count_and_later_ones_are_open() -> None:
+def test_operations_that_return_after_the_horizon_lose_their_outcome() -> None:
     kept = put(1, 0, 5, b"a")
     unknown = put(3, 4, None, b"c")
     refused = Operation(4, OpKind.PUT, b"k", 1, OpOutcome.FAIL, 12, input=b"d")
@@ -199,7 +201,7 @@ GOOD: dict[str, Callable[[Random], History]] = {
 
 
 @pytest.mark.parametrize("kind", GOOD)
-def test_no_cut_makes_a_good_history_a_violation_though_it_would_look_like_one(kind: str) -> None:
+def test_declared_truncation_never_turns_a_valid_history_into_a_violation(kind: str) -> None:
     careless = 0
     for seed in range(15):
         history = written(GOOD[kind](Random(seed)))
@@ -213,7 +215,7 @@ def test_no_cut_makes_a_good_history_a_violation_though_it_would_look_like_one(k
 
 
 @pytest.mark.parametrize("name", PLANTS)
-def test_a_violation_is_found_again_once_every_client_was_heard_of_after_it(name: str) -> None:
+def test_a_violation_stands_if_every_client_has_a_later_operation(name: str) -> None:
     history = written(bad_history(Random(7), Shape(operations=80), PLANTS[name]))
     assert judge(history).verdict is Verdict.VIOLATION
     last_ns = max(each.returned_ns or each.invoked_ns for each in history.operations)

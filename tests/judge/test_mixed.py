@@ -1,4 +1,4 @@
-"""The judge of the mixed workload accepts right histories, and finds each kind of wrong one."""
+"""The judge of the mixed workload accepts valid histories, and finds each kind of violation."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def get(key: bytes, value: bytes | None) -> KeyAccess:
 
 
 class Story:
-    """A history that is told call by call, with times in seconds."""
+    """Builds a history call by call, with times in seconds."""
 
     def __init__(self) -> None:
         self.operations: list[Operation] = []
@@ -68,7 +68,7 @@ class Story:
     def change(
         self, key: bytes, value: bytes | None, transaction: str | None = None, expires: bool = False
     ) -> None:
-        """The next change in the partition of `key`."""
+        """Records the next change in the partition of `key`."""
         kind = ChangeKind.EXPIRY if expires else ChangeKind.PUT if value else ChangeKind.DELETE
         partition = PARTITIONS[key]
         self.revisions[partition] += 1
@@ -78,18 +78,18 @@ class Story:
         )
 
     def write(self, start: int, end: int, key: bytes, value: bytes, **fields: Any) -> None:
-        """A put and its change."""
+        """Records a put and its change."""
         self.call(start, end, put(key, value), **fields)
         self.change(key, value)
 
     def history(self) -> History:
-        """With its reference, and read back from the lines of a file."""
+        """Adds the reference stream, and returns the history after a round trip through JSON."""
         stream = RecordedStream({0: 0, 1: 0}, dict(self.revisions), tuple(self.changes))
         self.call(END, END + 1, stream=stream, is_reference=True)
         return History.parse(History(self.operations).lines(), "story")
 
     def finding(self) -> str:
-        """The judge's text; empty if all is explained."""
+        """Returns the text of the judge's findings, which is empty if the history is valid."""
         judgement = judge(
             self.history(), earliest_expiry=lambda x, ttl_s: x.invoked_ns + int(ttl_s * SECOND)
         )
@@ -120,22 +120,22 @@ def test_all_kinds_of_writes_on_one_key_are_explained(story: Story) -> None:
     assert story.finding() == ""
 
 
-def test_an_acknowledged_write_needs_its_change(story: Story) -> None:
+def test_an_acknowledged_write_without_a_change_is_found(story: Story) -> None:
     story.call(2, 3, put(A, b"02"))
     assert 'no state of "a"' in story.finding()
 
 
-def test_a_change_needs_a_call(story: Story) -> None:
+def test_a_change_that_no_call_explains_is_found(story: Story) -> None:
     story.change(A, b"02")
     assert "no call is left to explain" in story.finding()
 
 
-def test_a_failed_call_changes_nothing(story: Story) -> None:
+def test_a_failed_call_that_changed_a_key_is_found(story: Story) -> None:
     story.write(2, 3, A, b"02", fails=True)
     assert "was told that it changed nothing" in story.finding()
 
 
-def test_a_call_takes_effect_once(story: Story) -> None:
+def test_a_call_that_took_effect_twice_is_found(story: Story) -> None:
     story.call(2, 3, KeyAccess(Action.INCREMENT, A, b"5"))
     story.change(A, b"6")
     story.change(A, b"11")
@@ -156,7 +156,7 @@ def test_conditions_and_results_must_fit_the_state_before(story: Story, access: 
     assert "do not explain" in story.finding()
 
 
-def test_a_refusal_needs_a_reason(story: Story) -> None:
+def test_a_refusal_although_the_condition_held_is_found(story: Story) -> None:
     story.call(2, 3, put(A, b"02", if_value=b"01"), refusal=RefusalReason.CONDITION)
     assert 'no state of "a"' in story.finding()
 
@@ -173,13 +173,13 @@ def test_each_delete_has_one_change(story: Story, changes: int, found: str) -> N
     assert bool(finding) == bool(found)
 
 
-def test_the_order_of_a_partition_must_fit_the_times(story: Story) -> None:
+def test_the_order_of_changes_in_a_partition_must_respect_real_time(story: Story) -> None:
     story.write(4, 5, A, b"02")
     story.write(2, 3, B, b"03")
     assert "ended too early" in story.finding()
 
 
-def test_a_part_of_a_transaction_may_stand_behind_a_later_write(story: Story) -> None:
+def test_a_part_of_a_transaction_may_be_applied_after_a_later_write(story: Story) -> None:
     story.call(2, 3, put(A, b"02"), put(FAR, b"03"))
     story.write(4, 5, B, b"04")
     story.change(A, b"02", "t")
@@ -219,7 +219,7 @@ def test_a_consistent_scan_shows_no_effect_before_its_cause(
 @pytest.mark.parametrize(
     ("scope", "is_fine"), [(AtomicScope.PARTITION, True), (AtomicScope.CALL, False)]
 )
-def test_only_a_read_of_one_moment_must_see_whole_transactions(
+def test_only_a_point_in_time_read_must_see_whole_transactions(
     story: Story, scope: AtomicScope, is_fine: bool
 ) -> None:
     story.call(3, 4, put(A, b"02"), put(FAR, b"03"))
@@ -240,7 +240,7 @@ def test_only_a_read_of_one_moment_must_see_whole_transactions(
         ({"staleness_s": 10.0}, True),
     ],
 )
-def test_the_level_decides_whether_an_old_value_is_right(
+def test_the_consistency_level_decides_whether_an_old_value_is_valid(
     story: Story, fields: dict[str, Any], is_fine: bool
 ) -> None:
     story.write(2, 3, A, b"02")
@@ -327,7 +327,7 @@ def test_a_watch_gives_the_right_previous_record(story: Story) -> None:
 
 
 @pytest.mark.parametrize(("end", "found"), [(3, ""), (5, "took 3.00 s"), (None, "did not succeed")])
-def test_a_call_with_a_limit_must_succeed_in_time(
+def test_a_call_with_a_time_limit_must_succeed_in_time(
     story: Story, end: int | None, found: str
 ) -> None:
     story.call(2, end, get(A, b"01"), limit_s=1.0)
@@ -336,12 +336,12 @@ def test_a_call_with_a_limit_must_succeed_in_time(
     assert bool(finding) == bool(found)
 
 
-def test_calls_behind_the_reference_are_undecided(story: Story) -> None:
+def test_calls_after_the_reference_stream_are_undecided(story: Story) -> None:
     story.call(END + 2, END + 3, put(A, b"02"))
     assert judge(story.history()).verdict is Verdict.UNDECIDED
 
 
-def test_features_meet_on_one_key_while_both_are_under_way() -> None:
+def test_feature_pairs_are_counted_for_concurrent_calls_on_one_key() -> None:
     story = Story()
     story.call(0, 2, get(A, None), features=(Feature.GET,))
     story.call(1, 4, get(A, None), features=(Feature.SCAN,))

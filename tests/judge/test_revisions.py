@@ -1,4 +1,4 @@
-"""Reads against the revisions in their receipts."""
+"""Reads are checked against the revisions in their receipts."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def register(*rows: str) -> list[Operation]:
         ("0-1 put a", "2-3 get b @9"),
     ],
 )
-def test_what_was_there_at_that_revision_is_right(rows: tuple[str, ...]) -> None:
+def test_a_read_of_the_value_at_its_revision_passes(rows: tuple[str, ...]) -> None:
     assert judge_revisions(register(*rows)) == []
 
 
@@ -59,7 +59,9 @@ def test_what_was_there_at_that_revision_is_right(rows: tuple[str, ...]) -> None
         (("0-1 put a @5", "2-3 get b @4"), '"b"; nobody wrote it'),
     ],
 )
-def test_what_was_not_there_is_found(rows: tuple[str, ...], said: str) -> None:
+def test_a_read_of_a_value_not_current_at_its_revision_is_found(
+    rows: tuple[str, ...], said: str
+) -> None:
     (finding,) = judge_revisions(register(*rows))
     assert said in finding.detail
     assert finding.guarantee == "receipt"

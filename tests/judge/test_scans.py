@@ -19,7 +19,7 @@ def scan(*items: str, prefix: str = "s/", level: str | None = None) -> Operation
     )
 
 
-def test_a_scan_reads_what_it_found_and_what_it_did_not_find() -> None:
+def test_a_scan_counts_as_a_get_of_each_present_or_absent_key() -> None:
     known: dict[bytes, list[Operation]] = {key: [] for key in (b"s/a", b"s/b", b"s", b"t/a", b"r")}
     gets = gets_of_scans([scan("s/a=1=2", "s/c=")], known)
     assert {get.key: get.output for get in gets} == {b"s/a": b"1=2", b"s/c": b"", b"s/b": None}
@@ -29,12 +29,12 @@ def test_a_scan_reads_what_it_found_and_what_it_did_not_find() -> None:
     assert {(get.node, get.partition) for get in gets} == {("n1", 4)}
 
 
-def test_scans_without_an_answer_or_that_asked_for_less_read_nothing() -> None:
+def test_failed_and_stale_scans_count_as_no_gets() -> None:
     unanswered = Operation(1, OpKind.SCAN, b"s/", 0, OpOutcome.FAIL, 1)
     assert gets_of_scans([unanswered, scan("s/a=1", level="stale")], {b"s/a": []}) == []
 
 
-def test_what_belongs_there_is_right() -> None:
+def test_well_formed_scan_results_pass() -> None:
     assert judge_scans([scan(), scan("s/a=1", "s/b=1")]) == []
 
 
@@ -46,6 +46,6 @@ def test_what_belongs_there_is_right() -> None:
         (("s/a",), '"s/a" has no value'),
     ],
 )
-def test_what_does_not_is_found(items: tuple[str, ...], detail: str) -> None:
+def test_malformed_scan_results_are_found(items: tuple[str, ...], detail: str) -> None:
     (finding,) = judge_scans([scan(*items)])
     assert detail in finding.detail

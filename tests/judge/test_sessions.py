@@ -10,8 +10,11 @@ from kvstore.proof.judge.receipts import judge_sessions
 
 
 def operations(*rows: str) -> History:
-    """From rows such as `0-1 put 5`, `2-3 get 4 p2 c2 stale`: times, op, revision; then, where they
-    are not 1, partition and client; and the level."""
+    """Builds a history from rows such as `0-1 put 5` and `2-3 get 4 p2 c2 stale`.
+
+    A row gives times, op and revision, then partition and client (both default to 1), and the
+    level.
+    """
     history = History()
     for row in rows:
         times, op, revision, *more = row.split()
@@ -49,7 +52,7 @@ def operations(*rows: str) -> History:
         ("0-1 get 9", "2-3 put 10"),
     ],
 )
-def test_what_goes_on_is_right(rows: tuple[str, ...]) -> None:
+def test_valid_session_histories_pass(rows: tuple[str, ...]) -> None:
     assert judge_sessions(operations(*rows)) == []
 
 
@@ -65,13 +68,15 @@ def test_what_goes_on_is_right(rows: tuple[str, ...]) -> None:
         (("0-1 get 5", "0-9 get 2", "2-3 get 4"), "monotonic reads"),
     ],
 )
-def test_what_goes_back_is_found(rows: tuple[str, ...], promise: str) -> None:
+def test_violations_of_read_your_writes_and_monotonic_reads_are_found(
+    rows: tuple[str, ...], promise: str
+) -> None:
     (finding,) = judge_sessions(operations(*rows))
     assert finding.guarantee == promise
     assert "client 1 had seen revision" in finding.text()
 
 
-def test_operations_without_a_receipt_say_nothing() -> None:
+def test_operations_without_a_receipt_are_ignored() -> None:
     history = operations("0-1 put 5", "2-3 get 4")
     history.operations[1].receipt = None
     assert judge_sessions(history) == []

@@ -1,4 +1,4 @@
-"""Change streams: good ones pass, and each kind of mistake is found."""
+"""Change streams: valid ones pass, and each kind of planted bug is found."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_good_streams_pass(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize("plant", PLANTS.values(), ids=PLANTS)
-def test_planted_mistakes_are_found(plant: Plant, seed: int) -> None:
+def test_planted_bugs_are_found(plant: Plant, seed: int) -> None:
     random = Random(seed)
     history = good_streams(random, StreamShape())
     plant(random, history)
@@ -44,7 +44,7 @@ def put(revision: int, key: bytes, value: bytes | None) -> RecordedChange:
 
 
 def wrote(at_ns: int, key: bytes, value: bytes, revision: int | None = None) -> Operation:
-    """A put; without a revision, its client never heard of it again."""
+    """Returns a put. Without a revision, its outcome is unknown."""
     if revision is None:
         return Operation(1, OpKind.PUT, key, at_ns, OpOutcome.UNKNOWN, input=value)
     told = {"partition": 0, "receipt": RecordedReceipt(revision)}
@@ -57,13 +57,13 @@ def watched(at_ns: int, after: int, through: int, *changes: RecordedChange) -> O
 
 
 def finding(*operations: Operation) -> str:
-    """The only one, as it is shown."""
+    """Returns the text of the only finding."""
     judgement = judge(History(list(operations)))
     (found,) = judgement.findings
     return found.text()
 
 
-def test_a_finding_says_which_change_was_missed_and_shows_who_knows_of_it() -> None:
+def test_a_finding_names_the_missed_change_and_shows_the_operations_involved() -> None:
     text = finding(
         wrote(10, b"k1", b"a", 7), wrote(20, b"k1", b"b", 8), watched(30, 5, 8, put(8, b"k1", b"b"))
     )
@@ -74,7 +74,7 @@ def test_a_finding_says_which_change_was_missed_and_shows_who_knows_of_it() -> N
     assert '0: 8 put "k1" "b"' in text
 
 
-def test_a_write_without_an_answer_may_appear_once_or_not_at_all() -> None:
+def test_a_write_of_unknown_outcome_may_appear_at_most_once() -> None:
     unknown = wrote(10, b"k1", b"a")
     assert judge(History([unknown, watched(30, 0, 9)])).violations == 0
     once = watched(30, 0, 9, put(7, b"k1", b"a"))
@@ -83,7 +83,7 @@ def test_a_write_without_an_answer_may_appear_once_or_not_at_all() -> None:
     assert "no unmatched write explains" in finding(unknown, twice)
 
 
-def test_what_is_written_after_a_stream_began_is_not_before_its_beginning() -> None:
+def test_a_stream_cannot_start_beyond_the_revision_of_a_later_write() -> None:
     late = wrote(10, b"k1", b"a", 7)
     assert "had only reached 7" in finding(watched(0, 8, 8), late)
     assert judge(History([watched(0, 6, 6), late])).violations == 0
@@ -95,7 +95,7 @@ def test_changes_without_values_are_judged_by_their_keys() -> None:
     assert "for another" in finding(known, watched(30, 5, 8, put(7, b"k2", None)))
 
 
-def test_where_the_end_of_a_history_is_missing_a_write_may_be_too() -> None:
+def test_an_unexplained_change_in_a_truncated_history_is_undecided() -> None:
     history = History([watched(30, 0, 9, put(7, b"k1", b"a"))], truncation_reason="it was killed")
     assert judge(history).verdict is Verdict.UNDECIDED
     history.add(wrote(10, b"k1", b"b", 8))

@@ -1,4 +1,4 @@
-"""Transactions: each anomaly under its name, and orders that are fine."""
+"""Transactions: each anomaly is reported by name, and serializable histories pass."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ ANOMALIES = [
 
 
 @pytest.mark.parametrize(("name", "bad", "good"), ANOMALIES)
-def test_an_anomaly_is_found_under_its_name_and_its_neighbour_is_fine(
+def test_an_anomaly_is_reported_by_name_and_a_similar_valid_history_passes(
     name: str, bad: tuple[str, ...], good: tuple[str, ...]
 ) -> None:
     (finding,) = judged(*bad)
@@ -109,7 +109,7 @@ def test_an_anomaly_is_found_under_its_name_and_its_neighbour_is_fine(
     assert has_order([transaction(row) for row in good])
 
 
-def test_a_ring_is_explained_transaction_by_transaction() -> None:
+def test_a_cycle_is_explained_transaction_by_transaction() -> None:
     (finding,) = judged("0-9 x+1 y+1", "0-9 y= x=1")
     assert finding.text().splitlines() == [
         "transactions: G-single (read skew): the answers fit no order of these 2 transactions",
@@ -121,7 +121,7 @@ def test_a_ring_is_explained_transaction_by_transaction() -> None:
     ]
 
 
-def test_what_only_time_tells_is_shown_with_those_who_tell() -> None:
+def test_a_real_time_dependency_is_shown_with_the_transactions_that_prove_it() -> None:
     (finding,) = judged("0-9 r:1", "0-3 r:2", "4-5 r=1", "6-7 r=2")
     assert [each.invoked_ns for each in finding.operations] == [4, 0, 6]
     assert finding.reasons == (
@@ -131,17 +131,17 @@ def test_what_only_time_tells_is_shown_with_those_who_tell() -> None:
     )
 
 
-def test_of_a_long_ring_the_shortest_way_is_shown() -> None:
+def test_the_shortest_cycle_is_shown() -> None:
     rows = [f"0-99 k{number}= k{number + 1}+1" for number in range(30)]
     (finding,) = judged(*rows, "0-99 k30= k0+1", "0-99 k3= k2+2")
     assert len(finding.operations) == 2
 
 
-def test_a_transaction_without_an_answer_counts_once_something_of_it_was_read() -> None:
+def test_a_transaction_of_unknown_outcome_counts_once_one_of_its_writes_is_read() -> None:
     half = "0-? x+1 y+1"
     assert judged(half, "2-3 x= y=") == []
     assert name_of(judged(half, "2-3 x=1 y=")[0]) == "OTV"
-    # What it read counts, too: so the first one, of which it read, took effect.
+    # Its reads count too: the first transaction, whose write it read, took effect.
     assert name_of(judged("0-? x+1 y+1", "1-? x=1 z+1", "2-3 z=1 y=")[0]) == "G-single"
 
 
@@ -151,7 +151,7 @@ def test_a_value_that_was_written_twice_cannot_be_judged() -> None:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_a_serial_execution_is_fine_however_transactions_overlap(seed: int) -> None:
+def test_a_serial_execution_passes_however_transactions_overlap(seed: int) -> None:
     random = Random(seed)
     load = Load(
         keys=random.choice((1, 4, 20)),
@@ -179,7 +179,7 @@ def few_with_swapped_reads(random: Random, lists: float) -> list[Operation]:
     return history
 
 
-def test_transactions_on_lists_are_accused_exactly_if_no_order_explains_them() -> None:
+def test_the_verdict_on_list_transactions_agrees_with_brute_force() -> None:
     accused = 0
     for seed in range(500):
         history = few_with_swapped_reads(Random(seed), lists=1.0)
@@ -189,8 +189,8 @@ def test_transactions_on_lists_are_accused_exactly_if_no_order_explains_them() -
     assert 100 < accused < 400
 
 
-def test_of_registers_some_rings_are_missed_and_nobody_is_accused_falsely() -> None:
-    """The order of versions that nobody read and replaced is known by time only."""
+def test_register_transactions_have_few_missed_cycles_and_no_false_positives() -> None:
+    """Only real time orders the versions that no transaction both read and overwrote."""
     accused = missed = 0
     for seed in range(500):
         history = few_with_swapped_reads(Random(seed), lists=0.3)
@@ -202,7 +202,7 @@ def test_of_registers_some_rings_are_missed_and_nobody_is_accused_falsely() -> N
     assert missed <= accused // 50
 
 
-# Beside other operations
+# Transactions together with other operations
 
 
 def plain(op: OpKind, key: bytes, begin: int, value: bytes | None) -> Operation:
@@ -210,7 +210,7 @@ def plain(op: OpKind, key: bytes, begin: int, value: bytes | None) -> Operation:
     return Operation(2, op, key, begin, OpOutcome.OK, begin + 1, input=written, output=read)
 
 
-def test_other_operations_are_judged_as_ever() -> None:
+def test_operations_on_other_keys_are_judged_separately() -> None:
     transactions = [transaction("0-9 x+1"), transaction("10-11 x=")]
     history = History(
         [*transactions, plain(OpKind.PUT, b"r", 0, b"1"), plain(OpKind.GET, b"r", 2, b"1")]
@@ -221,7 +221,7 @@ def test_other_operations_are_judged_as_ever() -> None:
     assert promises[Guarantee.REGISTERS].verdict is Verdict.FINE
 
 
-def test_a_plain_operation_on_a_key_of_transactions_is_one_of_them() -> None:
+def test_a_plain_operation_on_a_transactional_key_counts_as_a_transaction() -> None:
     history = History([transaction("0-1 r:1 s:1"), plain(OpKind.GET, b"r", 2, b"1")])
     assert judge(history).verdict is Verdict.FINE
     history.add(plain(OpKind.GET, b"s", 4, None))
@@ -230,7 +230,7 @@ def test_a_plain_operation_on_a_key_of_transactions_is_one_of_them() -> None:
     assert name_of(judgement.findings[0]) == "G-single-realtime"
 
 
-def test_a_key_of_several_kinds_is_left_out_and_the_others_are_judged() -> None:
+def test_a_key_with_mixed_data_types_is_undecided_and_the_others_are_judged() -> None:
     history = History([transaction("0-1 n:1 x+1"), plain(OpKind.INCREMENT, b"n", 2, b"1")])
     judgement = judge(history)
     assert judgement.verdict is Verdict.UNDECIDED

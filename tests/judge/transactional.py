@@ -1,4 +1,4 @@
-"""Histories of transactions: written by hand, from a serial execution, and tried in every order."""
+"""Transaction histories: parsed from rows or generated serially, and a brute-force checker."""
 
 from __future__ import annotations
 
@@ -16,8 +16,11 @@ SIGNS = {"+": OpKind.APPEND, ":": OpKind.PUT, "=": OpKind.GET}
 
 
 def transaction(row: str) -> Operation:
-    """From `0-9 x+1 r:2 x=1;3 r=`: times, an append, a put, and reads of a list and of an absent
-    key. `3-?` has no answer, and `3-4!` failed."""
+    """Builds a transaction from a row such as `0-9 x+1 r:2 x=1;3 r=`.
+
+    The row gives the times, an append, a put, and reads of a list and of an absent key. `3-?` has
+    an unknown outcome, and `3-4!` failed.
+    """
     times, *steps = row.split()
     invoked, returned = times.split("-")
     ending = {"?": OpOutcome.UNKNOWN, "!": OpOutcome.FAIL}.get(returned[-1], OpOutcome.OK)
@@ -38,23 +41,23 @@ def judged(*rows: str) -> list[Finding]:
 
 
 def name_of(finding: Finding) -> str:
-    """Such as `G0`, without the words for it."""
+    """Returns the name of the anomaly, such as `G0`, without its description."""
     return finding.detail.partition(":")[0].partition(" (")[0]
 
 
 @dataclass(frozen=True)
 class Load:
-    """What a history is like."""
+    """The parameters of a generated history."""
 
     transactions: int = 200
     keys: int = 4
-    """Of each kind: lists, which begin with `l`, and registers, with `r`."""
+    """The number of keys per kind: lists start with `l`, and registers with `r`."""
     steps_max: int = 5
     reads: float = 0.5
     lists: float = 0.5
     """The share of steps with lists."""
     overlap: int = 4
-    """How many transactions are under way at once, about."""
+    """Roughly how many transactions are in flight at once."""
     unknown: float = 0.05
     failed: float = 0.05
 
@@ -63,7 +66,7 @@ State = dict[bytes, bytes]
 
 
 def serial_history(random: Random, load: Load) -> list[Operation]:
-    """One transaction after another, each at some moment between its beginning and its end."""
+    """Runs transactions serially, each at some moment between its invocation and its return."""
     state: State = {}
     history = []
     for number in range(load.transactions):
@@ -100,7 +103,7 @@ def _draw(random: Random, load: Load, state: State, number: int, place: int) -> 
 
 
 def swap_reads(random: Random, history: list[Operation]) -> bool:
-    """Gives each of two transactions what the other one read of a key; False: no two differ."""
+    """Swaps the values that two transactions read from a key. Returns False if no two differ."""
     reads = [
         (number, place, step)
         for number, each in enumerate(history)
@@ -125,9 +128,9 @@ def _replace(history: list[Operation], number: int, place: int, value: bytes | N
 
 
 def has_order(history: Sequence[Operation]) -> bool:
-    """Whether some order of these few transactions explains every read, and fits time.
+    """Whether some order of these few transactions explains every read and respects real time.
 
-    Those of unknown outcome may be anywhere, or nowhere.
+    A transaction of unknown outcome may take any position, or be left out.
     """
     certain = [each for each in history if each.is_ok]
     open_ones = [each for each in history if each.outcome is OpOutcome.UNKNOWN]

@@ -158,7 +158,7 @@ class Namespace:
         return self.kubectl("logs", "writer").splitlines()
 
     def check_writes(self) -> None:
-        """Checks that writes go on, that none has failed, and that all of them can be read."""
+        """Checks that writes continue, that none has failed, and that all of them can be read."""
         before = len(self.writes())
         until(lambda: len(self.writes()) >= before + 10, "the writer goes on")
         writes = self.writes()

@@ -77,7 +77,7 @@ def test_an_installation_serves_within_a_minute(installation: tuple[Namespace, f
     assert [each["restartCount"] for each in statuses] == [0, 0, 0]
 
 
-def test_a_rolling_restart(release: Namespace) -> None:
+def test_a_rolling_restart_loses_no_write(release: Namespace) -> None:
     before = uids(release)
     release.kubectl("rollout", "restart", "statefulset/kvstore")
     release.wait_for_rollout()
@@ -85,7 +85,7 @@ def test_a_rolling_restart(release: Namespace) -> None:
     release.check_writes()
 
 
-def test_an_upgrade_of_the_image(release: Namespace) -> None:
+def test_an_image_upgrade_loses_no_write(release: Namespace) -> None:
     before, image = uids(release), required("NEXT_IMAGE")
     release.helm("upgrade", **image_values(image))
     release.wait_for_rollout()
@@ -94,12 +94,12 @@ def test_an_upgrade_of_the_image(release: Namespace) -> None:
     release.check_writes()
 
 
-def test_a_deleted_pod(release: Namespace) -> None:
+def test_a_deleted_pod_is_replaced_without_losing_writes(release: Namespace) -> None:
     release.replace_pod("kvstore-1")
     release.check_writes()
 
 
-def test_a_deleted_volume(release: Namespace) -> None:
+def test_a_node_with_a_deleted_volume_rejoins_the_same_cluster(release: Namespace) -> None:
     cluster_id = status_of(release)["cluster_id"]
     release.kubectl("delete", "pvc", "data-kvstore-0", "--wait=false")
     release.replace_pod("kvstore-0")
@@ -109,7 +109,7 @@ def test_a_deleted_volume(release: Namespace) -> None:
     release.check_writes()
 
 
-def test_scaling_to_five_and_back(release: Namespace) -> None:
+def test_scaling_to_five_and_back_keeps_writes_and_pods(release: Namespace) -> None:
     before = uids(release)
     scale(release, 5)
     release.check_writes()
@@ -119,14 +119,14 @@ def test_scaling_to_five_and_back(release: Namespace) -> None:
 
 
 def test_a_removed_node_joins_again_with_its_old_volume(release: Namespace) -> None:
-    """Needs the volume that the test before it has left."""
+    """Needs the volume left by the previous test."""
     scale(release, 4)
     assert "this node was removed" in release.kubectl("logs", "kvstore-3")
     scale(release, 3)
     release.check_writes()
 
 
-def test_kubectl_scale_with_a_drain_by_hand(release: Namespace) -> None:
+def test_kubectl_scale_with_a_manual_drain_loses_no_write(release: Namespace) -> None:
     release.kubectl("scale", "statefulset", "kvstore", "--replicas=4")
     until(lambda: "kvstore-3 " in release.kvstore("nodes"), "kvstore-3 has joined")
     release.kvstore("node", "drain", "kvstore-3", "--wait")
@@ -136,7 +136,7 @@ def test_kubectl_scale_with_a_drain_by_hand(release: Namespace) -> None:
     release.check_writes()
 
 
-def test_the_redis_gateway(release: Namespace) -> None:
+def test_the_redis_gateway_writes_to_the_cluster(release: Namespace) -> None:
     release.helm("upgrade", redis={"enabled": True, "replicaCount": 1})
     assert release.redis("SET city Bremen") == ["+OK"]
     assert release.kvstore("get", "redis/0/city").strip() == "Bremen"
@@ -152,7 +152,7 @@ def test_changes_that_would_lose_data_are_refused(release: Namespace) -> None:
 
 
 def test_a_release_that_is_installed_again_has_its_data(release: Namespace) -> None:
-    """Runs last, because the writer cannot outlast this."""
+    """Runs last, because the writer would not survive the uninstallation."""
     release.kubectl("delete", "pod", "writer")
     count = release.kvstore("count")
     release.uninstall()

@@ -68,13 +68,15 @@ def test_a_renewed_secret_needs_no_restart(release: Namespace, certs: Path) -> N
     release.check_writes()
 
 
-def test_a_deleted_volume_of_the_pod_that_the_certificate_names(release: Namespace) -> None:
+def test_the_pod_that_the_certificate_names_recovers_from_a_deleted_volume(
+    release: Namespace,
+) -> None:
     release.kubectl("delete", "pvc", "data-kvstore-0", "--wait=false")
     release.replace_pod("kvstore-0")
     release.check_writes()
 
 
-def test_scaling_with_the_shared_certificate(release: Namespace) -> None:
+def test_scaling_works_with_the_shared_certificate(release: Namespace) -> None:
     release.helm("upgrade", replicaCount=4)
     release.wait_for_rollout()
     until(lambda: "kvstore-3 " in release.kvstore("nodes"), "kvstore-3 has joined")

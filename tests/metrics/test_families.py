@@ -18,20 +18,20 @@ NOWHERE: Any = None
 
 
 @pytest.mark.parametrize("family", ALL, ids=lambda family: family.name)
-def test_its_name_says_unit_and_kind(family: MetricFamily) -> None:
+def test_a_metric_name_shows_its_unit_and_kind(family: MetricFamily) -> None:
     assert re.fullmatch(r"(kvstore|process)(_[a-z0-9]+)+", family.name)
     assert family.name.endswith("_total") == (family.kind is MetricKind.COUNTER)
     assert not re.search(r"_(ms|us|ns|kb|mb|mib|percent)\b", family.name)
     assert (family.kind is MetricKind.HISTOGRAM) <= family.name.endswith("_seconds")
     assert re.fullmatch(r"[A-Z0-9].*\.", family.help)
-    assert "|" not in family.help + family.alert_when, "it stands in a table"
+    assert "|" not in family.help + family.alert_when, "it appears in a Markdown table"
 
 
-def test_no_name_stands_for_two() -> None:
+def test_metric_names_are_unique() -> None:
     assert len({family.name for family in ALL}) == len(ALL)
 
 
-def test_a_histogram_counts_up_to_each_bound() -> None:
+def test_histogram_buckets_are_cumulative() -> None:
     histogram = Histogram()
     for took_s, times in ((BOUNDS_S[0], 1), (BOUNDS_S[0] * 1.01, 2), (1e9, 4)):
         histogram.observe(took_s, times)
@@ -56,6 +56,6 @@ def test_labels_are_escaped() -> None:
     assert lines[-1] == r'f{l="a\"b\\c\nd"} 1.5'
 
 
-def test_a_single_figure_has_no_labels() -> None:
+def test_a_scalar_metric_has_no_labels() -> None:
     family = MetricFamily("f", MetricKind.GAUGE, "Help.", lambda _: 7)
     assert list(family.lines(NOWHERE))[-1] == "f 7"

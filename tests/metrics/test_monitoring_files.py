@@ -32,25 +32,25 @@ KNOWN = {name for each in FAMILIES.values() for family in each for name in names
 
 
 @pytest.mark.parametrize("file", ["alerts.yml", "grafana-dashboard.json"])
-def test_it_asks_for_metrics_that_nodes_have(file: str) -> None:
+def test_alerts_and_the_dashboard_use_only_existing_metrics(file: str) -> None:
     asked = set(METRIC.findall((FILES / file).read_text()))
     assert asked
     assert asked <= KNOWN
 
 
-def test_the_page_asks_for_metrics_that_nodes_have() -> None:
+def test_the_metrics_docs_use_only_existing_metrics() -> None:
     page = (ROOT / "docs" / "metrics.md").read_text().partition("## All metrics")[0]
     families = {family.name for each in FAMILIES.values() for family in each}
     assert set(METRIC.findall(page)) <= KNOWN | families
 
 
 @pytest.mark.parametrize("alert", ALERTS)
-def test_operators_are_told_what_to_do(alert: str) -> None:
+def test_every_alert_has_a_section_in_the_operating_guide(alert: str) -> None:
     page = (ROOT / "docs" / "operating.md").read_text()
     assert re.search(rf"^### {alert}\n\n\S", page, re.MULTILINE)
 
 
-def test_every_panel_has_a_place_of_its_own_and_says_what_it_shows() -> None:
+def test_dashboard_panels_do_not_overlap_and_have_descriptions() -> None:
     panels = json.loads((FILES / "grafana-dashboard.json").read_text())["panels"]
     taken: set[tuple[int, int]] = set()
     for panel in panels:
@@ -75,7 +75,7 @@ def test_every_panel_has_a_place_of_its_own_and_says_what_it_shows() -> None:
         ("test rules", Path(__file__).with_name("alerts_test.yml")),
     ],
 )
-def test_prometheus_takes_it(task: str, file: Path) -> None:
+def test_promtool_accepts_the_monitoring_files(task: str, file: Path) -> None:
     done = subprocess.run(
         ["promtool", *task.split(), file], capture_output=True, text=True, check=False
     )

@@ -1,4 +1,4 @@
-"""A report leaves the event loop to others again and again."""
+"""Rendering the metrics yields to the event loop regularly."""
 
 from __future__ import annotations
 
@@ -15,10 +15,12 @@ from kvstore.system.exposition import MetricKind
 
 PARTITIONS = 1000
 LINE_S = 0.0001
-"""Each line takes so long, as the fake clock has it."""
+"""The time that each line takes on the fake clock."""
 
 
-async def test_rounds_go_on_while_a_long_report_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_rendering_a_long_report_yields_to_the_event_loop(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     figures: Any = {(str(partition),): 1 for partition in range(PARTITIONS)}
     family = MetricFamily("f", MetricKind.GAUGE, "Help.", lambda _: figures, ("partition",))
     monkeypatch.setattr(report, "FAMILIES", {"topic": (family,)})
@@ -31,5 +33,5 @@ async def test_rounds_go_on_while_a_long_report_is_written(monkeypatch: pytest.M
         await asyncio.sleep(0)
         turns += 1
     assert (await written).count("\n") == PARTITIONS + 2
-    # A millisecond at a time, and what one line takes more.
+    # Each slice takes a millisecond, plus at most one line.
     assert turns >= PARTITIONS * LINE_S / 0.0012

@@ -14,7 +14,7 @@ def test_the_lag_is_the_age_of_the_latest_sample_that_all_partitions_have_reache
     assert lag.seconds(2.5) == 0.5
 
 
-def test_an_idle_source_has_no_lag_and_a_silent_one_a_growing_lag() -> None:
+def test_an_idle_source_has_no_lag_and_an_unreachable_one_a_growing_lag() -> None:
     lag = LagTracker()
     lag.record_target({0: 5})
     lag.record_source(7.0, {0: 5})

@@ -125,7 +125,9 @@ def numbered(count: int, value: bytes = b"v") -> dict[bytes, bytes]:
     return {b"%03d" % number: value for number in range(count)}
 
 
-async def test_it_copies_a_prefix_and_follows_puts_deletes_and_transactions(pair: Pair) -> None:
+async def test_a_mirror_copies_a_prefix_and_follows_puts_deletes_and_transactions(
+    pair: Pair,
+) -> None:
     await pair.source.put("outside", "x")
     await pair.original.put_many(numbered(30))
     async with pair.mirroring() as running:
@@ -140,7 +142,7 @@ async def test_it_copies_a_prefix_and_follows_puts_deletes_and_transactions(pair
     assert not pair.warnings
 
 
-async def test_it_keeps_ttls_as_they_are_set_changed_and_removed(pair: Pair) -> None:
+async def test_a_mirror_follows_ttls_as_they_are_set_changed_and_removed(pair: Pair) -> None:
     await pair.original.put_many(dict.fromkeys(("kept", "longer", "removed"), "v"), ttl=1000)
     async with pair.mirroring() as running:
         await running.caught_up()
@@ -155,7 +157,7 @@ async def test_it_keeps_ttls_as_they_are_set_changed_and_removed(pair: Pair) -> 
     await pair.copy.wait_for("brief", "gone")
 
 
-async def test_after_a_restart_it_continues_from_the_cursor_in_the_target(pair: Pair) -> None:
+async def test_a_restarted_mirror_resumes_from_the_cursor_in_the_target(pair: Pair) -> None:
     await pair.original.put_many(numbered(30))
     async with pair.mirroring():
         await pair.saved()
@@ -166,7 +168,9 @@ async def test_after_a_restart_it_continues_from_the_cursor_in_the_target(pair: 
     assert await pair.differences() == {}
 
 
-async def test_after_a_trimmed_history_it_copies_again_and_removes_stale_keys(pair: Pair) -> None:
+async def test_after_a_trimmed_history_a_mirror_copies_again_and_removes_stale_keys(
+    pair: Pair,
+) -> None:
     await pair.original.put_many(numbered(10))
     async with pair.mirroring():
         cursor = (await pair.saved())["cursor"]
@@ -184,7 +188,7 @@ async def test_after_a_trimmed_history_it_copies_again_and_removes_stale_keys(pa
 
 
 def pretend_recovery(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Makes the source's map tell of a recovery, which its watches have not noticed yet."""
+    """Makes the source's map report a recovery, which its watches have not noticed yet."""
     cluster_map = pair.source.cluster_map
 
     async def recovered() -> object:
@@ -193,7 +197,7 @@ def pretend_recovery(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pair.source, "cluster_map", recovered)
 
 
-async def test_after_a_recovery_of_the_source_it_starts_only_on_request(
+async def test_after_a_recovery_of_the_source_a_mirror_starts_only_with_overwrite(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await pair.original.put("key", "v")
@@ -208,7 +212,7 @@ async def test_after_a_recovery_of_the_source_it_starts_only_on_request(
 
 
 @pytest.mark.parametrize("moment", ["before-the-copy", "while-following", "while-reading-ttls"])
-async def test_a_recovery_of_the_source_ends_it_before_it_deletes_the_last_copy(
+async def test_a_recovery_of_the_source_stops_the_mirror_before_it_deletes_the_last_copy(
     pair: Pair, monkeypatch: pytest.MonkeyPatch, moment: str
 ) -> None:
     async def lost_history(*_arguments: object, **_options: object) -> None:
@@ -258,7 +262,7 @@ async def test_a_write_with_an_unknown_outcome_cannot_land_after_newer_ones(
     assert pair.warnings == ["target: no response; trying again"]
 
 
-async def test_a_second_mirror_ends_the_first_even_if_nothing_changes(pair: Pair) -> None:
+async def test_a_second_mirror_fences_the_first_even_if_nothing_changes(pair: Pair) -> None:
     async with pair.mirroring() as first:
         await pair.saved()
         async with pair.mirroring() as second:
@@ -292,7 +296,7 @@ async def test_a_superseded_mirror_can_write_to_no_partition_and_cannot_return(p
     ],
     ids=["keys", "garbage", "source"],
 )
-async def test_data_of_another_origin_are_replaced_only_on_request(
+async def test_foreign_data_in_the_target_is_replaced_only_with_overwrite(
     pair: Pair, key: bytes, value: str | None, refusal: str
 ) -> None:
     if value is None:
@@ -315,14 +319,14 @@ async def test_a_cluster_is_not_mirrored_into_itself(pair: Pair) -> None:
     assert await pair.original.count() == 0
 
 
-async def test_the_state_of_a_mirror_into_the_source_is_not_passed_on(pair: Pair) -> None:
+async def test_the_state_key_of_another_mirror_in_the_source_is_not_copied(pair: Pair) -> None:
     await pair.original.put(STATE_KEY_SUFFIX, "of another mirror")
     async with pair.mirroring() as running:
         await running.caught_up()
         assert (await pair.saved())["format"] == 1
 
 
-async def test_keys_that_only_resemble_a_state_are_mirrored(pair: Pair) -> None:
+async def test_keys_that_only_resemble_the_state_key_are_mirrored(pair: Pair) -> None:
     similar = {b"docs/" + STATE_KEY_SUFFIX + b".md": b"1", STATE_KEY_SUFFIX + b"/notes": b"2"}
     await pair.original.put_many(similar)
     assert (await pair.differences()).keys() == similar.keys()
@@ -331,7 +335,7 @@ async def test_keys_that_only_resemble_a_state_are_mirrored(pair: Pair) -> None:
     assert await pair.copied() == similar
 
 
-async def test_a_value_that_the_target_refuses_ends_the_mirror_and_is_named(pair: Pair) -> None:
+async def test_a_value_that_the_target_refuses_stops_the_mirror_and_is_reported(pair: Pair) -> None:
     await pair.original.put("large", bytes(65 << 10))
     async with pair.mirroring() as running:
         with pytest.raises(InvalidArgument, match=r"^target: key b'.*/large': .*limit"):
@@ -351,7 +355,7 @@ async def test_a_comparison_finds_each_kind_of_difference(pair: Pair) -> None:
     }
 
 
-async def test_a_comparison_waits_for_a_key_that_is_on_its_way(pair: Pair) -> None:
+async def test_a_comparison_waits_for_a_key_in_flight(pair: Pair) -> None:
     await pair.original.put("late", "v")
     puts: list[asyncio.Task[int]] = []
     found = await compare(

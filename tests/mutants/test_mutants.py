@@ -1,4 +1,4 @@
-"""Planted mistakes fit the sources as they are, and the command says which test finds them."""
+"""Mutants apply to the current sources, and the tool reports which test kills each of them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,9 @@ def _sources() -> dict:
 
 
 @pytest.mark.parametrize("mutant", CATALOGUE.values(), ids=CATALOGUE)
-def test_a_mistake_fits_the_sources_and_changes_what_they_do(mutant: Mutant, sources: dict) -> None:
+def test_a_mutant_applies_to_the_sources_and_changes_the_code(
+    mutant: Mutant, sources: dict
+) -> None:
     path, text = mutate(mutant, sources)
     assert ast.dump(ast.parse(text)) != ast.dump(ast.parse(sources[path]))
     assert all((ROOT / tests).exists() for tests in mutant.tests)
@@ -42,8 +44,8 @@ def lint(mutants: Iterable[Mutant], sources: dict, folder: Path) -> str:
     return linted.stdout + linted.stderr
 
 
-def test_every_mistake_passes_the_linter(sources: dict, tmp_path: Path) -> None:
-    """Any test finds a NameError, whether or not it checks the rule that the mistake breaks."""
+def test_every_mutant_passes_the_linter(sources: dict, tmp_path: Path) -> None:
+    """Any test detects a NameError, whether or not it checks the rule that the mutant breaks."""
     assert lint(CATALOGUE.values(), sources, tmp_path) == ""
 
 
@@ -52,9 +54,9 @@ def test_the_linter_finds_an_undefined_name(sources: dict, tmp_path: Path) -> No
     assert "F821 Undefined name `nowhere`" in lint([mutant], sources, tmp_path)
 
 
-def test_code_that_stands_elsewhere_too_is_refused(sources: dict) -> None:
+def test_a_mutant_that_matches_several_places_is_refused(sources: dict) -> None:
     mutant = Mutant("vague", "It could be anywhere.", "return None", "pass", ())
-    with pytest.raises(PlantingError, match="vague: this code has to stand once"):
+    with pytest.raises(PlantingError, match="vague: this code must occur exactly once"):
         mutate(mutant, sources)
 
 
@@ -63,7 +65,7 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
 
-def test_it_names_the_test_that_finds_a_mistake_or_fails(
+def test_the_tool_names_the_test_that_kills_a_mutant_or_fails(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     one_file = ("tests/security/test_access.py",)  # a quick one
@@ -79,7 +81,7 @@ def test_it_names_the_test_that_finds_a_mistake_or_fails(
     assert said.endswith("1 of 2 found\n  not: epoch-stays\n")
 
 
-def test_any_command_imports_the_product_with_the_mistake_in_it(sources: dict) -> None:
+def test_a_given_command_imports_the_mutated_product(sources: dict) -> None:
     mutant = CATALOGUE["retry-applied-again"]
     path, text = mutate(mutant, sources)
     program = """
@@ -95,7 +97,7 @@ print((tree / sys.argv[1]).read_text())
 
 
 @pytest.mark.parametrize("arguments", [["nobody"], ["--", "true"]])
-def test_misuse_is_refused_in_a_sentence(arguments: list[str]) -> None:
+def test_wrong_usage_is_a_one_line_error(arguments: list[str]) -> None:
     refused = run(*arguments)
     assert refused.returncode == 2
     assert refused.stderr.startswith("mutants: ")

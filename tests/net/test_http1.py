@@ -64,7 +64,9 @@ async def exchange(port: int, request: bytes) -> bytes:
     ],
     ids=lambda value: repr(value)[:40],
 )
-async def test_a_request_is_answered_or_refused(request_: bytes, status: int, body: bytes) -> None:
+async def test_a_request_is_served_or_refused_with_the_right_status(
+    request_: bytes, status: int, body: bytes
+) -> None:
     async with serving() as port:
         head, _, received = (await exchange(port, request_)).partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 %d " % status)

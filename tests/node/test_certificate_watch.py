@@ -1,4 +1,4 @@
-"""What a node says of its certificates, on the log and in the status."""
+"""What a node reports about its certificates, in its log and its status."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def events(logs: list[Any]) -> list[tuple[str, str]]:
         (1, "error", "expires in 23 hours, on "),
     ],
 )
-def test_an_expiry_is_announced_a_month_and_a_day_before(
+def test_certificate_expiry_is_reported_a_month_and_a_day_ahead(
     certs: Certs, days: int, level: str | None, said: str | None
 ) -> None:
     certs.make(nodes=["n1"], days=days)
@@ -51,7 +51,7 @@ def test_an_expiry_is_announced_a_month_and_a_day_before(
     assert f"{certs.folder / 'n1.pem'} {said}" in found[0]
 
 
-def test_it_is_announced_again_when_it_comes_close(
+def test_certificate_expiry_is_logged_once_at_each_threshold(
     certs: Certs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     certs.make(nodes=["n1"], days=31)
@@ -70,7 +70,7 @@ def test_it_is_announced_again_when_it_comes_close(
     assert "expired on" in watch.warnings()[0]
 
 
-def test_new_files_are_taken_up_and_broken_ones_are_not(certs: Certs) -> None:
+def test_new_certificates_are_reloaded_and_broken_ones_are_rejected(certs: Certs) -> None:
     watch = watching(certs)
     with capture_logs() as logs:
         certs.make(nodes=["n1"])
@@ -90,7 +90,7 @@ def test_new_files_are_taken_up_and_broken_ones_are_not(certs: Certs) -> None:
     assert watch.warnings() == []
 
 
-def test_files_of_which_one_is_still_the_old_one_are_no_trouble(certs: Certs) -> None:
+def test_a_briefly_mismatched_certificate_and_key_log_no_error(certs: Certs) -> None:
     watch, old_key = watching(certs), certs.read("n1.key")
     certs.make(nodes=["n1"])
     new_key = certs.read("n1.key")
@@ -102,12 +102,12 @@ def test_files_of_which_one_is_still_the_old_one_are_no_trouble(certs: Certs) ->
     assert events(logs) == [("info", "new certificates are in use")]
 
 
-def test_a_users_certificate_does_not_make_a_node(certs: Certs) -> None:
+def test_a_node_refuses_a_user_certificate(certs: Certs) -> None:
     with pytest.raises(ConfigurationError, match=r"ada\.pem is not a node certificate"):
         CertificateMonitor(certs.files("ada"), "1.3", "n1")
 
 
-def test_a_key_that_all_can_read_is_named(certs: Certs) -> None:
+def test_a_world_readable_key_causes_a_warning(certs: Certs) -> None:
     watch, key = watching(certs), certs.folder / "n1.key"
     assert watch.warnings() == []
     key.chmod(0o644)

@@ -1,4 +1,4 @@
-"""What a cluster has settled counts, and a node says where its settings ask for something else."""
+"""Startup checks against the cluster map: ignored settings, changed addresses and cloned data."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from kvstore.node.settings.settings_sources import load_settings
 from tests.partition.maps import map_of
 
 NODES = "n1=10.0.0.1:7400,n2=10.0.0.2:7400,n3=10.0.0.3:7400"
-"""Those of `map_of`."""
+"""The nodes of the map that `map_of` returns."""
 N2 = ReplicaId(2)
 
 
@@ -54,25 +54,25 @@ def settings(**given: object) -> NodeSettings:
         ),
     ],
 )
-def test_what_is_asked_for_and_does_not_count_is_said(
+def test_settings_that_the_cluster_overrides_cause_warnings(
     given: dict[str, object], said: list[str]
 ) -> None:
-    """A default asks for nothing: a cluster of 32 partitions may be started without the flag."""
+    """Defaults cause no warning: a cluster of 32 partitions may be started without the flag."""
     sentences = list(ignored_settings_warnings(settings(**given), map_of(partitions=16)))
     assert len(sentences) == len(said)
     assert all(sentence.startswith(begin) for sentence, begin in zip(sentences, said, strict=True))
 
 
-def test_more_replicas_than_nodes_are_said() -> None:
+def test_more_replicas_than_nodes_cause_a_warning() -> None:
     (sentence,) = ignored_settings_warnings(settings(replicas=4), map_of(replication_factor=4))
     assert sentence == "replicas is 4, but a partition cannot have more replicas than nodes: 3"
 
 
 class _Way:
-    """To whatever is at an address."""
+    """A fake channel to whichever node is at an address."""
 
     def __init__(self, answer: Callable[[], pb.StatusResponse], level: int = 0) -> None:
-        """`level` is that of the cluster, as the map there says."""
+        """`level` is the cluster's feature level in that node's map."""
         self._answer = answer
         self._level = level
         self.is_open = True
@@ -107,7 +107,7 @@ class Start:
     others_level: int = 0
     nodes: int = 3
     asked: list[str] = field(default_factory=list)
-    """Where it looked for itself."""
+    """The addresses at which the node looked for itself."""
 
     async def has_moved(self, at_the_old_one: Callable[[], pb.StatusResponse]) -> bool:
         way = _Way(at_the_old_one, self.others_level)
@@ -135,7 +135,7 @@ class Start:
         (answers(2, uptime_s=86_400.0), False),
     ],
 )
-async def test_a_node_asks_at_its_own_address_whether_a_copy_of_its_data_is_at_work(
+async def test_a_node_probes_its_own_address_for_a_running_clone(
     found: Callable[[], pb.StatusResponse], is_alone: bool
 ) -> None:
     def open_channel(to: str) -> Channel:
@@ -147,17 +147,17 @@ async def test_a_node_asks_at_its_own_address_whether_a_copy_of_its_data_is_at_w
         await check_not_cloned(settings(), N2, map_of(), lambda: 1.0, open_channel)
 
 
-async def test_a_node_may_have_another_name_for_the_address_that_leads_to_it() -> None:
+async def test_an_alias_of_the_nodes_address_is_not_a_move() -> None:
     start = Start("b.example:7400")
     assert not await start.has_moved(answers(2))
     assert start.asked == ["10.0.0.2:7400"]
 
 
-async def test_a_node_may_move_although_its_disk_had_no_room_to_record_the_level() -> None:
+async def test_a_node_may_move_although_a_full_disk_kept_it_from_recording_the_level() -> None:
     assert await Start(level=0, map_level=LEVEL).has_moved(silence)
 
 
-async def test_a_node_that_is_slow_to_answer_itself_is_asked_again() -> None:
+async def test_a_node_retries_a_failed_probe_of_its_own_address() -> None:
     found = [answers(2), silence]
 
     def slow() -> pb.StatusResponse:
@@ -169,24 +169,24 @@ async def test_a_node_that_is_slow_to_answer_itself_is_asked_again() -> None:
 
 
 @pytest.mark.parametrize("found", [silence, answers(3)])
-async def test_a_node_that_is_not_where_the_others_look_for_it_has_moved(
+async def test_a_node_that_is_not_at_its_recorded_address_has_moved(
     found: Callable[[], pb.StatusResponse],
 ) -> None:
     assert await Start().has_moved(found)
 
 
-async def test_a_node_that_was_away_while_the_last_one_was_upgraded_may_move() -> None:
+async def test_a_node_that_missed_the_end_of_an_upgrade_may_move() -> None:
     assert await Start(level=0, others_level=LEVEL).has_moved(silence)
 
 
-async def test_a_clusters_only_node_moves_as_it_likes() -> None:
+async def test_a_clusters_only_node_may_move_without_a_probe() -> None:
     start = Start(nodes=1, level=0)
     assert await start.has_moved(silence)
     assert start.asked == []
 
 
 @pytest.mark.parametrize("level", [0, LEVEL])
-async def test_a_copy_of_data_that_are_in_use_is_refused(level: int) -> None:
+async def test_a_clone_of_a_running_node_is_refused(level: int) -> None:
     with pytest.raises(ConfigurationError, match="another process uses a copy of the data"):
         await Start(level=level).has_moved(answers(2, uptime_s=86_400.0))
 
@@ -194,7 +194,7 @@ async def test_a_copy_of_data_that_are_in_use_is_refused(level: int) -> None:
 @pytest.mark.parametrize(
     ("found", "there"), [(silence, "nobody answers"), (answers(3), "node n3 answers")]
 )
-async def test_while_nodes_run_an_older_release_addresses_stay(
+async def test_addresses_cannot_change_while_nodes_run_an_older_release(
     found: Callable[[], pb.StatusResponse], there: str
 ) -> None:
     with pytest.raises(ConfigurationError) as refused:

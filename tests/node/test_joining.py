@@ -1,4 +1,4 @@
-"""A node that joins a running cluster: its settings, its place, and what it is after a restart."""
+"""A node that joins a running cluster: its settings, its replica id, and its restart."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Newcomer:
         self.cluster_id = "the cluster"
 
     async def start(self, prepare: Callable[[DataDirectory], None] = lambda _: None) -> LocalMember:
-        """What it finds out about itself."""
+        """Starts the node, and returns the membership that it finds."""
         directory = DataDirectory.open("/data", NodeId("n4"), self.files, 1, Random(1))
         prepare(directory)
         seams = SimpleNamespace(
@@ -80,7 +80,7 @@ class Newcomer:
         pass
 
 
-async def test_it_is_who_the_cluster_makes_it_also_after_a_restart() -> None:
+async def test_a_joining_node_keeps_its_assigned_replica_id_after_a_restart() -> None:
     node = Newcomer(zone="cellar", weight=2)
     assert await node.start() == LocalMember(ReplicaId(4), frozenset(), MEMBERS, has_data=False)
     (request,) = node.asked
@@ -92,7 +92,7 @@ async def test_it_is_who_the_cluster_makes_it_also_after_a_restart() -> None:
     assert len(node.asked) == 1
 
 
-async def test_a_refusal_ends_it() -> None:
+async def test_a_refused_join_is_a_configuration_error() -> None:
     node = Newcomer()
     node.refusal = "another node is called n4"
     with pytest.raises(
@@ -102,7 +102,7 @@ async def test_a_refusal_ends_it() -> None:
         await node.start()
 
 
-async def test_a_folder_of_another_cluster_stays_untouched() -> None:
+async def test_a_data_directory_of_another_cluster_is_refused() -> None:
     node = Newcomer()
     await node.start()
     node.cluster_id = "another"
@@ -112,12 +112,12 @@ async def test_a_folder_of_another_cluster_stays_untouched() -> None:
         await node.start()
 
 
-async def test_who_began_the_cluster_does_not_join_it() -> None:
+async def test_a_founder_cannot_start_with_join() -> None:
     with pytest.raises(ConfigurationError, match="belongs to one of the cluster's initial nodes"):
         await Newcomer().start(lambda data: data.record_identity("the cluster", ReplicaId(1)))
 
 
-async def test_it_does_not_ask_itself() -> None:
+async def test_a_node_cannot_join_through_its_own_address() -> None:
     with pytest.raises(ConfigurationError, match="join names only d:1, this node's own address"):
         await Newcomer(join="d:1").start()
 
@@ -134,12 +134,12 @@ async def test_it_does_not_ask_itself() -> None:
         ({"weight": 0}, "weight is 0; it must be at least 1"),
     ],
 )
-def test_settings_that_do_not_fit_together_are_refused(other: dict[str, Any], said: str) -> None:
+def test_invalid_or_conflicting_join_settings_are_refused(other: dict[str, Any], said: str) -> None:
     with pytest.raises(ConfigurationError, match=said):
         load_settings(OWN | other)
 
 
-def test_a_node_begins_a_cluster_or_joins_one() -> None:
+def test_either_initial_nodes_or_join_is_required() -> None:
     given = {name: value for name, value in OWN.items() if name != "join"}
     with pytest.raises(ConfigurationError, match=r"initial-nodes is missing: .* or give --join"):
         load_settings(given)
@@ -154,15 +154,17 @@ def test_a_node_begins_a_cluster_or_joins_one() -> None:
         ({"listen": "0.0.0.0:9", "advertise": "elsewhere:7"}, "elsewhere:7"),
     ],
 )
-async def test_others_reach_it_where_it_listens_or_from_where_it_connects(
+async def test_the_advertised_address_defaults_to_the_listen_or_outgoing_address(
     given: dict[str, Any], reached_at: str
 ) -> None:
-    """In a container a node listens on all interfaces, and nobody knows its address before."""
+    """In a container, a node listens on all interfaces, and its address is not known in advance."""
     settings = load_settings(OWN | {"join": "127.0.0.1:9"} | given)
     assert (await with_advertised_address(settings)).advertised_address == reached_at
 
 
-async def test_it_waits_for_a_name_that_resolves_late(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_joining_node_waits_for_a_host_name_that_resolves_late(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     look_up, asked = socket.getaddrinfo, []
 
     def late(host: str, *rest: Any, **more: Any) -> Any:
@@ -183,6 +185,6 @@ async def test_it_waits_for_a_name_that_resolves_late(monkeypatch: pytest.Monkey
     ("listen", "local"),
     [("0.0.0.0:9", "127.0.0.1:9"), ("[::]:9", "127.0.0.1:9"), ("10.0.0.5:9", "10.0.0.5:9")],
 )
-def test_it_reaches_itself_where_it_listens(listen: str, local: str) -> None:
+def test_a_node_reaches_itself_at_its_listen_address(listen: str, local: str) -> None:
     settings = load_settings(OWN | {"listen": listen, "advertise": "elsewhere:7"})
     assert local_address(settings) == local

@@ -1,4 +1,4 @@
-"""Who a node is: from its directory, its settings, or the cluster, which only some have to ask."""
+"""How a node finds its replica id: from its data directory, its settings or the cluster."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ N2 = NodeId("n2")
 PATH = "/data/n2"
 DAMAGE = "segment 3 is damaged at byte 20000"
 MEMBERS = {ReplicaId(1): "a:1", ReplicaId(4): "b:1"}
-"""What the cluster answers with: see PLACE."""
+"""The members in the cluster's rejoin response."""
 
 
 DEADLINE_S = 10.0
@@ -49,7 +49,7 @@ def ids(*numbers: int) -> frozenset[ReplicaId]:
 
 
 class Start:
-    """A node that is to find out who it is, and those that it may ask: they `answer`, if at all."""
+    """A starting node that must find its replica id, and the fake peers that it may ask."""
 
     def __init__(self, *, rejoin: bool = False, nodes: str = "n10=c,n2=b,n1=a") -> None:
         addresses = nodes.replace(",", ":1,") + ":1"
@@ -64,17 +64,17 @@ class Start:
         )
         self.files = MemoryFileSystem()
         self.others = Nodes()
-        self._random = Random(2)  # no two lives have one token
+        self._random = Random(2)  # shared, so that incarnations differ
 
     def answers(self, answer: Answer) -> None:
-        """Whoever is asked says so; the node itself can be reached, too."""
+        """Makes every address respond with `answer`, including the node's own."""
         self.others.answers = {address: [answer] for address in ("a:1", "b:1", "c:1")}
 
     def open(self) -> DataDirectory:
         return DataDirectory.open(PATH, N2, self.files, 1, self._random)
 
     async def stands(self, directory: DataDirectory) -> LocalMember:
-        """In a cluster of which only what may be asked for is there."""
+        """Runs `find_local_member` with only the dependencies that it may use."""
         seams = SimpleNamespace(level=LEVEL, open_channel=self.others.open, random=Random(1))
         return await find_local_member(self.settings, directory, cast("NodeDependencies", seams))
 
@@ -93,10 +93,10 @@ class Start:
         directory.close()
 
 
-# Without asking
+# Without contacting the cluster
 
 
-async def test_at_a_first_start_names_in_natural_order_number_the_replicas() -> None:
+async def test_a_first_start_assigns_replica_ids_in_the_natural_order_of_names() -> None:
     start = Start()
     assert await start.local_member() == LocalMember(
         me=ReplicaId(2),
@@ -107,7 +107,7 @@ async def test_at_a_first_start_names_in_natural_order_number_the_replicas() -> 
     assert start.others.asked == []
 
 
-async def test_who_has_taken_part_must_have_data() -> None:
+async def test_a_node_with_a_recorded_identity_is_expected_to_have_data() -> None:
     start = Start()
     start.took_part_as(2)
     local_member = await start.local_member()
@@ -115,7 +115,7 @@ async def test_who_has_taken_part_must_have_data() -> None:
     assert start.others.asked == []
 
 
-async def test_a_directory_of_another_replica_than_the_settings_make_it_is_refused() -> None:
+async def test_a_directory_whose_replica_id_contradicts_the_settings_is_refused() -> None:
     start = Start()
     start.took_part_as(3)
     with pytest.raises(ConfigurationError) as failure:
@@ -127,8 +127,8 @@ async def test_a_directory_of_another_replica_than_the_settings_make_it_is_refus
     )
 
 
-async def test_who_joined_is_who_the_cluster_made_it_among_those_it_was_told() -> None:
-    """The settings say only with whom the cluster began."""
+async def test_a_joined_node_uses_its_recorded_replica_id_and_members() -> None:
+    """The settings name only the founders of the cluster."""
     start = Start()
     directory = start.open()
     directory.begin_incarnation("the cluster", ReplicaId(4), MEMBERS)
@@ -138,7 +138,7 @@ async def test_who_joined_is_who_the_cluster_made_it_among_those_it_was_told() -
     )
 
 
-async def test_rejoin_says_nothing_where_there_are_data() -> None:
+async def test_rejoin_is_ignored_if_the_node_has_data() -> None:
     start = Start(rejoin=True)
     start.took_part_as(2)
     local_member = await start.local_member()
@@ -146,7 +146,7 @@ async def test_rejoin_says_nothing_where_there_are_data() -> None:
     assert start.others.asked == []
 
 
-def test_only_a_founder_begins_with_the_founders() -> None:
+def test_only_a_founder_starts_with_the_founders_as_voters() -> None:
     founder = LocalMember(ReplicaId(2), ids(1, 2, 3), {}, has_data=False)
     assert founder.initial_voters(ids(1, 2)) == ids(1, 2)
     later = LocalMember(ReplicaId(4), ids(1, 2, 3), {}, has_data=False)
@@ -156,14 +156,14 @@ def test_only_a_founder_begins_with_the_founders() -> None:
 # Lost data
 
 
-async def test_who_lost_its_data_takes_the_place_that_the_others_give_it() -> None:
+async def test_a_wiped_node_rejoins_with_the_replica_id_that_the_cluster_assigns() -> None:
     start = Start(rejoin=True)
     start.answers(place)
     directory = start.open()
     incarnation = directory.incarnation
     local_member = await start.stands(directory)
     assert local_member == LocalMember(ReplicaId(4), ids(1, 2, 3), MEMBERS, has_data=False)
-    assert directory.incarnation == incarnation, "the one that it asked for"
+    assert directory.incarnation == incarnation, "it keeps the incarnation that it requested"
     ((asked, request),) = start.others.asked
     assert asked != start.settings.advertised_address, "it does not ask itself"
     assert request == pb.RejoinRequest(
@@ -171,7 +171,7 @@ async def test_who_lost_its_data_takes_the_place_that_the_others_give_it() -> No
     )
 
 
-async def test_a_new_place_is_on_stable_storage_before_it_is_taken() -> None:
+async def test_a_new_replica_id_is_durable_before_it_is_used() -> None:
     start = Start(rejoin=True)
     start.answers(place)
     await start.stands(start.open())
@@ -184,7 +184,7 @@ async def test_a_new_place_is_on_stable_storage_before_it_is_taken() -> None:
 # Damaged data
 
 
-async def test_who_has_damaged_data_gives_them_up_for_a_new_incarnation() -> None:
+async def test_a_damaged_node_sets_its_data_aside_and_begins_a_new_incarnation() -> None:
     start = Start()
     start.took_part_as(2, damage=DAMAGE)
     start.files.make_folder(f"{PATH}/log")
@@ -232,8 +232,8 @@ def test_only_peers_that_the_settings_do_not_name_are_recorded(
     assert directory.peers == peers
 
 
-async def test_damage_comes_before_what_the_settings_say_of_the_replica() -> None:
-    """A new place is asked for as the replica that it was."""
+async def test_damage_takes_precedence_over_a_replica_id_that_contradicts_the_settings() -> None:
+    """The rejoin request names the node's former replica id."""
     start = Start(rejoin=True)
     start.took_part_as(3, damage=DAMAGE)
     start.answers(place)
@@ -242,8 +242,8 @@ async def test_damage_comes_before_what_the_settings_say_of_the_replica() -> Non
     assert request.replica_id == 3
 
 
-async def test_a_start_that_is_broken_off_asks_for_the_same_incarnation_again() -> None:
-    """Else the cluster would give one node two places."""
+async def test_an_interrupted_start_requests_the_same_incarnation_again() -> None:
+    """Otherwise the cluster would assign two replica ids to one node."""
     start = Start()
     start.took_part_as(2, damage=DAMAGE)
     asked = asyncio.Event()
@@ -269,7 +269,7 @@ async def test_a_start_that_is_broken_off_asks_for_the_same_incarnation_again() 
 
 
 @pytest.mark.parametrize("nodes", ["n1=a,n2=b", "n2=b"])
-async def test_a_refusal_leaves_all_as_it_was_and_says_where_to_look(nodes: str) -> None:
+async def test_a_refused_rejoin_changes_nothing_and_suggests_kvstore_inspect(nodes: str) -> None:
     start = Start(nodes=nodes)
     start.took_part_as(2 if "n1" in nodes else 1, damage=DAMAGE)
     start.files.make_folder(f"{PATH}/log")
@@ -288,7 +288,7 @@ async def test_a_refusal_leaves_all_as_it_was_and_says_where_to_look(nodes: str)
     assert bool(start.others.asked) == ("n1" in nodes), "it never asks itself"
 
 
-# What is said when others know it by another incarnation
+# The error when the cluster has recorded another incarnation
 
 
 @pytest.mark.parametrize(
@@ -305,7 +305,7 @@ async def test_a_refusal_leaves_all_as_it_was_and_says_where_to_look(nodes: str)
         ),
     ],
 )
-def test_an_incarnation_that_is_over_says_how_to_begin_another(
+def test_the_error_for_an_ended_incarnation_explains_how_to_rejoin(
     took_part: bool, advice: str
 ) -> None:
     start = Start()

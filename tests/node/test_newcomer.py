@@ -1,4 +1,4 @@
-"""A node without data does not begin a second cluster beside one that began without it."""
+"""A node without data does not found a second cluster if its peers founded one without it."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def settings() -> NodeSettings:
 
 
 class _Way:
-    """To a node whose cluster has the nodes `known`; None: to one that does not answer."""
+    """A fake channel to a node whose cluster has the nodes `known`. With None, calls fail."""
 
     def __init__(self, known: list[str] | None) -> None:
         self._known = known
@@ -46,7 +46,7 @@ class _Way:
 
 
 async def check(**known: list[str] | None) -> None:
-    """`known` are the nodes that those at a, b and c know of."""
+    """Runs the check. `known` gives the nodes in the maps of the hosts a, b and c."""
 
     def open_channel(address: str) -> Channel:
         return cast("Channel", _Way(known.get(address.removesuffix(":1"))))
@@ -54,22 +54,22 @@ async def check(**known: list[str] | None) -> None:
     await check_no_other_cluster(settings(), open_channel)
 
 
-async def test_a_first_start_waits_for_nobody() -> None:
+async def test_a_first_start_does_not_wait_for_unreachable_peers() -> None:
     await check()
 
 
-async def test_a_cluster_that_knows_the_node_is_its_own() -> None:
+async def test_a_node_may_start_if_the_cluster_lists_it() -> None:
     await check(a=["n1", "n2", "n3"])
 
 
-async def test_a_cluster_that_began_without_the_node_takes_it_in_no_more() -> None:
+async def test_a_node_may_not_start_if_the_cluster_was_founded_without_it() -> None:
     with pytest.raises(
         ConfigurationError, match=r"n1, whose cluster was founded without n2 \(it has n1"
     ):
         await check(a=["n1"])
 
 
-def test_only_a_node_without_a_cluster_is_a_newcomer() -> None:
+def test_a_node_has_a_cluster_only_once_its_identity_is_recorded() -> None:
     files = MemoryFileSystem()
     assert not has_cluster(settings(), files)
     directory = DataDirectory.open("/data", N2, files, 1, Random(1))

@@ -1,4 +1,4 @@
-"""What a process has promised to leaders holds for the next one, too."""
+"""The lease duration that a node has promised to leaders survives a restart."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def opened(files: MemoryFileSystem) -> DataDirectory:
 
 
 @pytest.mark.parametrize("protection_us", [0, 600_000])
-def test_the_directory_remembers_for_how_long(protection_us: int) -> None:
+def test_the_data_directory_persists_the_last_lease_duration(protection_us: int) -> None:
     files = MemoryFileSystem()
     first = opened(files)
     assert first.protection_us == 0

@@ -1,4 +1,4 @@
-"""A node that hears no majority asks all that it knows where the others are."""
+"""A node without contact to a majority asks every known address where its peers are."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ PERIOD_TICKS = 24
 
 
 class Lost:
-    """Node n1 of three, at level 1, which knows the others where they were."""
+    """A fake node n1 of three, at feature level 1, that has outdated addresses for its peers."""
 
     def __init__(self, answers: dict[str, map_pb2.ClusterMap], *, leads: bool = False) -> None:
-        """One that `leads` the meta group also knows a fourth node, which does not vote."""
+        """If the node `leads` the meta group, it also knows a fourth node, which is not a voter."""
         self.heard = {ONE}
         self.asked: list[str] = []
         self._answers = answers
@@ -86,20 +86,20 @@ def a_map(cluster_id: str, **addresses: str) -> map_pb2.ClusterMap:
     return map_pb2.ClusterMap(cluster_id=cluster_id, nodes=nodes)
 
 
-async def test_one_address_that_leads_to_a_node_is_enough() -> None:
+async def test_one_reachable_address_is_enough_to_find_all_peers() -> None:
     node = Lost({"named:1": a_map("c", n1="a:1", n2="new:2", n3="new:3")})
     await node.tick()
     assert sorted(node.asked) == ["b:1", "c:1", "named:1"]
     assert node.book.candidates() == {TWO: ("new:2", "b:1"), THREE: ("new:3", "c:1")}
 
 
-async def test_a_node_of_another_cluster_tells_nothing() -> None:
+async def test_addresses_from_another_cluster_are_ignored() -> None:
     node = Lost({"b:1": a_map("another", n2="new:2")})
     await node.tick()
     assert node.book.candidates()[TWO] == ("b:1",)
 
 
-async def test_a_node_that_hears_a_majority_asks_nobody() -> None:
+async def test_a_node_in_contact_with_a_majority_does_not_search() -> None:
     node = Lost({})
     node.heard.add(TWO)
     await node.tick(4 * PERIOD_TICKS)
@@ -107,7 +107,7 @@ async def test_a_node_that_hears_a_majority_asks_nobody() -> None:
 
 
 async def test_the_leader_asks_the_others_where_a_silent_node_is() -> None:
-    """That node may not know the leader yet, and has told its new address only to n2."""
+    """The silent node may not know the leader yet, and has reported its new address only to n2."""
     node = Lost({"b:1": a_map("c", n4="new:4"), "c:1": a_map("c", n4="d:1")}, leads=True)
     node.heard |= {TWO, THREE}
     await node.tick(4 * PERIOD_TICKS)
@@ -118,7 +118,7 @@ async def test_the_leader_asks_the_others_where_a_silent_node_is() -> None:
     assert len(node.asked) == 2
 
 
-async def test_a_node_that_finds_nobody_says_where_it_has_looked() -> None:
+async def test_a_node_that_finds_no_peer_logs_the_addresses_that_it_tried() -> None:
     node = Lost({})
     with capture_logs() as logs:
         for _ in range(10):

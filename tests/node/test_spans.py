@@ -1,4 +1,4 @@
-"""A node with traces needs the extra, and follows OpenTelemetry's variables."""
+"""Tracing on a node needs optional packages, and follows OpenTelemetry's environment variables."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvstore.node.spans import export_timeout_s, is_export_enabled
 from tests.http2.support import unused_port
 
 
-def test_without_the_extra_a_node_says_what_to_install(tmp_path: Path) -> None:
+def test_without_opentelemetry_a_tracing_node_reports_what_to_install(tmp_path: Path) -> None:
     script = """
 import sys
 sys.modules["opentelemetry"] = None  # as if it were not installed

@@ -1,4 +1,4 @@
-"""A node takes only certificates that its peers and clients can accept, of any CA."""
+"""A node uses only certificates that its peers and clients can accept, whichever CA issued them."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def test_a_running_node_keeps_its_last_good_certificate(tmp_path: Path, defect: 
     assert defect in warning
 
 
-def test_files_are_tried_again_after_a_passing_failure(
+def test_loading_certificates_is_retried_after_a_transient_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def out_of_files(*_given: object) -> ssl.SSLContext:
@@ -122,7 +122,9 @@ async def test_an_intermediate_ca_is_trusted_and_its_siblings_are_not(tmp_path: 
             await dialer.close()
 
 
-async def test_a_caller_without_client_auth_is_told_so(tmp_path: Path) -> None:
+async def test_a_caller_whose_certificate_lacks_client_auth_gets_a_clear_error(
+    tmp_path: Path,
+) -> None:
     caller = write(tmp_path / "caller", [ROOT], issue("n2", ROOT, usages=["SERVER_AUTH"]))
     async with Door(tls=TlsCredentials(write(tmp_path, [ROOT], issue("n1", ROOT)))) as door:
         dialer = door.dialer(TlsCredentials(caller))
@@ -132,7 +134,7 @@ async def test_a_caller_without_client_auth_is_told_so(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("file", ["node.pem", "ca.pem"])
-def test_the_expiry_of_a_ca_in_the_chain_is_announced(tmp_path: Path, file: str) -> None:
+def test_the_expiry_of_a_ca_in_the_chain_is_reported(tmp_path: Path, file: str) -> None:
     signer, unused = issue("signing CA", ROOT, days=(-9, 3)), issue("old CA", days=(-9, 1))
     leaf = issue("n1", signer)
     if file == "ca.pem":

@@ -1,7 +1,7 @@
-"""A cluster in which nothing takes time but what the planner has to wait for.
+"""A model of a cluster for testing the planner, in which data transfers take no time.
 
-Its groups follow the map by `next_membership`, and its nodes hold data, join, die and return. Each
-step checks what must hold whatever happens.
+Its groups follow the map through `next_membership`, and its nodes hold data, join, fail and return.
+Each step checks the invariants.
 """
 
 from __future__ import annotations
@@ -53,27 +53,27 @@ class ElasticCluster:
         }
         self.groups[META_GROUP] = Members(frozenset(map(MemberId, cluster_map.voters)))
         self.led_by: dict[GroupId, MemberId] = {}
-        """Who has led each group so far."""
+        """The most recent leader of each group."""
         self.complete = {
             (group, member) for group, members in self.groups.items() for member in members.voters
         }
-        """Who has all data of which group."""
+        """The pairs (group, member) in which the member has all of the group's data."""
         self.silent_s: Counter[ReplicaId] = Counter()
-        """Of the nodes that are down."""
+        """How long each failed node has been silent."""
         self.free_bytes: dict[ReplicaId, int] = {}
-        """Where it is not plenty."""
+        """The free space of the nodes that have little. All others have plenty."""
         self.said: dict[ReplicaId, tuple[str | None, int | None]] = {}
-        """The zones and weights that settings of nodes name."""
+        """The zone and the weight in each node's settings."""
         self.partition_bytes = MIB
         self.received: Counter[ReplicaId] = Counter()
         """How many partitions came to each node."""
         self.commands: list[MetaCommand] = []
-        """All that were planned."""
+        """All commands that were planned."""
 
-    # What happens to it
+    # Events
 
     def change(self, command: MetaCommand) -> None:
-        """Does a command that has to change something."""
+        """Applies a command and asserts that it changes the map."""
         result = apply(self.map, command)
         assert result.effect is Effect.CHANGED, result.reason
         assert result.state is not None
@@ -99,7 +99,7 @@ class ElasticCluster:
         return True
 
     def wipe(self, replica: ReplicaId) -> ReplicaId:
-        """The node loses its data and begins a new life."""
+        """Wipes a node's data and returns the replica id of its new incarnation."""
         new = self.map.next_replica
         self.change(ReplaceReplica(self.name(replica), replica, 1000 + new))
         self.fail(replica)
@@ -111,11 +111,11 @@ class ElasticCluster:
     def heal(self) -> None:
         self.silent_s.clear()
 
-    # What is known of it
+    # Queries and reports
 
     @property
     def moves(self) -> list[Move]:
-        """All that were planned."""
+        """All moves that were planned."""
         return [command for command in self.commands if isinstance(command, Move)]
 
     @property
@@ -157,8 +157,8 @@ class ElasticCluster:
         return replica_of(member) in self.silent_s
 
     def connect_to_leader(self, group: GroupId) -> MemberId | None:
-        """The first in the map that is alive, for leadership follows the map, too; but a partition
-        that moves keeps its leader. None without a majority."""
+        """Returns the group's leader, or None without a quorum. That is the first live member in
+        the map's order, except that a moving partition keeps its leader."""
         voters = self.groups[group].voters
         alive = [voter for voter in voters if not self.is_down(voter)]
         if 2 * len(alive) <= len(voters):
@@ -181,7 +181,7 @@ class ElasticCluster:
             self.map, self.name(replica), self.node_reports(), self.group_reports(), SETTINGS
         )
 
-    # How it goes on
+    # Stepping
 
     def plan(self) -> Plan:
         return plan(self.map, self.node_reports(), self.group_reports(), SETTINGS, hash64)
@@ -200,7 +200,7 @@ class ElasticCluster:
         return planned
 
     def rest(self, steps_max: int = 5000) -> Plan:
-        """Until nothing is planned any more and no group changes."""
+        """Steps until nothing more is planned and no group changes, and returns the last plan."""
         for _ in range(steps_max):
             before = (self.map, dict(self.groups), set(self.complete))
             planned = self.step()
@@ -210,7 +210,7 @@ class ElasticCluster:
         raise AssertionError(f"no rest after {steps_max} steps; last: {self.commands[-5:]}")
 
     def follow(self, group: GroupId) -> None:
-        """One change of the group's members, or the transfers that they wait for."""
+        """Makes one membership change in the group, or completes the transfers that it awaits."""
         leader, members = self.connect_to_leader(group), self.groups[group]
         if leader is None:
             return
@@ -229,16 +229,16 @@ class ElasticCluster:
             self.end_move(self.map.partitions[group - 1], members)
 
     def end_move(self, info: PartitionInfo, members: Members) -> None:
-        """As the partition's leader does when its group has followed the map."""
+        """Ends a move once the group matches the map, as the partition's leader does."""
         if info.is_moving and members == self.wanted(group_of(info.partition)):
             (old,) = info.leaving or (MemberId(0),)
             self.change(EndMove(info.partition, old, info.coming, info.cancelled_at))
             self.complete.discard((group_of(info.partition), old))
 
-    # What always holds
+    # Invariants
 
     def transfers(self) -> list[tuple[ReplicaId, ReplicaId]]:
-        """Who sends to whom."""
+        """Returns the sender and the receiver of each data transfer in progress."""
         return [
             (replica_of(leader), replica_of(info.coming))
             for info in self.map.partitions
@@ -248,14 +248,14 @@ class ElasticCluster:
         ]
 
     def check_transfers(self, before: list[tuple[ReplicaId, ReplicaId]]) -> None:
-        """What was planned lets no node send or receive two partitions at once."""
+        """Checks that the plan lets no node send or receive two partitions at once."""
         for side in (0, 1):
             was, now = (Counter(pair[side] for pair in each) for each in (before, self.transfers()))
             assert all(now[node] in (1, was[node]) for node in now), (before, self.commands[-9:])
 
 
 def elastic(nodes: int, partitions: int = 16, replication_factor: int = 3) -> ElasticCluster:
-    """A cluster as it began, upgraded; at most three vote in its meta group."""
+    """Returns a new cluster at feature level 1, with at most three voters in its meta group."""
     begun = levelled(map_of(nodes, partitions, replication_factor))
     return ElasticCluster(replace(begun, meta_voters=begun.members[:3]))
 
@@ -268,7 +268,7 @@ def loads(cluster: ElasticCluster) -> dict[ReplicaId, int]:
 
 
 def settled(cluster: ElasticCluster) -> ElasticCluster:
-    """The cluster at rest; from now on it counts."""
+    """Lets the cluster converge, and resets its records of commands and transfers."""
     cluster.rest()
     cluster.commands.clear()
     cluster.received.clear()

@@ -44,7 +44,7 @@ def map_of(
 
 
 def levelled(cluster_map: ClusterMap) -> ClusterMap:
-    """`cluster_map` at the level from which on nodes join and partitions move."""
+    """Returns `cluster_map` at feature level 1, which lets nodes join and partitions move."""
     return replace(cluster_map, level=1)
 
 
@@ -98,4 +98,4 @@ later_commands: st.SearchStrategy[MetaCommand] = st.one_of(
     st.builds(SetMetaVoters, st.lists(replica_ids, max_size=5).map(tuple)),
     st.builds(PauseBalance, st.booleans()),
 )
-"""Those that f8b6424 does not know."""
+"""The commands that the release at commit f8b6424 does not know."""

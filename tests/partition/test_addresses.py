@@ -1,4 +1,4 @@
-"""Where nodes are looked for: a node's own word comes first, and there are several ways."""
+"""The address book: a node has several candidate addresses, and the one it announced is first."""
 
 from __future__ import annotations
 
@@ -29,26 +29,26 @@ def a_map(level: int = 1, next_replica: int = 4, **addresses: str) -> ClusterMap
 
 
 def a_book(cluster_map: ClusterMap | None = None, **named: str) -> AddressBook:
-    """That of replica 1."""
+    """Returns the address book of replica 1."""
     book = AddressBook(ONE, FIRST, NAMED | named)
     if cluster_map is not None:
         book.update_map(cluster_map)
     return book
 
 
-def test_before_there_is_a_map_the_settings_count() -> None:
+def test_without_a_map_the_addresses_come_from_the_settings() -> None:
     assert a_book().candidates() == {TWO: ("b",), THREE: ("c",)}
     assert a_book().own == "a"
 
 
-def test_a_node_that_joined_believes_the_others_before_it_has_a_map() -> None:
-    """Those that it was told when it joined may have moved since."""
+def test_announced_addresses_are_tried_first_even_without_a_map() -> None:
+    """The addresses that the node learned when it joined may have changed since."""
     book = a_book()
     book.record_announced(TWO, "new")
     assert book.candidates() == {TWO: ("new", "b"), THREE: ("c",)}
 
 
-def test_all_that_is_known_of_a_node_is_tried_in_turn() -> None:
+def test_candidates_are_ordered_announced_then_reported_then_map_then_settings() -> None:
     book = a_book(a_map(), n2="named")
     assert book.candidates()[TWO] == ("b", "named")
     book.record_reported(TWO, "told")
@@ -62,26 +62,26 @@ def test_at_level_0_only_the_map_counts() -> None:
     assert book.candidates()[TWO] == ("b",)
 
 
-def test_a_new_address_in_the_map_is_newer_than_what_was_heard() -> None:
+def test_a_changed_address_in_the_map_outranks_an_announced_one() -> None:
     book = a_book(a_map())
     book.record_announced(TWO, "heard")
     book.update_map(a_map(n3="new"))
     assert book.candidates() == {TWO: ("heard", "b"), THREE: ("new", "c")}
     book.update_map(a_map(n2="newer"))
-    assert book.candidates()[TWO] == ("newer", "b", "heard"), "the map of a late node may be older"
+    assert book.candidates()[TWO] == ("newer", "b", "heard"), "a lagging node's map may be older"
 
 
-def test_one_that_joined_is_known_before_the_map_has_it() -> None:
+def test_a_joining_node_has_an_address_before_it_is_in_the_map() -> None:
     book = a_book(a_map())
     book.record_announced(FOUR, "d")
     assert book.candidates() == {TWO: ("b",), THREE: ("c",), FOUR: ("d",)}
     book.record_announced(FIVE, "d")
     assert book.candidates() == {TWO: ("b",), THREE: ("c",), FIVE: ("d",)}, "the last at an address"
     book.update_map(a_map(next_replica=6))
-    assert book.candidates() == {TWO: ("b",), THREE: ("c",)}, "it has gone again"
+    assert book.candidates() == {TWO: ("b",), THREE: ("c",)}, "the node was removed again"
 
 
-def test_this_node_says_where_it_is_once_it_has_found_out() -> None:
+def test_a_node_announces_its_address_only_once_it_has_discovered_it() -> None:
     """Its map may be out of date when it starts, and the others believe what it says."""
     book = a_book(a_map(n1="out of date"))
     assert (book.own, book.announced) == ("out of date", "")
@@ -90,7 +90,7 @@ def test_this_node_says_where_it_is_once_it_has_found_out() -> None:
     assert (book.own, book.announced) == ("new", "new")
 
 
-def test_until_addresses_may_change_this_node_says_what_the_map_says() -> None:
+def test_before_level_1_a_node_announces_its_address_from_the_map_or_the_settings() -> None:
     assert a_book().announced == "a"
     assert a_book(a_map(level=0, n1="in the map")).announced == "in the map"
 
@@ -99,17 +99,17 @@ def test_until_addresses_may_change_this_node_says_what_the_map_says() -> None:
 def test_no_two_nodes_are_at_one_address(level: int) -> None:
     book = a_book(a_map(level))
     assert book.current() == {ONE: "a", TWO: "b", THREE: "c"}
-    book.record_announced(ONE, "b")  # n2 was there, and has not said yet where it is now
+    book.record_announced(ONE, "b")  # n2 was there, and has not announced its new address yet
     assert book.current() == {ONE: "b", TWO: "127.0.0.2:0", THREE: "c"}
 
 
-def test_nowhere_is_no_address() -> None:
+def test_the_placeholder_address_is_never_a_candidate() -> None:
     book = a_book(a_map())
     book.record_reported(TWO, "127.0.0.2:0")
     assert book.candidates()[TWO] == ("b",)
 
 
-def test_two_that_swap_have_their_new_addresses_as_soon_as_they_are_heard() -> None:
+def test_two_nodes_that_swap_addresses_are_updated_as_they_announce_them() -> None:
     book = a_book(a_map())
     book.record_announced(TWO, "c")
     assert book.current() == {ONE: "a", TWO: "c", THREE: "127.0.0.3:0"}
@@ -118,8 +118,8 @@ def test_two_that_swap_have_their_new_addresses_as_soon_as_they_are_heard() -> N
 
 
 @pytest.mark.parametrize("has_map", [False, True])
-def test_whoever_was_heard_last_at_an_address_has_it(has_map: bool) -> None:
-    """The map may say that of both for a moment."""
+def test_an_address_belongs_to_the_node_that_announced_it_last(has_map: bool) -> None:
+    """The map may briefly give the address to both nodes."""
     book = a_book(a_map())
     book.record_announced(TWO, "b")
     book.record_announced(THREE, "b")
@@ -134,7 +134,7 @@ def test_a_map_for_clients_has_no_address_twice() -> None:
     assert [node.address for node in message.nodes] == ["a", "127.0.0.2:0", "b"]
 
 
-def test_the_map_is_given_what_nodes_say_and_never_one_address_for_two() -> None:
+def test_address_changes_record_announced_addresses_and_never_create_duplicates() -> None:
     cluster_map = a_map()
     assert address_changes(cluster_map, {ONE: "a", TWO: "b"}) == {}
     assert address_changes(cluster_map, {TWO: "c", THREE: "b"}) == {TWO: "c", THREE: "b"}
@@ -144,7 +144,7 @@ def test_the_map_is_given_what_nodes_say_and_never_one_address_for_two() -> None
     assert address_changes(taken, {TWO: "c", THREE: "d"}) == {THREE: "d"}
 
 
-def test_a_node_that_has_found_out_where_it_is_believes_nobody_else_to_be_there() -> None:
+def test_a_node_ignores_a_peer_that_announces_the_nodes_own_address() -> None:
     """Two nodes that swap their addresses and swap them back hear of each other's old ones."""
     book = a_book(a_map())
     book.record_announced(ONE, "a")
@@ -153,14 +153,14 @@ def test_a_node_that_has_found_out_where_it_is_believes_nobody_else_to_be_there(
     assert book.candidates()[TWO] == ("b",)
 
 
-def test_nodes_that_came_while_this_one_was_away_are_tried_too() -> None:
+def test_nodes_that_joined_while_this_node_was_down_are_candidates_too() -> None:
     """They may be all that are left."""
     book = a_book(a_map(next_replica=4))
     book.record_reported(FOUR, "new")
     assert book.candidates() == {TWO: ("b",), THREE: ("c",), FOUR: ("new",)}
 
 
-def test_nodes_that_were_removed_are_not_learnt_from_others_who_are_late() -> None:
+def test_removed_nodes_are_not_relearned_from_stale_reports() -> None:
     book = a_book(a_map(next_replica=5))
     book.record_reported(FOUR, "gone")
     assert FOUR not in book.candidates()

@@ -1,4 +1,4 @@
-"""Disks that do not answer, and what a leader does about it."""
+"""Detection of stalled disks, and how a leader with such a disk gives up its leadership."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ def states(writes: Sequence[int | None]) -> list[DiskState]:
     return found
 
 
-def test_many_short_writes_are_quick_however_busy_the_disk_is() -> None:
+def test_a_busy_disk_with_short_writes_is_healthy() -> None:
     assert set(states([n // 4 for n in range(100)])) == {QUICK}
 
 
-def test_a_write_that_lasts_is_stuck_and_the_disk_is_not_trusted_at_once_when_it_ends() -> None:
+def test_a_long_write_marks_the_disk_stuck_and_then_slow_until_it_recovers() -> None:
     found = states([1] * 7 + [None] * 12)
     assert found[:4] == [QUICK] * 4
     assert found[4:7] == [STUCK] * 3
@@ -42,14 +42,14 @@ def test_a_write_that_lasts_is_stuck_and_the_disk_is_not_trusted_at_once_when_it
     assert found[16:] == [QUICK] * 3
 
 
-def test_another_write_that_lasts_begins_the_wait_anew() -> None:
+def test_another_long_write_restarts_the_recovery_period() -> None:
     found = states([1] * 6 + [None] * 5 + [2] * 6 + [3] * 4 + [None] * 5)
     assert found[11:15] == [SLOW] * 4
     assert found[15:17] == [STUCK] * 2
     assert found[17:] == [SLOW] * 9
 
 
-def test_how_long_the_write_has_lasted() -> None:
+def test_writing_ticks_is_the_duration_of_the_current_write() -> None:
     watch = DiskWatch(TIMEOUT)
     for write, lasted in ((None, 0), (None, 0), (1, 0), (1, 1), (1, 2), (2, 0), (None, 0)):
         watch.tick(write)
@@ -73,7 +73,7 @@ def test_how_long_the_write_has_lasted() -> None:
         (0, [], 0, True, None),
     ],
 )
-def test_the_way_out(
+def test_a_stalled_leader_transfers_leadership_then_steps_down_if_others_can_elect(
     writing: int,
     heirs: list[ReplicaId],
     attempt: int,
@@ -89,12 +89,12 @@ def test_the_way_out(
     )
 
 
-def test_with_default_settings_a_leader_is_gone_within_ten_seconds() -> None:
+def test_with_default_settings_a_stalled_leader_steps_down_within_ten_seconds() -> None:
     timeout = DiskTimeout.from_election_timeout(24)
     assert timeout.step_down_ticks * 50 <= 10_000
 
 
 @pytest.mark.parametrize("ticks", [(0, 1, 1), (2, 2, 2), (2, 3, 2)])
-def test_a_timeout_that_does_not_rise_is_refused(ticks: tuple[int, int, int]) -> None:
+def test_disk_timeouts_that_are_not_ascending_are_refused(ticks: tuple[int, int, int]) -> None:
     with pytest.raises(ValueError, match="ascending"):
         DiskTimeout(*ticks)

@@ -1,4 +1,4 @@
-"""Nodes are emptied, alone or several at once, or it is said at once why they cannot be."""
+"""Draining one or several nodes, and the check that reports at once why a drain is impossible."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_a_drained_node_ends_with_nothing_and_can_be_removed() -> None:
     cluster.change(RemoveNode(NodeId("n2"), TWO))
 
 
-def test_nodes_that_replace_others_get_what_those_had() -> None:
+def test_a_node_that_joins_during_a_drain_takes_over_the_drained_share() -> None:
     """Drained while the new one joins: each partition moves once."""
     cluster = settled(elastic(4, 16))
     newcomer = cluster.join("newcomer")
@@ -43,15 +43,15 @@ def test_six_nodes_shrink_to_three() -> None:
     assert cluster.map.voters == (1, 2, 3)
 
 
-def test_the_only_replica_moves_too() -> None:
+def test_a_drain_moves_partitions_that_have_only_one_replica() -> None:
     cluster = settled(elastic(2, 4, 1))
     cluster.drain(TWO)
     cluster.rest()
     assert loads(cluster) == {1: 4, 2: 0}
 
 
-def test_two_dead_nodes_are_given_up_without_losing_a_majority() -> None:
-    """An operator says so. What has a majority moves; the rest is named (omicron#8239)."""
+def test_draining_two_dead_nodes_moves_only_the_partitions_that_have_a_quorum() -> None:
+    """An operator requests the drain. Partitions without a quorum are reported (omicron#8239)."""
     cluster = settled(elastic(7, 35))
     cluster.fail(2, 3, silent_s=9999)
     lost = [info.partition for info in cluster.map.partitions if {TWO, THREE} <= set(info.replicas)]
@@ -70,13 +70,15 @@ def test_two_dead_nodes_are_given_up_without_losing_a_majority() -> None:
         (4, 3, ""),
     ],
 )
-def test_too_few_nodes_would_be_left(nodes: int, replication_factor: int, reason: str) -> None:
+def test_a_drain_is_refused_if_too_few_nodes_would_be_left(
+    nodes: int, replication_factor: int, reason: str
+) -> None:
     cluster = settled(elastic(nodes, 4, replication_factor))
     assert reason in cluster.check_drain(ONE)
     assert bool(reason) == bool(cluster.check_drain(ONE))
 
 
-def test_a_node_that_nobody_needs_can_always_go() -> None:
+def test_a_node_without_partitions_can_always_be_drained() -> None:
     cluster = settled(elastic(1))
     newcomer = cluster.join("newcomer")
     assert cluster.check_drain(newcomer) == ""
@@ -89,7 +91,7 @@ def test_a_dead_node_with_the_last_copy_is_not_drained() -> None:
     assert "may be the last copy" in cluster.check_drain(TWO)
 
 
-def test_a_drain_needs_room_for_what_all_drained_nodes_have() -> None:
+def test_a_drain_needs_space_for_the_partitions_of_all_draining_nodes() -> None:
     """One alone would fit (cockroach#35156)."""
     cluster = settled(elastic(6, 12))  # each holds 6 partitions
     cluster.free_bytes = dict.fromkeys(cluster.map.members, SETTINGS.reserve_bytes + 2 * MIB)
@@ -107,7 +109,7 @@ def test_an_unknown_node_is_not_drained() -> None:
     assert said == "the cluster has no node n9"
 
 
-def test_a_node_that_has_not_said_yet_how_much_room_it_has_is_no_reason_to_refuse() -> None:
+def test_a_node_that_has_not_reported_its_free_space_does_not_block_a_drain() -> None:
     """It has just joined, to take over what another one has."""
     cluster = settled(elastic(3))
     cluster.join("newcomer")

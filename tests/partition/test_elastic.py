@@ -1,4 +1,4 @@
-"""Nodes join, leave, fail and return in any order; in the end all is as it should be.
+"""Nodes join, leave, fail and return in any order; in the end the cluster is balanced.
 
 `ElasticCluster` checks at each step that no command is refused, that nobody votes without all data,
 and that no node sends or receives two partitions at once.
@@ -24,7 +24,7 @@ events = st.tuples(
     st.sampled_from([1, 3, 3, 5]),
     st.lists(events, max_size=20),
 )
-def test_in_any_order_of_events_it_comes_to_rest_even_and_complete(
+def test_the_cluster_converges_balanced_and_fully_replicated_after_any_events(
     nodes: int, partitions: int, replication_factor: int, history: list[tuple[str, int]]
 ) -> None:
     cluster = elastic(nodes, partitions, replication_factor)

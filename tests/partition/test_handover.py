@@ -1,4 +1,4 @@
-"""Leadership goes where the map prefers it, and away from a node that stops."""
+"""Leadership moves to the map's preferred leaders, and away from a node that is stopping."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def three_nodes(*replicas: tuple[int, int, int]) -> ClusterMap:
         ((2, 1, 3), {2: 0, 3: 0}, True),
         ((2, 1, 3), {2: 10, 3: 0}, True),
         ((2, 1, 3), {2: 11, 3: 0}, False),  # behind
-        ((2, 1, 3), {3: 0}, False),  # not heard of
+        ((2, 1, 3), {3: 0}, False),  # has not responded
         ((2, 1, 3), {}, False),
         ((1, 2, 3), {2: 0, 3: 0}, False),  # preferred here
     ],
@@ -63,7 +63,7 @@ def test_a_partition_goes_to_its_preferred_leader_once_that_has_caught_up(
     assert transfers_to_preferred(cluster_map, ME, leads, lag_max=10) == expected
 
 
-def test_only_what_is_led_is_handed_over_in_order_of_partition() -> None:
+def test_only_led_partitions_are_transferred_in_partition_order() -> None:
     cluster_map = three_nodes((2, 1, 3), (3, 1, 2), (1, 2, 3), (3, 2, 1))
     ready = led_replica({2: 0, 3: 0})
     leads = {PartitionId(number): ready for number in (3, 2, 0)}
@@ -79,13 +79,13 @@ def test_a_partition_that_moves_keeps_its_leader_which_may_be_sending_it() -> No
     assert transfers_to_preferred(moving, ME, leads) == []
 
 
-def test_a_partition_that_the_map_does_not_know_stays() -> None:
+def test_a_partition_that_is_not_in_the_map_is_not_transferred() -> None:
     leads = {PartitionId(7): led_replica({2: 0})}
     assert transfers_to_preferred(three_nodes((2, 1, 3)), ME, leads) == []
 
 
 @given(st.integers(1, 5), st.integers(1, 32), st.randoms(use_true_random=False))
-def test_leadership_comes_to_rest_where_the_map_prefers_it(
+def test_leadership_converges_on_the_preferred_leaders(
     nodes: int, partitions: int, random: Random
 ) -> None:
     cluster_map = map_of(nodes, partitions)
@@ -105,7 +105,7 @@ def test_leadership_comes_to_rest_where_the_map_prefers_it(
     assert leaders == {info.partition: info.preferred_leader for info in cluster_map.partitions}
 
 
-# As an operator prefers.
+# Preferred leaders that an operator sets.
 
 
 def preferring(cluster_map: ClusterMap, leaders: dict[PartitionId, ReplicaId]) -> ClusterMap:
@@ -115,7 +115,7 @@ def preferring(cluster_map: ClusterMap, leaders: dict[PartitionId, ReplicaId]) -
 
 
 @given(st.integers(1, 5), st.integers(1, 32))
-def test_gathered_and_spread_again_leaders_are_as_even_as_in_the_beginning(
+def test_concentrating_and_then_spreading_leaders_restores_the_balance(
     nodes: int, partitions: int
 ) -> None:
     begun = map_of(nodes, partitions)
@@ -136,16 +136,16 @@ def test_gathered_and_spread_again_leaders_are_as_even_as_in_the_beginning(
 # Before a stop.
 
 
-def test_a_stopping_node_spreads_what_it_leads_over_those_that_caught_up() -> None:
+def test_a_stopping_node_spreads_its_leaderships_over_caught_up_followers() -> None:
     ready = led_replica({2: 5, 3: 0})
     leads = {GroupId(number): ready for number in range(6)}
     targets = drain_targets(ME, leads)
     assert [group for group, _ in targets] == [0, 1, 2, 3, 4, 5]
-    assert targets[0] == (META_GROUP, 3)  # the closest behind
+    assert targets[0] == (META_GROUP, 3)  # the smallest lag
     assert Counter(to for _, to in targets) == {2: 3, 3: 3}
 
 
-def test_what_nobody_can_take_over_is_left_out() -> None:
+def test_a_group_without_a_caught_up_follower_gets_no_transfer_target() -> None:
     leads = {
         PartitionId(0): led_replica({2: 11, 3: 10}),
         PartitionId(1): led_replica({2: 11, 3: 11}),
@@ -167,7 +167,9 @@ def test_a_node_that_leads_nothing_has_nothing_to_hand_over() -> None:
         st.dictionaries(replica_ids, st.integers(0, 20), max_size=3).map(TransferCandidates),
     )
 )
-def test_targets_are_always_others_that_caught_up(leads: dict[GroupId, TransferCandidates]) -> None:
+def test_transfer_targets_are_always_caught_up_followers(
+    leads: dict[GroupId, TransferCandidates],
+) -> None:
     targets = drain_targets(ME, leads, lag_max=10)
     for group, to in targets:
         assert to != ME

@@ -1,4 +1,4 @@
-"""A cluster map that exists is valid, and answers look-ups at once."""
+"""The cluster map: validation on construction, and lookups."""
 
 from __future__ import annotations
 
@@ -50,12 +50,12 @@ def test_partitions_are_found_by_replica_and_replicas_by_partition() -> None:
 
 
 @pytest.mark.parametrize("partition", [-1, 3])
-def test_a_partition_that_is_not_there_is_an_index_error(partition: int) -> None:
+def test_an_unknown_partition_raises_index_error(partition: int) -> None:
     with pytest.raises(IndexError):
         MAP.replicas_of(PartitionId(partition))
 
 
-def test_equal_parts_make_equal_maps() -> None:
+def test_maps_compare_and_hash_by_value() -> None:
     assert replace(MAP) == MAP
     assert hash(replace(MAP)) == hash(MAP)
     assert replace(MAP, epoch=5) != MAP
@@ -97,6 +97,8 @@ def test_a_node_without_partitions_is_fine() -> None:
         (lambda: ClusterSettings(1, 1, 1, 1 << 32), "value_bytes_max is 4294967296"),
     ],
 )
-def test_parts_that_do_not_fit_are_named(make: Callable[[], object], message: str) -> None:
+def test_an_invalid_map_is_refused_with_an_error_that_names_the_field(
+    make: Callable[[], object], message: str
+) -> None:
     with pytest.raises(InvalidMap, match=message):
         make()

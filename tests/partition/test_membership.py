@@ -1,4 +1,4 @@
-"""Failure detection counts ticks, and names each newly silent peer once."""
+"""Failure detection counts ticks, and reports each newly silent peer once."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def ticked(contacts: PeerContacts, ticks: int) -> list[list[ReplicaId]]:
     return [contacts.tick() for _ in range(ticks)]
 
 
-def test_a_peer_never_heard_of_is_silent_since_the_start() -> None:
+def test_a_peer_without_any_contact_counts_as_silent_since_the_start() -> None:
     contacts = PeerContacts(ME, [A], suspect_after_ticks=3)
     assert contacts.silent_ticks(A) == 0
     assert ticked(contacts, 5) == [[], [], [A], [], []]
@@ -25,7 +25,7 @@ def test_a_peer_never_heard_of_is_silent_since_the_start() -> None:
     assert contacts.suspects() == [A]
 
 
-def test_a_peer_that_is_heard_of_is_not_suspected() -> None:
+def test_a_peer_with_regular_contact_is_not_suspected() -> None:
     contacts = PeerContacts(ME, [A], suspect_after_ticks=3)
     for _ in range(10):
         assert ticked(contacts, 2) == [[], []]
@@ -34,7 +34,7 @@ def test_a_peer_that_is_heard_of_is_not_suspected() -> None:
     assert contacts.suspects() == []
 
 
-def test_a_peer_is_reported_again_only_after_it_was_heard_of() -> None:
+def test_a_suspect_is_reported_again_only_after_new_contact() -> None:
     contacts = PeerContacts(ME, [A], suspect_after_ticks=2)
     assert ticked(contacts, 6) == [[], [A], [], [], [], []]
     contacts.record_contact(A)
@@ -50,7 +50,7 @@ def test_peers_that_fall_silent_together_are_reported_together_in_order() -> Non
     assert contacts.tick() == [B]
 
 
-def test_suspects_can_be_asked_for_with_another_limit() -> None:
+def test_suspects_can_be_queried_with_another_limit() -> None:
     contacts = PeerContacts(ME, [A, B], suspect_after_ticks=10)
     ticked(contacts, 3)
     contacts.record_contact(B)
@@ -60,7 +60,7 @@ def test_suspects_can_be_asked_for_with_another_limit() -> None:
     assert contacts.suspects() == []
 
 
-def test_this_node_is_always_reachable_and_one_never_heard_of_is_not() -> None:
+def test_count_reachable_counts_this_node_and_peers_with_recent_contact() -> None:
     contacts = PeerContacts(ME, [A, B], suspect_after_ticks=10)
     assert contacts.count_reachable([ME, A, B], within_ticks=5) == 1
     contacts.record_contact(A)
@@ -73,7 +73,7 @@ def test_this_node_is_always_reachable_and_one_never_heard_of_is_not() -> None:
     assert contacts.count_reachable([ME, A], within_ticks=6) == 2
 
 
-def test_only_watched_peers_are_known() -> None:
+def test_only_tracked_peers_are_known() -> None:
     contacts = PeerContacts(ME, [A, ME], suspect_after_ticks=1)
     assert list(contacts.peers) == [A]
     contacts.record_contact(B)
@@ -83,7 +83,7 @@ def test_only_watched_peers_are_known() -> None:
         assert contacts.silent_ticks(stranger) == UNKNOWN_SILENCE_TICKS
 
 
-def test_watching_others_keeps_what_is_known_of_those_that_stay() -> None:
+def test_set_tracked_keeps_the_state_of_peers_that_remain() -> None:
     contacts = PeerContacts(ME, [A, B], suspect_after_ticks=3)
     contacts.record_contact(A)
     contacts.record_contact(B)
@@ -102,10 +102,10 @@ def test_a_limit_below_one_tick_is_refused() -> None:
 
 
 @given(st.lists(st.sampled_from([None, A, B, C]), max_size=60), st.integers(1, 5))
-def test_it_agrees_with_counting_each_peer_by_hand(
+def test_the_failure_detector_agrees_with_a_naive_model(
     happened: list[ReplicaId | None], limit: int
 ) -> None:
-    """None is a tick, a peer is that it was heard of."""
+    """In the list of events, None is a tick, and a peer is a contact with that peer."""
     contacts = PeerContacts(ME, [A, B, C], suspect_after_ticks=limit)
     silence = {A: 0, B: 0, C: 0}
     met: set[ReplicaId] = set()
@@ -127,7 +127,7 @@ def test_it_agrees_with_counting_each_peer_by_hand(
         assert contacts.count_reachable([A, B, C, ME], within_ticks=limit) == near + 1
 
 
-def test_who_says_that_it_is_unfit_is_believed_for_a_while_or_until_it_says_otherwise() -> None:
+def test_a_report_of_being_unfit_holds_until_it_expires_or_is_replaced() -> None:
     contacts = PeerContacts(ME, [A, B], suspect_after_ticks=3)
     assert contacts.is_fit_to_lead(A)
     assert contacts.accepts_entries(A)

@@ -51,7 +51,7 @@ def leaders(*pairs: tuple[int, int]) -> SetPreferredLeaders:
     )
 
 
-def test_the_first_bootstrap_begins_the_cluster() -> None:
+def test_the_first_bootstrap_creates_the_cluster() -> None:
     first = map_of(cluster_id="c-1")
     result = apply(None, BootstrapCluster(first))
     assert (result.state, result.effect, result.reason) == (first, Effect.CHANGED, "")
@@ -85,7 +85,7 @@ def test_a_preferred_leader_is_moved_to_the_head_and_the_others_keep_their_order
     assert [info for info in result.state.partitions if info.partition != 3] == rest
 
 
-def test_all_leadership_can_be_gathered_on_one_node_in_one_epoch() -> None:
+def test_all_preferred_leaders_can_be_set_to_one_node_in_one_epoch() -> None:
     state = map_of(3, 16)
     result = apply(state, leaders(*((number, 2) for number in range(16))))
     assert result.state is not None
@@ -103,7 +103,7 @@ def test_all_leadership_can_be_gathered_on_one_node_in_one_epoch() -> None:
         ([(1, 3), (-1, 1)], Effect.REFUSED, "there is no partition -1"),
     ],
 )
-def test_what_cannot_be_done_changes_nothing_and_says_why(
+def test_invalid_or_redundant_preferred_leaders_change_nothing_and_report_why(
     pairs: list[tuple[int, int]], effect: Effect, reason: str
 ) -> None:
     state = map_of(3, 16)
@@ -113,7 +113,7 @@ def test_what_cannot_be_done_changes_nothing_and_says_why(
     assert reason in result.reason
 
 
-def test_who_has_only_come_is_not_preferred_as_leader() -> None:
+def test_a_joining_member_cannot_be_the_preferred_leader() -> None:
     moving = applied(one_partition(4, 4, 3), Move(PartitionId(0), MemberId(0), ReplicaId(1)))
     refused = apply(moving, leaders((0, 1)))
     assert refused.effect is Effect.REFUSED
@@ -121,7 +121,7 @@ def test_who_has_only_come_is_not_preferred_as_leader() -> None:
     assert concentrate_leaders(moving, ReplicaId(1)) == {}
 
 
-def test_before_the_cluster_begins_there_are_no_leaders_to_prefer() -> None:
+def test_setting_preferred_leaders_is_refused_before_bootstrap() -> None:
     result = apply(None, leaders((0, 1)))
     assert (result.state, result.effect) == (None, Effect.REFUSED)
     assert "is not bootstrapped" in result.reason
@@ -150,7 +150,7 @@ def test_the_epoch_grows_by_one_exactly_when_something_changes(history: list[Met
 
 
 def assert_the_same_nodes_hold_the_same(before: ClusterMap, after: ClusterMap) -> None:
-    """Whatever their replica ids are."""
+    """Asserts that the same nodes hold the same partitions, whatever their replica ids are."""
     assert {node.node_id: node.address for node in before.nodes} == {
         node.node_id: node.address for node in after.nodes
     }
@@ -176,7 +176,7 @@ def test_the_level_rises_one_by_one_and_never_falls() -> None:
 
 
 @given(maps, later_commands.filter(lambda command: not isinstance(command, RaiseLevel)))
-def test_at_level_0_nothing_is_done_that_f8b6424_does_not_know(
+def test_level_0_refuses_commands_that_older_releases_do_not_know(
     state: ClusterMap, command: MetaCommand
 ) -> None:
     result = apply(state, command)
@@ -204,21 +204,21 @@ def voting(*replicas: int) -> SetMetaVoters:
     return SetMetaVoters(tuple(map(ReplicaId, replicas)))
 
 
-def test_balance_is_paused_until_it_goes_on() -> None:
+def test_balancing_can_be_paused_and_resumed() -> None:
     paused = applied(levelled(map_of()), PauseBalance(True))
     assert paused.is_paused
     assert apply(paused, PauseBalance(True)).effect is Effect.UNCHANGED
     assert not applied(paused, PauseBalance(False)).is_paused
 
 
-# Lives
+# Incarnations
 
 
 N2 = NodeId("n2")
 TWO = ReplicaId(2)
 
 
-def test_incarnations_are_recorded_once_and_for_good() -> None:
+def test_a_recorded_incarnation_cannot_be_changed() -> None:
     state = applied(map_of(3, 4), RecordIncarnations({TWO: 22}))
     assert [node.incarnation for node in state.nodes] == [0, 22, 0]
     assert apply(state, RecordIncarnations({TWO: 22})).effect is Effect.UNCHANGED
@@ -246,7 +246,7 @@ def test_a_new_incarnation_takes_the_place_of_the_old_one_under_a_new_id() -> No
     assert not before.has_replaced(ReplicaId(4))
 
 
-def test_no_id_is_ever_given_twice() -> None:
+def test_replica_ids_are_never_reused() -> None:
     state = map_of(3, 1)
     given = [1, 2, 3]
     for incarnation in range(100, 110):
@@ -257,7 +257,7 @@ def test_no_id_is_ever_given_twice() -> None:
     assert given == list(range(1, 14))
 
 
-def test_a_place_that_was_given_is_not_given_again() -> None:
+def test_replacing_a_replica_is_idempotent_and_refuses_a_second_incarnation() -> None:
     state = applied(map_of(3, 4), ReplaceReplica(N2, TWO, 44))
     again = apply(state, ReplaceReplica(N2, TWO, 44))
     assert (again.state, again.effect) == (state, Effect.UNCHANGED)
@@ -278,7 +278,9 @@ def test_a_place_that_was_given_is_not_given_again() -> None:
         (4, 4, ""),
     ],
 )
-def test_the_last_copy_is_not_given_up(nodes: int, replication_factor: int, reason: str) -> None:
+def test_replacing_a_replica_is_refused_if_it_risks_the_quorum_or_the_last_copy(
+    nodes: int, replication_factor: int, reason: str
+) -> None:
     state = map_of(nodes, 16, replication_factor)
     result = apply(state, ReplaceReplica(NodeId("n1"), ReplicaId(1), 11))
     assert result.effect is (Effect.REFUSED if reason else Effect.CHANGED)
@@ -286,11 +288,11 @@ def test_the_last_copy_is_not_given_up(nodes: int, replication_factor: int, reas
 
 
 @pytest.mark.parametrize("command", [RecordIncarnations({TWO: 1}), ReplaceReplica(N2, TWO, 1)])
-def test_before_the_cluster_begins_there_are_no_incarnations(command: MetaCommand) -> None:
+def test_incarnation_commands_are_refused_before_bootstrap(command: MetaCommand) -> None:
     assert apply(None, command).effect is Effect.REFUSED
 
 
-def test_nobody_but_a_node_of_the_cluster_is_given_a_place() -> None:
+def test_replacing_the_replica_of_an_unknown_node_is_refused() -> None:
     result = apply(map_of(3, 1), ReplaceReplica(NodeId("n9"), TWO, 1))
     assert result.effect is Effect.REFUSED
     assert "no node n9" in result.reason

@@ -1,4 +1,4 @@
-"""Who votes in the meta group: three to five, odd, in different zones, one change at a time."""
+"""The meta group's voters: three or five, in different zones, changed one at a time."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from tests.partition.maps import levelled, map_of
 @pytest.mark.parametrize(
     ("nodes", "voters"), [(1, 1), (2, 2), (3, 3), (4, 3), (5, 5), (6, 5), (20, 5)]
 )
-def test_a_cluster_in_which_all_voted_comes_to_have_three_to_five(nodes: int, voters: int) -> None:
+def test_a_meta_group_in_which_all_nodes_vote_shrinks_to_at_most_five_voters(
+    nodes: int, voters: int
+) -> None:
     cluster = ElasticCluster(levelled(map_of(nodes, 1)))
     cluster.rest()
     assert len(cluster.map.voters) == voters
@@ -32,7 +34,7 @@ def test_voters_are_added_as_nodes_join() -> None:
     assert counts == [1, 3, 3, 5, 5, 5]
 
 
-def test_the_next_voter_changes_when_the_group_has_followed() -> None:
+def test_the_next_voter_change_waits_until_the_group_has_applied_the_last() -> None:
     cluster = ElasticCluster(levelled(map_of(9, 1)))
     (command,) = cluster.plan().commands
     assert command == SetMetaVoters(tuple(map(ReplicaId, range(1, 9))))
@@ -48,7 +50,7 @@ def test_a_voter_that_is_drained_gives_its_vote_to_another() -> None:
     assert cluster.map.voters == (1, 3, 4)
 
 
-def test_a_dead_voter_goes_when_another_comes() -> None:
+def test_a_dead_voter_is_replaced_when_a_node_joins() -> None:
     """Without it, the next to fail would stop the group."""
     cluster = settled(elastic(3))
     cluster.fail(2, silent_s=9999)
@@ -81,7 +83,7 @@ def test_a_silent_voter_goes_first_when_the_group_shrinks() -> None:
     assert changes == [(1, 2, 3, 5), (2, 3, 5)]
 
 
-def test_one_that_dies_before_it_votes_gives_its_place_to_another() -> None:
+def test_a_new_voter_that_dies_before_its_promotion_is_replaced() -> None:
     """Else the group would wait for it, and never change again."""
     cluster = settled(elastic(5, 1))
     cluster.drain(ReplicaId(2))
@@ -94,8 +96,8 @@ def test_one_that_dies_before_it_votes_gives_its_place_to_another() -> None:
     assert set(cluster.groups[META_GROUP].voters) == set(cluster.map.voters)
 
 
-def test_one_that_dies_while_the_group_shrinks_gives_its_place_to_another() -> None:
-    """Two of which one is dead decide nothing, so the group of three cannot become these two."""
+def test_a_voter_that_dies_while_the_group_shrinks_is_replaced() -> None:
+    """Two voters of which one is dead have no quorum, so the group cannot shrink to them."""
     cluster = settled(elastic(3, 1))
     cluster.change(SetMetaVoters((ReplicaId(1), ReplicaId(2))))
     cluster.fail(2, silent_s=21)

@@ -1,4 +1,4 @@
-"""How a partition comes from one node to another, as commands that the meta group applies."""
+"""The meta group's commands that move a partition from one node to another."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def refusal(state: ClusterMap, command: MetaCommand) -> str:
     return result.reason
 
 
-def test_a_member_gives_its_place_to_another_node() -> None:
+def test_a_move_replaces_a_member_with_another_node() -> None:
     moving = applied(BEGUN, move(3, 1))
     assert parts(moving) == ({4, 2, COMING}, (3,), COMING)
     assert moving.partitions_of(ReplicaId(3)) == moving.partitions_of(ReplicaId(1)) == (0,)
@@ -74,7 +74,7 @@ def test_a_node_that_returns_to_a_group_is_another_member() -> None:
     assert "does not hold" in refusal(applied(state, end(COMING, again)), move(3, 1))
 
 
-def test_a_move_is_taken_back_and_whoever_was_to_go_stays_the_same_member() -> None:
+def test_cancelling_a_move_keeps_the_leaving_member_under_its_old_id() -> None:
     cancelled = applied(BEGUN, move(3, 1), cancel(COMING))
     assert parts(cancelled) == ({4, 3, 2}, (COMING,), 3)
     assert apply(cancelled, cancel(COMING)).effect is Effect.UNCHANGED
@@ -89,7 +89,7 @@ def test_a_late_command_for_an_earlier_move_does_not_end_a_later_one() -> None:
     assert "another move" in refusal(applied(BEGUN, move(3, 1)), end(3, 0))
 
 
-def test_a_late_end_does_not_count_for_a_move_that_was_taken_back_twice() -> None:
+def test_a_stale_end_move_is_refused_after_the_move_was_cancelled_twice() -> None:
     """The group may have followed the map in between, so that the leaving member votes again."""
     again = applied(BEGUN, move(3, 1), cancel(COMING), cancel(3))
     assert parts(again) == parts(applied(BEGUN, move(3, 1)))
@@ -97,7 +97,7 @@ def test_a_late_end_does_not_count_for_a_move_that_was_taken_back_twice() -> Non
     assert parts(applied(again, end(3, COMING, again.epoch))) == ({4, 2, COMING}, (), 0)
 
 
-def test_a_late_end_does_not_count_for_a_second_try_to_shrink() -> None:
+def test_a_stale_end_move_is_refused_during_a_second_attempt_to_shrink() -> None:
     again = applied(BEGUN, move(3, 0), cancel(0), end(0, 3, 8), move(3, 0))
     assert "was cancelled since" in refusal(again, end(3, 0))
 
@@ -133,7 +133,9 @@ def added(number: int) -> AddNode:
         (cancel(0), "member 0 is not joining partition 0"),
     ],
 )
-def test_what_does_not_fit_the_map_is_refused(command: MetaCommand, reason: str) -> None:
+def test_move_commands_that_do_not_match_the_map_are_refused(
+    command: MetaCommand, reason: str
+) -> None:
     assert reason in refusal(BEGUN, command)
 
 
@@ -143,12 +145,12 @@ def test_a_partition_makes_one_move_at_a_time() -> None:
     assert "another move of partition 0 is under way" in refusal(moving, move(3, 2))
 
 
-def test_nothing_comes_to_a_node_that_is_being_drained() -> None:
+def test_a_move_to_a_draining_node_is_refused() -> None:
     draining = applied(BEGUN, SetDraining(NodeId("n1"), True))
     assert "node n1 is being drained" in refusal(draining, move(3, 1))
 
 
-def test_the_only_member_stays_until_another_one_has_come() -> None:
+def test_the_only_member_is_kept_until_its_successor_has_joined() -> None:
     alone = one_partition(2, 2, replication_factor=1)
     assert "the only one" in refusal(alone, move(2, 0))
     moving = applied(alone, move(2, 1))
@@ -159,14 +161,14 @@ def test_the_only_member_stays_until_another_one_has_come() -> None:
         assert "without this one" in reason or "last copy" in reason
 
 
-def test_a_node_that_is_left_or_come_to_is_not_removed() -> None:
+def test_the_source_and_the_target_of_a_move_cannot_be_removed() -> None:
     moving = applied(BEGUN, move(3, 1))
     for number in (1, 3):
         command = RemoveNode(NodeId(f"n{number}"), ReplicaId(number))
         assert "still holds 1 partitions, such as 0" in refusal(moving, command)
 
 
-def test_who_comes_is_not_preferred_as_leader_before_it_votes() -> None:
+def test_the_target_of_a_move_is_not_the_preferred_leader_before_it_votes() -> None:
     moving = applied(BEGUN, move(4, 1))
     assert moving.partitions[0].replicas == (3, 2, 1)
 
@@ -185,20 +187,20 @@ def test_leaders_are_spread_again_by_the_moves_to_a_new_node() -> None:
 # A node loses its data while a partition moves
 
 
-def test_the_target_of_a_move_begins_a_new_incarnation_and_still_comes() -> None:
+def test_a_move_continues_with_a_new_incarnation_of_its_target() -> None:
     moving = applied(BEGUN, move(3, 1), ReplaceReplica(NodeId("n1"), ReplicaId(1), 99))
     assert parts(moving) == ({4, 2, 5}, (3,), 5)
     assert parts(applied(moving, cancel(5))) == ({4, 2, 3}, (5,), 3)
 
 
-def test_who_was_leaving_and_lost_its_data_has_left() -> None:
+def test_a_leaving_member_that_loses_its_data_is_removed_at_once() -> None:
     moving = applied(BEGUN, move(3, 1), ReplaceReplica(NodeId("n3"), ReplicaId(3), 99))
     assert parts(moving) == ({4, 2, COMING}, (), COMING)
     assert parts(applied(moving, end(0, COMING))) == ({4, 2, COMING}, (), 0)
 
 
-def test_who_has_only_come_is_no_copy() -> None:
-    """With two of three replicas, a third that has begun to learn does not replace a second."""
+def test_a_joining_member_does_not_count_as_a_copy() -> None:
+    """With two of three replicas, a third that is still a learner cannot stand in for either."""
     two = one_partition(4, 2, 3)
     growing = applied(two, move(0, 1))
     wiped = ReplaceReplica(NodeId("n2"), ReplicaId(2), 99)

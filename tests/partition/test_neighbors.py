@@ -48,11 +48,13 @@ def test_a_node_monitors_the_voters_and_all_holders_of_its_partitions() -> None:
     [(1, MAP), (ME, None), (11, MAP), (ME, replace(MAP, level=ELASTIC))],
     ids=["a voter", "without a map", "not in its map yet", "beside older releases"],
 )
-def test_some_nodes_monitor_all(me: int, cluster_map: ClusterMap | None) -> None:
+def test_meta_voters_and_nodes_without_a_usable_map_monitor_all_nodes(
+    me: int, cluster_map: ClusterMap | None
+) -> None:
     assert neighbors_of(me, cluster_map).select(NODES) == NODES
 
 
-def test_the_logs_of_the_groups_count_beside_the_map() -> None:
+def test_members_in_the_raft_logs_are_monitored_in_addition_to_the_map() -> None:
     neighbors = neighbors_of(ME)
     logged = frozenset({ReplicaId(9)}), frozenset({FAR})
     assert neighbors.update_groups(*logged)

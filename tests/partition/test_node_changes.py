@@ -1,4 +1,4 @@
-"""How nodes come, change and go, as commands that the meta group applies."""
+"""The meta group's commands that add, change and remove nodes."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def refusal(state: ClusterMap, command: MetaCommand) -> str:
     return result.reason
 
 
-def test_a_node_joins_once_holds_nothing_and_learns() -> None:
+def test_a_node_joins_idempotently_as_a_meta_learner_without_partitions() -> None:
     state = applied(levelled(map_of(3, 4)), JOIN)
     node = state.node(N4)
     assert node is not None
@@ -64,13 +64,13 @@ def test_the_zone_and_the_weight_of_a_node_may_change() -> None:
         ({"node_id": NodeId("n5"), "incarnation": 5, "weight": 0}, "weight is 0"),
     ],
 )
-def test_who_cannot_join_is_told_why(changes: dict[str, object], reason: str) -> None:
+def test_a_refused_join_reports_why(changes: dict[str, object], reason: str) -> None:
     state = applied(levelled(map_of(3, 4)), JOIN)
     command: AddNode = replace(JOIN, **changes)  # type: ignore[arg-type]
     assert reason in refusal(state, command)
 
 
-def test_an_empty_node_is_removed_and_its_id_is_never_given_again() -> None:
+def test_an_empty_node_is_removed_and_its_id_is_never_reused() -> None:
     state = applied(levelled(map_of(3, 4)), JOIN, RemoveNode(N4, FOUR))
     assert state.has_replaced(FOUR)
     assert apply(state, RemoveNode(N4, FOUR)).effect is Effect.UNCHANGED
@@ -79,7 +79,7 @@ def test_an_empty_node_is_removed_and_its_id_is_never_given_again() -> None:
     assert "node n4 is replica 5 by now" in refusal(applied(state, JOIN), RemoveNode(N4, FOUR))
 
 
-def test_a_node_that_is_needed_is_not_removed() -> None:
+def test_a_node_that_holds_partitions_or_votes_is_not_removed() -> None:
     state = applied(levelled(map_of(3, 4)), JOIN)
     assert "still holds 4 partitions" in refusal(state, RemoveNode(NodeId("n1"), ReplicaId(1)))
     state = applied(state, SetMetaVoters((ReplicaId(1), ReplicaId(2), FOUR)))
@@ -87,7 +87,7 @@ def test_a_node_that_is_needed_is_not_removed() -> None:
 
 
 def test_drains_begun_one_after_another_leave_enough_nodes() -> None:
-    """Each alone could end, all together could not (cockroach#35156)."""
+    """Each drain alone could finish, but not all of them together (cockroach#35156)."""
     state = applied(levelled(map_of(5, 4)), *(draining(number) for number in (4, 5)))
     reason = refusal(state, draining(3))
     assert "3 replicas of each partition need 3 nodes, and 2 would be left" in reason
@@ -96,7 +96,7 @@ def test_drains_begun_one_after_another_leave_enough_nodes() -> None:
     assert "no node n9" in refusal(state, SetDraining(NodeId("n9"), True))
 
 
-def test_an_empty_node_stays_that_a_drain_needs() -> None:
+def test_an_empty_node_that_a_drain_needs_cannot_be_removed_or_drained() -> None:
     state = applied(levelled(map_of(3, 4)), JOIN, draining(1))
     for command in (RemoveNode(N4, FOUR), draining(4)):
         assert "3 replicas of each partition need 3 nodes" in refusal(state, command)
@@ -131,14 +131,14 @@ def test_a_new_incarnation_takes_over_the_vote_in_the_meta_group() -> None:
 
 
 def test_a_learner_of_the_meta_group_is_not_needed_for_its_majority() -> None:
-    """It may begin a new life where the only voter could not."""
+    """It may start a new incarnation, which the only voter may not."""
     alone = applied(levelled(map_of(1, 4, 1)), JOIN, RecordIncarnations({ReplicaId(1): 11}))
     assert applied(alone, ReplaceReplica(N4, ReplicaId(2), 99)).nodes[-1].replica == 3
     assert "no majority" in refusal(alone, ReplaceReplica(NodeId("n1"), ReplicaId(1), 99))
     assert alone.replicas_of(PartitionId(0)) == (1,)
 
 
-def test_a_node_that_has_only_come_can_begin_anew_where_the_old_members_are_all_there() -> None:
+def test_a_joining_member_may_start_a_new_incarnation_while_the_old_members_may_not() -> None:
     """A partition of two replicas gets a third, whose node loses its data before it has any."""
     state = applied(levelled(map_of(3, 1, 2)), JOIN)
     new = next(each for each in state.members if each not in state.replicas_of(PartitionId(0)))

@@ -59,13 +59,15 @@ def test_the_ranges_tile_the_space_and_differ_by_one_hash_at_most(partitions: in
 
 
 @given(hashes, st.integers(1, PARTITIONS_MAX // 2))
-def test_twice_the_partitions_cut_each_in_two(hash64: int, partitions: int) -> None:
+def test_doubling_the_partition_count_splits_each_range_in_two(
+    hash64: int, partitions: int
+) -> None:
     assert partition_of_hash(hash64, 2 * partitions) // 2 == partition_of_hash(hash64, partitions)
 
 
 @pytest.mark.parametrize(
     ("partition", "partitions"), [(-1, 3), (3, 3), (0, 0), (0, PARTITIONS_MAX + 1)]
 )
-def test_a_partition_that_cannot_be_has_no_range(partition: int, partitions: int) -> None:
+def test_an_invalid_partition_has_no_range(partition: int, partitions: int) -> None:
     with pytest.raises(ValueError, match=f"partition {partition} of {partitions}"):
         range_of_partition(PartitionId(partition), partitions)

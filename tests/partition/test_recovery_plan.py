@@ -61,7 +61,7 @@ def test_only_groups_without_a_majority_are_at_risk() -> None:
     assert not plan(survivor(1, whole, whole), survivor(2, whole, whole), survivor(3)).is_needed
 
 
-def test_a_survivor_that_has_left_a_group_does_not_make_its_majority() -> None:
+def test_a_survivor_that_left_a_group_does_not_count_for_its_quorum() -> None:
     stale = log(1, 5, 1, 2, 4)
     returned = replace(log(0, 0), member=member_of(ReplicaId(2), 7))
     planned = plan(survivor(1, stale, stale), survivor(2, None, returned))
@@ -79,7 +79,7 @@ def test_a_partition_without_any_entry_starts_empty() -> None:
     assert (planned.empty, planned.map.partitions[SECOND].replicas) == ((SECOND,), (1,))
 
 
-def test_the_new_map_leaves_everything_of_before_behind() -> None:
+def test_the_new_map_fences_off_lost_nodes_and_earlier_epochs() -> None:
     new = plan(survivor(1, log(1, 5, 1, 4, 5))).map
     assert [node.node_id for node in new.nodes] == ["n1"]
     assert all(new.has_replaced(ReplicaId(each)) for each in (2, 5, 6)), "6 may have joined"
@@ -88,19 +88,19 @@ def test_the_new_map_leaves_everything_of_before_behind() -> None:
     assert new.recovery_index == NOW_US
 
 
-def test_numbers_grow_even_if_the_clock_is_wrong() -> None:
+def test_the_epoch_and_the_recovery_index_grow_even_if_the_clock_is_wrong() -> None:
     copy = replace(log(1, 5, 1), revision=NOW_US)
     new = plan_recovery([survivor(1, copy)], 0).map
     assert new.recovery_index > NOW_US
     assert has_missed_recovery(MAP.epoch, new.epoch)
 
 
-def test_a_survivor_stays_that_the_newest_map_does_not_know() -> None:
+def test_a_survivor_that_is_missing_from_the_newest_map_is_kept() -> None:
     joined = Survivor(NodeInfo(ReplicaId(6), MAP.nodes[1].node_id, "new:1", 66), None, {})
     assert plan(survivor(1), joined).map.nodes[1] == joined.node
 
 
-def test_a_repeated_plan_keeps_what_has_jumped_and_promises_nothing() -> None:
+def test_a_repeated_plan_keeps_recovered_replicas_and_reports_all_partitions_at_risk() -> None:
     old = log(1, 5, 1, 2, 3)
     first = plan(survivor(1, old, old), survivor(2, old, log(1, 6, 1, 2, 3)))
     jumped = survivor(1, log(first.term, NOW_US, 1), known=first.map)

@@ -1,4 +1,4 @@
-"""How a group's members come to be those that are wanted: step by step, never too few."""
+"""How a group converges on its target membership: step by step, never with too few voters."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ def members(voters: Iterable[int], learners: Iterable[int] = ()) -> Members:
         ({1, 3, 4}, set(), {1, 4, 3}, {1: 0, 3: 0, 4: 0}, None, None),
         # Its successor was replaced before it had caught up.
         ({1, 2, 3}, {4}, {1, 5, 3}, {4: 0}, {1, 2, 3}, {5}),
-        # Two at once: the one that is ready does not wait, and the closest behind stays.
+        # Two at once: the one that is ready does not wait, and the least lagging voter stays.
         ({1, 2, 3}, {4, 5}, {1, 4, 5}, {1: 0, 2: 7, 3: 5, 4: 0, 5: 99}, {1, 3, 4}, {5}),
         ({1, 2, 3}, {4, 5}, {1, 4, 5}, {1: 0, 2: 7, 3: 5, 4: 0, 5: 0}, {1, 4, 5}, set()),
         # A leader that is to go stays longest, and one that is silent goes first.
         ({1, 2, 3}, {4, 5}, {3, 4, 5}, {1: 0, 2: 1, 3: 0, 4: 0}, {1, 3, 4}, {5}),
         ({1, 2, 3}, {4, 5}, {3, 4, 5}, {2: 9, 3: 0, 4: 0}, {2, 3, 4}, {5}),
-        # More, fewer, and who is of no more use.
+        # Growing, shrinking, and removing a learner that is no longer needed.
         ({1}, set(), {1, 2, 3}, {}, {1}, {2, 3}),
         ({1}, {2, 3}, {1, 2, 3}, {1: 0, 2: 0, 3: 99}, {1, 2}, {3}),
         ({1, 2, 3}, set(), {1, 2}, {1: 0, 2: 0, 3: 0}, {1, 2}, set()),
@@ -47,7 +47,7 @@ def members(voters: Iterable[int], learners: Iterable[int] = ()) -> Members:
         ({1, 2, 3}, {4}, {1, 4, 3}, {1: 0, 2: 0, 3: 0}, None, None),
     ],
 )
-def test_the_next_step(
+def test_next_membership_adds_learners_and_promotes_those_that_have_caught_up(
     voters: set[int],
     learners: set[int],
     wanted: set[int],
@@ -70,17 +70,17 @@ def test_the_next_step(
 @pytest.mark.parametrize(
     ("voters", "learners", "next_voters", "next_learners"),
     [
-        ({1, 2, 3}, set(), {1, 2, 3}, {4, 5}),  # nodes that join learn
+        ({1, 2, 3}, set(), {1, 2, 3}, {4, 5}),  # nodes join as learners
         ({1, 2, 3, 4, 5}, set(), {1, 2, 3}, {4, 5}),  # an upgraded cluster, where all voted
-        ({1, 2, 4}, {5}, {1, 2, 4}, {3, 5}),  # who is to vote learns first
+        ({1, 2, 4}, {5}, {1, 2, 4}, {3, 5}),  # a future voter starts as a learner
         ({1, 2, 4}, {3, 5}, {1, 2, 3}, {4, 5}),
         ({1, 2, 3}, {4, 5, 6}, {1, 2, 3}, {4, 5}),  # 6 was removed
-        # It goes although 5 votes yet: two silent voters would keep the voters as they are.
+        # 6 is removed although 5 still votes: two silent voters would block the voter change.
         ({1, 2, 3, 5}, {4, 6}, {1, 2, 3, 5}, {4}),
         ({1, 2, 3}, {4, 5}, None, None),
     ],
 )
-def test_in_the_meta_group_some_vote_and_the_others_learn(
+def test_the_meta_group_converges_on_its_target_voters_and_learners(
     voters: set[int],
     learners: set[int],
     next_voters: set[int] | None,
@@ -96,15 +96,15 @@ def test_in_the_meta_group_some_vote_and_the_others_learn(
 
 
 def test_the_meta_group_shrinks_only_if_a_majority_of_the_rest_has_the_newest_map() -> None:
-    """4 and 5 were heard lately, but may have died before that map."""
+    """4 and 5 responded recently, but may have died before that map."""
     present, wanted = members({1, 2, 3, 4, 5}), members({1, 2, 4, 5}, {3})
     lags = {member(number): lag for number, lag in {1: 0, 2: 0, 3: 0, 4: 1, 5: 1}.items()}
     assert next_meta_membership(present, wanted, lags) is None
     assert next_meta_membership(present, wanted, lags | {member(4): 0}) == wanted
 
 
-def test_a_node_that_returns_has_to_learn_again() -> None:
-    """Its old stay proves nothing about its new one."""
+def test_a_node_that_returns_starts_as_a_learner_again() -> None:
+    """The progress of its old member epoch proves nothing about the new one."""
     returned = member_of(ReplicaId(3), 9)
     group = members({1, 2, 3})
     wanted = Members(frozenset({member(1), member(2), returned}))
@@ -122,7 +122,7 @@ some_members = st.builds(
 
 
 @given(some_members, some_members, st.data())
-def test_who_votes_was_there_and_had_caught_up_and_nobody_goes_too_early(
+def test_only_caught_up_learners_are_promoted_and_no_voter_is_removed_too_early(
     group: Members, wanted: Members, data: st.DataObject
 ) -> None:
     known = sorted(group.voters | group.learners)
@@ -142,7 +142,7 @@ def test_who_votes_was_there_and_had_caught_up_and_nobody_goes_too_early(
 
 
 @given(some_members, some_members)
-def test_once_all_catch_up_the_group_is_as_wanted_within_two_steps(
+def test_a_caught_up_group_reaches_its_target_within_two_steps(
     group: Members, wanted: Members
 ) -> None:
     for _ in range(2):

@@ -5,11 +5,11 @@ from kvstore.cluster.revisions import revision_floor
 NOW_US = 1_800_000_000_000_000
 
 
-def test_a_later_jump_passes_an_earlier_one_that_it_does_not_know() -> None:
+def test_a_later_revision_floor_exceeds_the_writes_after_an_unknown_earlier_one() -> None:
     first = revision_floor(100, NOW_US)
     writes_in_a_second = 500_000
     assert revision_floor(100, NOW_US + 1_000_000) > first + writes_in_a_second
 
 
-def test_a_clock_that_is_behind_the_revisions_still_leaves_room_for_lost_writes() -> None:
+def test_the_revision_floor_leaves_a_gap_for_lost_writes_even_if_the_clock_is_behind() -> None:
     assert revision_floor(NOW_US, 5) > NOW_US + 1_000_000_000

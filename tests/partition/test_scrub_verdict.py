@@ -1,4 +1,4 @@
-"""What the hashes of a group's replicas say together: damage is named, and nobody is guessed at."""
+"""Comparing the hashes of a group's replicas: corrupt ones are identified, never guessed."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def voters(*members: int) -> Configuration:
             HashComparison(Outcome.UNDECIDED, None, (ONE, TWO, THREE)),
         ),
         (voters(1, 2), {1: A, 2: B}, HashComparison(Outcome.UNDECIDED, None, (ONE, TWO))),
-        # Who cannot read its state says so itself: no majority is needed for that.
+        # A replica that cannot read its data reports that itself, which needs no majority.
         (voters(1, 2), {1: A, 2: None}, HashComparison(Outcome.DIVERGED, A, (TWO,))),
         (voters(1, 2, 3), {1: A, 2: None, 3: A}, HashComparison(Outcome.DIVERGED, A, (TWO,))),
         (voters(1, 2, 3), {1: A, 2: None}, HashComparison(Outcome.DIVERGED, A, (TWO,), (THREE,))),
@@ -54,7 +54,7 @@ def voters(*members: int) -> Configuration:
             {1: A, 2: B, 3: A, 4: B, 5: A},
             HashComparison(Outcome.DIVERGED, A, (TWO, FOUR)),
         ),
-        # Learners are named, and make no majority.
+        # Learners can be suspects, but do not count for the majority.
         (
             Configuration(frozenset({ONE, TWO}), learners=frozenset({THREE})),
             {1: A, 2: A, 3: B},
@@ -71,11 +71,11 @@ def voters(*members: int) -> Configuration:
             {1: A, 2: A, 3: A, 4: B, 5: B},
             HashComparison(Outcome.UNDECIDED, None, (ONE, TWO, THREE, FOUR, FIVE)),
         ),
-        # Strangers count for nothing.
+        # Non-members are ignored.
         (voters(1, 2, 3), {1: A, 2: A, 3: A, 4: B}, HashComparison(Outcome.AGREED, A)),
     ],
 )
-def test_the_table(
+def test_compare_hashes_finds_the_majority_hash_the_suspects_and_the_silent_replicas(
     configuration: Configuration, hashes: dict[int, int | None], expected: HashComparison
 ) -> None:
     answers = {ReplicaId(member): found for member, found in hashes.items()}
@@ -88,7 +88,7 @@ answers_of = st.dictionaries(
 
 
 @given(st.integers(1, 5), answers_of)
-def test_whoever_is_named_differs_from_a_strict_majority_or_cannot_read(
+def test_a_suspect_differs_from_a_strict_majority_or_cannot_read_its_data(
     size: int, answers: dict[ReplicaId, int | None]
 ) -> None:
     group = voters(*range(1, size + 1))
@@ -104,7 +104,7 @@ def test_whoever_is_named_differs_from_a_strict_majority_or_cannot_read(
 
 
 @given(st.integers(1, 5), answers_of)
-def test_a_difference_is_never_passed_over(size: int, answers: dict[ReplicaId, int | None]) -> None:
+def test_every_hash_mismatch_is_reported(size: int, answers: dict[ReplicaId, int | None]) -> None:
     found = compare_hashes(voters(*range(1, size + 1)), answers)
     values = {value for member, value in answers.items() if member <= size}
     assert found.outcome.is_mismatch == (len(values) > 1 or None in values)

@@ -1,4 +1,4 @@
-"""What admins change is logged, and other users hear that they are refused."""
+"""Access changes by admins are logged, and admin calls by other users are denied."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from tests.support.guarded import guarded
 pytestmark = pytest.mark.process
 
 
-async def test_a_user_who_is_no_admin_is_told_so(tmp_path: Path) -> None:
+async def test_access_changes_are_logged_and_admin_calls_are_denied_to_other_users(
+    tmp_path: Path,
+) -> None:
     async with guarded(tmp_path) as cluster:
         with capture_logs() as logs:
             await cluster.make("bob", Role("app", (b"app/",), (b"app/",)))

@@ -1,4 +1,4 @@
-"""kvstore chaos on real nodes: faults are made and undone, and the verdict is good."""
+"""`kvstore chaos` on real nodes: faults are injected and healed, and no violation is found."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def until(condition: Callable[[], bool]) -> None:
         time.sleep(0.05)
 
 
-def test_a_cluster_that_is_killed_frozen_and_split_keeps_its_promises(
+def test_kills_pauses_and_network_partitions_violate_no_guarantee(
     command: Command, tmp_path: Path
 ) -> None:
     report = tmp_path / "report"
@@ -59,7 +59,7 @@ def test_a_cluster_that_is_killed_frozen_and_split_keeps_its_promises(
     assert (run["target"], run["nodes"], run["interrupted"]) == ("local", ["n1", "n2", "n3"], False)
     lines = (report / "history.jsonl").read_text().splitlines()
     history = [json.loads(line) for line in lines]
-    # For each lifetime that was given there is a line of the key's end, which nobody asked for.
+    # Each TTL adds a line for the key's expiry, which is not a client operation.
     ends = [line for line in history if (line["op"], line["outcome"]) == ("delete", "unknown")]
     assert 0 <= len(history) - figures["operations"] <= len(ends)
     kinds = {line["key"].split("/")[0] for line in history}
@@ -71,12 +71,12 @@ def test_a_cluster_that_is_killed_frozen_and_split_keeps_its_promises(
     assert any(each["event"] == "leaders" for each in found)
     assert json.loads((report / "verdict.json").read_text())["verdict"] == "fine"
     assert "</html>" in (report / "report.html").read_text()
-    # Nothing is left but what is to be read.
+    # Only the report and the logs remain.
     assert not (report / "cluster").exists()
     assert {path.name for path in (report / "logs").iterdir()} == {"n1.log", "n2.log", "n3.log"}
 
 
-def test_a_secure_cluster_keeps_its_promises_while_tokens_and_rights_change(
+def test_a_secure_cluster_violates_no_guarantee_while_tokens_and_permissions_change(
     command: Command, tmp_path: Path
 ) -> None:
     report = tmp_path / "report"
@@ -98,7 +98,8 @@ def test_a_secure_cluster_keeps_its_promises_while_tokens_and_rights_change(
 
 @contextmanager
 def broken(report: Path) -> Iterator[tuple[subprocess.Popen[bytes], list[ProcessIdentity]]]:
-    """A long run in a process of its own that has just paused a node; and the nodes' processes."""
+    """Starts a long chaos run, waits for its first pause, and yields it and the nodes'
+    processes."""
     words = ["chaos", "--seed", "1", "--duration", "600", "--faults", "pause", "--rate", "50"]
     words += ["--partitions", "4"]
     environment = {k: v for k, v in os.environ.items() if not k.startswith("KVSTORE_")}
@@ -120,7 +121,7 @@ def broken(report: Path) -> Iterator[tuple[subprocess.Popen[bytes], list[Process
             LocalCluster.attach(report / "cluster").down()
 
 
-def test_ctrl_c_heals_what_is_broken_ends_the_nodes_and_still_reports(tmp_path: Path) -> None:
+def test_ctrl_c_heals_faults_stops_the_nodes_and_still_writes_a_report(tmp_path: Path) -> None:
     report = tmp_path / "report"
     with broken(report) as (run, nodes):
         run.send_signal(signal.SIGINT)
@@ -134,11 +135,11 @@ def test_ctrl_c_heals_what_is_broken_ends_the_nodes_and_still_reports(tmp_path: 
     assert found.count("fault-begins") == found.count("fault-ends") > 0
 
 
-def test_a_second_ctrl_c_ends_at_once_and_leaves_no_node_behind(tmp_path: Path) -> None:
+def test_a_second_ctrl_c_exits_at_once_and_leaves_no_node_running(tmp_path: Path) -> None:
     report = tmp_path / "report"
     with broken(report) as (run, nodes):
         run.send_signal(signal.SIGINT)
-        # The first one is heard before the second is sent: signals that wait are counted once.
+        # Wait until the first signal is delivered, because pending signals are merged.
         until(lambda: _is_taken(run, signal.SIGINT))
         run.send_signal(signal.SIGINT)
         assert run.wait(WAIT_S) == 130
@@ -147,13 +148,13 @@ def test_a_second_ctrl_c_ends_at_once_and_leaves_no_node_behind(tmp_path: Path) 
 
 
 def _is_taken(process: subprocess.Popen[bytes], number: signal.Signals) -> bool:
-    """Whether the process has no such signal waiting."""
+    """Returns whether the signal is no longer pending for the process."""
     status = Path(f"/proc/{process.pid}/status").read_text()
     waiting = next(line for line in status.splitlines() if line.startswith("ShdPnd:"))
     return not int(waiting.split()[1], 16) & 1 << (number - 1)
 
 
-def test_a_running_cluster_is_loaded_read_back_and_left_as_it_was(
+def test_a_run_against_an_existing_cluster_leaves_only_the_original_keys(
     command: Command, cluster: LocalCluster, tmp_path: Path
 ) -> None:
     assert command("--endpoints", cluster.endpoints, "put", "chaos/mine", "kept").code == 0
@@ -182,7 +183,7 @@ def test_nodes_join_are_drained_and_replaced_under_load(command: Command, tmp_pa
 
 
 @pytest.mark.chaos
-def test_nodes_of_a_running_cluster_are_harmed_by_leave_and_healed(
+def test_faults_hit_an_existing_cluster_with_consent_and_are_healed(
     command: Command, cluster: LocalCluster, tmp_path: Path
 ) -> None:
     done = command(

@@ -1,4 +1,4 @@
-"""A running node gives back the space of deleted keys."""
+"""A running node reclaims the disk space of deleted keys."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def table_bytes(folder: Path) -> int:
 
 
 @pytest.mark.timeout(120)
-def test_nine_tenths_of_the_space_come_back_without_a_restart() -> None:
+def test_90_percent_of_deleted_space_is_reclaimed_without_a_restart() -> None:
     with LocalCluster(nodes=1) as cluster, Client(cluster.endpoints, timeout_s=30) as kv:
         for number in range(48):
             kv.put(f"blob/{number}", os.urandom(MIB))

@@ -51,7 +51,7 @@ async def last_indexes(cluster: LocalCluster) -> list[int]:
 
 
 async def section_status(cluster: LocalCluster, kind: int, body: bytes) -> tuple[int, str]:
-    """Status and detail of a batch of one section for each partition; both are told alike."""
+    """Sends the section to both partitions. Returns how many refused it, and the first detail."""
     request = kv_pb2.BatchRequest(
         partition_ids=[0, 1],
         kinds=[kind, kind],  # type: ignore[list-item]
@@ -79,7 +79,7 @@ async def test_the_longest_key_and_the_largest_value_are_stored(one_node: LocalC
     ],
     ids=["empty key", "long key", "large value"],
 )
-async def test_beyond_the_limit_nothing_is_proposed(
+async def test_a_key_or_value_outside_the_limits_is_refused_before_it_is_proposed(
     one_node: LocalCluster, key: bytes, value: bytes, named: str
 ) -> None:
     before = await last_indexes(one_node)
@@ -123,7 +123,7 @@ async def test_a_key_sent_to_another_partition_is_refused(one_node: LocalCluster
         (kv_pb2.SECTION_KIND_UNSPECIFIED, b""),
     ],
 )
-async def test_sections_that_make_no_sense_are_refused_one_by_one(
+async def test_malformed_sections_are_refused_individually(
     one_node: LocalCluster, kind: int, body: bytes
 ) -> None:
     before = await last_indexes(one_node)

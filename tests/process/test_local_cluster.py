@@ -1,4 +1,4 @@
-"""Local clusters: made, found again, refused where they cannot be, and gone without a trace."""
+"""Creating, reattaching and deleting local clusters, and the errors for invalid requests."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ pytestmark = pytest.mark.process
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Iterator[Path]:
-    """A folder for a cluster of which nothing is left running."""
+    """A folder for a cluster, whose nodes are stopped after the test."""
     path = tmp_path / "cluster"
     yield path
     if (path / "cluster.json").exists():
         LocalCluster.attach(path).down()
 
 
-def test_nodes_have_the_zones_that_their_first_start_names(command: Command, folder: Path) -> None:
+def test_local_up_assigns_zones_to_nodes_in_turn(command: Command, folder: Path) -> None:
     shape = ("--nodes", "3", "--zones", "a,b", "--partitions", "1", "--base-port", "0")
     up = command("local", "up", *shape, "--data-dir", str(folder))
     with Client(up.out.decode().strip(), timeout_s=20) as client:
@@ -49,7 +49,7 @@ def test_nodes_have_the_zones_that_their_first_start_names(command: Command, fol
 
 
 @pytest.mark.usefixtures("cold_nodes")
-def test_a_cluster_of_one_lives_through_up_kill_start_down_and_up_again(
+def test_a_single_node_cluster_survives_kill_start_down_and_up(
     command: Command, folder: Path
 ) -> None:
     at = ("--data-dir", str(folder))
@@ -96,7 +96,7 @@ def test_a_cluster_of_one_lives_through_up_kill_start_down_and_up_again(
 
 
 @pytest.mark.parametrize("name", ["kill", "stop", "pause", "resume", "start", "logs"])
-def test_an_unknown_node_is_refused_by_naming_the_known_ones(
+def test_the_error_for_an_unknown_node_lists_the_known_nodes(
     command: Command, cluster: LocalCluster, name: str
 ) -> None:
     finished = command("local", name, "n9", "--data-dir", str(cluster.data_dir))
@@ -105,14 +105,16 @@ def test_an_unknown_node_is_refused_by_naming_the_known_ones(
 
 
 @pytest.mark.parametrize("name", ["status", "down", "kill", "logs"])
-def test_where_no_cluster_is_kept_is_said(command: Command, folder: Path, name: str) -> None:
+def test_commands_report_a_folder_without_a_cluster(
+    command: Command, folder: Path, name: str
+) -> None:
     node = ("n1",) if name in ("kill", "logs") else ()
     finished = command("local", name, *node, "--data-dir", str(folder))
     assert f"there is no local cluster in {folder}" in one_sentence(finished)
     assert finished.code == 2
 
 
-def test_a_folder_with_other_things_in_it_is_refused(command: Command, folder: Path) -> None:
+def test_a_folder_with_unrelated_files_is_refused(command: Command, folder: Path) -> None:
     folder.mkdir()
     (folder / "thesis.txt").touch()
     finished = command("local", "up", "--data-dir", str(folder))
@@ -121,7 +123,7 @@ def test_a_folder_with_other_things_in_it_is_refused(command: Command, folder: P
     assert [path.name for path in folder.iterdir()] == ["thesis.txt"]
 
 
-def test_a_busy_port_is_named_and_nothing_is_started(command: Command, folder: Path) -> None:
+def test_a_busy_port_is_reported_and_nothing_is_started(command: Command, folder: Path) -> None:
     (port,) = free_ports("127.0.0.1", 1)
     with socket.create_server(("127.0.0.1", port)):
         finished = command("local", "up", "--data-dir", str(folder), "--base-port", str(port))
@@ -139,7 +141,7 @@ def test_a_busy_port_is_named_and_nothing_is_started(command: Command, folder: P
         (("--base-port", "65535"), "base-port is 65535; for 3 nodes the limit is"),
     ],
 )
-def test_an_impossible_shape_is_refused_and_leaves_nothing(
+def test_invalid_cluster_options_are_refused_and_create_no_cluster(
     command: Command, folder: Path, options: tuple[str, ...], sentence: str
 ) -> None:
     finished = command("local", "up", "--data-dir", str(folder), *options)
@@ -157,7 +159,7 @@ def test_an_impossible_shape_is_refused_and_leaves_nothing(
         (("--base-port", "7001"), "base-port"),
     ],
 )
-def test_a_cluster_keeps_its_shape(
+def test_local_up_refuses_to_change_the_options_of_an_existing_cluster(
     command: Command, cluster: LocalCluster, options: tuple[str, ...], kept: str
 ) -> None:
     finished = command("local", "up", "--data-dir", str(cluster.data_dir), *options)
@@ -170,7 +172,7 @@ def test_a_cluster_keeps_its_shape(
     ("text", "sentence"),
     [("{", "is damaged"), ('{"format": 2}', "has format 2"), ("[]", "is damaged")],
 )
-def test_a_state_that_cannot_be_read_is_named(
+def test_an_unreadable_cluster_state_file_is_reported(
     command: Command, folder: Path, text: str, sentence: str
 ) -> None:
     folder.mkdir()
@@ -181,10 +183,10 @@ def test_a_state_that_cannot_be_read_is_named(
 
 
 @pytest.mark.usefixtures("cold_nodes")
-def test_a_node_that_dies_at_start_says_why(command: Command, folder: Path) -> None:
+def test_a_node_that_exits_at_startup_reports_why(command: Command, folder: Path) -> None:
     folder.mkdir()
     cluster = LocalCluster(1, data_dir=folder)
-    # The node's data directory cannot be made: something of this name is there.
+    # A file is in the way, so the node cannot create its data directory.
     (folder / "cluster.lock").touch()
     state = cluster._plan.create_state()
     (folder / "n1").mkdir()
@@ -199,7 +201,7 @@ def test_a_node_that_dies_at_start_says_why(command: Command, folder: Path) -> N
     assert "log ends" not in said
 
 
-def test_a_temporary_cluster_leaves_nothing_and_its_nodes_take_settings() -> None:
+def test_a_temporary_cluster_passes_settings_to_its_nodes_and_cleans_up() -> None:
     with LocalCluster(1, partitions=1, settings={"log_json": True}) as cluster:
         folder = cluster.data_dir
         process = read_state(folder).nodes["n1"].process
@@ -217,7 +219,7 @@ def test_wrong_settings_are_refused_before_anything_is_started(folder: Path) -> 
     assert not (folder / "cluster.json").exists()
 
 
-def test_a_paused_node_is_seen_and_goes_on(cluster: LocalCluster) -> None:
+def test_a_paused_node_is_reported_as_paused_and_can_be_resumed(cluster: LocalCluster) -> None:
     cluster.pause("n3")
     try:
         report = cluster.status()[2]
@@ -230,7 +232,7 @@ def test_a_paused_node_is_seen_and_goes_on(cluster: LocalCluster) -> None:
     assert cluster.status()[2].state is ProcessState.RUNNING
 
 
-def test_a_stopped_node_ends_by_itself_and_catches_up_when_it_is_started(
+def test_a_stopped_node_catches_up_when_it_is_restarted(
     cluster: LocalCluster, at_cluster: Command
 ) -> None:
     cluster.stop("n2")
@@ -244,14 +246,16 @@ def test_a_stopped_node_ends_by_itself_and_catches_up_when_it_is_started(
     status_when(at_cluster, has_all)
 
 
-def test_an_idle_node_fits_in_its_memory(cluster: LocalCluster) -> None:
+def test_an_idle_node_uses_less_than_120_mib(cluster: LocalCluster) -> None:
     for report in cluster.status():
         status = Path(f"/proc/{report.pid}/status").read_text()
         (resident,) = re.findall(r"VmRSS:\s+(\d+) kB", status)
         assert int(resident) < 120 * 1024
 
 
-def test_a_node_without_a_majority_is_said_to_wait_for_one(command: Command, folder: Path) -> None:
+def test_local_start_reports_that_a_node_waits_for_a_majority(
+    command: Command, folder: Path
+) -> None:
     at = ("--data-dir", str(folder))
     with LocalCluster(nodes=3, partitions=2, data_dir=folder) as cluster:
         for node_id in cluster.node_ids:
@@ -278,7 +282,7 @@ with LocalCluster(1, partitions=1) as cluster:
 """
 
 
-def test_the_end_of_a_forked_child_leaves_the_cluster_to_its_owner() -> None:
+def test_the_exit_of_a_forked_child_does_not_stop_its_parents_cluster() -> None:
     finished = subprocess.run(
         [sys.executable, "-c", FORKS], capture_output=True, text=True, timeout=120, check=False
     )

@@ -1,4 +1,4 @@
-"""Processes are told from each other, whatever their pids."""
+"""The processes, ports and default folder of local clusters. A reused pid is never confused."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_a_process_is_in_a_session_of_its_own(sleeper: ProcessIdentity) -> None:
     assert wait_until(sleeper, ProcessState.DOWN, timeout_s=10)
 
 
-def test_waiting_for_a_process_that_stays_ends_in_time(sleeper: ProcessIdentity) -> None:
+def test_waiting_for_a_process_that_keeps_running_times_out(sleeper: ProcessIdentity) -> None:
     assert not wait_until(sleeper, ProcessState.DOWN, timeout_s=0.05)
     send_signal(sleeper, signal.SIGKILL)
     assert wait_until(sleeper, ProcessState.DOWN, timeout_s=10)
@@ -70,7 +70,7 @@ def test_another_process_with_the_same_pid_is_never_signalled(sleeper: ProcessId
     assert wait_until(sleeper, ProcessState.DOWN, timeout_s=10)
 
 
-def test_a_process_that_has_ended_cannot_be_signalled(tmp_path: Path) -> None:
+def test_a_process_that_has_exited_cannot_be_signalled(tmp_path: Path) -> None:
     process = spawn((sys.executable, "-c", "print('gone')"), {}, tmp_path / "log")
     assert wait_until(process, ProcessState.DOWN, timeout_s=10)
     assert not send_signal(process, signal.SIGKILL)
@@ -84,7 +84,7 @@ def test_output_is_appended_to_the_log(tmp_path: Path) -> None:
     assert (tmp_path / "log").read_text() == "first\nsecond\n"
 
 
-def test_free_ports_are_free_different_and_no_ports_of_outgoing_connections() -> None:
+def test_free_ports_are_unused_distinct_and_outside_the_ephemeral_range() -> None:
     ports = free_ports("127.0.0.1", 20)
     low, high = map(int, Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split())
     assert len(set(ports)) == 20
@@ -92,13 +92,13 @@ def test_free_ports_are_free_different_and_no_ports_of_outgoing_connections() ->
     assert not any(low <= port <= high for port in ports) or low <= 10_000
 
 
-def test_a_port_on_which_somebody_listens_is_not_free() -> None:
+def test_a_port_with_a_listener_is_not_free() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         assert not is_port_free("127.0.0.1", server.getsockname()[1])
 
 
 @pytest.mark.parametrize("base_port", [0, -1, 65_534, 70_000])
-def test_ports_end_at_65535(base_port: int) -> None:
+def test_consecutive_ports_must_lie_between_1_and_65535(base_port: int) -> None:
     with pytest.raises(ConfigurationError, match="for 3 nodes the limit is 1 to 65533"):
         consecutive_ports(base_port, 3)
 
@@ -111,7 +111,7 @@ def test_ports_end_at_65535(base_port: int) -> None:
         ("relative", "/home/ada/.local/state/kvstore/local"),
     ],
 )
-def test_a_cluster_without_a_folder_is_kept_in_the_users_state(
+def test_the_default_folder_is_in_the_xdg_state_directory(
     monkeypatch: pytest.MonkeyPatch, variable: str, folder: str
 ) -> None:
     monkeypatch.setenv("HOME", "/home/ada")
@@ -119,10 +119,10 @@ def test_a_cluster_without_a_folder_is_kept_in_the_users_state(
     assert default_folder() == Path(folder)
 
 
-def test_a_user_without_a_home_directory_is_told_what_to_do(
+def test_without_a_home_directory_the_error_suggests_home_or_data_dir(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """As in `docker run --user 23456`: neither HOME nor an entry of that user."""
+    """As in `docker run --user 23456`, where the user has neither HOME nor a passwd entry."""
     monkeypatch.delenv("HOME", raising=False)
     monkeypatch.delenv("XDG_STATE_HOME", raising=False)
     monkeypatch.setattr(os, "getuid", lambda: 23_456_789)

@@ -1,4 +1,4 @@
-"""The port for monitoring of real nodes."""
+"""The metrics and health endpoints of real nodes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _LINE = re.compile(r'([a-z_0-9]+)(?:\{(?:[a-z]+="(?:[^"\\\n]|\\.)*",?)+\})? ([-+
 
 
 class Monitor:
-    """Asks the nodes of a cluster as Prometheus and load balancers do."""
+    """Queries the nodes over HTTP, as Prometheus and load balancers do."""
 
     def __init__(self, cluster: LocalCluster, ports: dict[str, int]) -> None:
         self.cluster = cluster
@@ -42,7 +42,7 @@ class Monitor:
             connection.close()
 
     def figures(self, node: str) -> dict[str, float]:
-        """By name and labels."""
+        """Returns a node's metric values, by name and labels."""
         status, text = self.ask(node, "/metrics")
         assert status == 200
         lines = [line.rpartition(" ") for line in text.splitlines() if line[0] != "#"]
@@ -70,7 +70,7 @@ def monitor(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Monitor]:
         yield Monitor(cluster, ports)
 
 
-def test_every_metric_is_there_and_every_line_has_the_format(monitor: Monitor) -> None:
+def test_every_metric_is_exported_in_the_prometheus_text_format(monitor: Monitor) -> None:
     _status, text = monitor.ask("n1", "/metrics")
     lines = text.splitlines()
     for line in lines:
@@ -80,7 +80,7 @@ def test_every_metric_is_there_and_every_line_has_the_format(monitor: Monitor) -
 
 
 @pytest.mark.skipif(not shutil.which("promtool"), reason="needs Debian's prometheus")
-def test_prometheus_finds_nothing_to_complain_of(monitor: Monitor) -> None:
+def test_promtool_accepts_the_metrics(monitor: Monitor) -> None:
     _status, text = monitor.ask("n1", "/metrics")
     checked = subprocess.run(
         ["promtool", "check", "metrics"], input=text, capture_output=True, text=True, check=False
@@ -88,7 +88,7 @@ def test_prometheus_finds_nothing_to_complain_of(monitor: Monitor) -> None:
     assert (checked.returncode, checked.stderr) == (0, "")
 
 
-def test_operations_are_counted_where_they_are_done(monitor: Monitor) -> None:
+def test_each_operation_is_counted_once_across_the_nodes(monitor: Monitor) -> None:
     write = 'kvstore_operation_duration_seconds_count{operation="write",level="linearizable"}'
     read = 'kvstore_operation_duration_seconds_count{operation="read",level="session"}'
     before = monitor.total(write), monitor.total(read)
@@ -98,7 +98,7 @@ def test_operations_are_counted_where_they_are_done(monitor: Monitor) -> None:
     assert (monitor.total(write), monitor.total(read)) == (before[0] + 100, before[1] + 50)
 
 
-def test_health_of_a_node_that_serves(monitor: Monitor) -> None:
+def test_a_serving_node_is_alive_and_ready(monitor: Monitor) -> None:
     assert monitor.ask("n1", "/healthz") == (200, "alive\n")
     assert monitor.ask("n1", "/readyz?verbose") == (200, "ready\n")
     assert monitor.ask("n1", "/readyz", "HEAD") == (200, "")
@@ -119,7 +119,7 @@ def test_a_node_without_a_majority_is_alive_and_not_ready(monitor: Monitor) -> N
             monitor.cluster.start(node)
 
 
-def test_a_hot_key_is_named_with_what_helps(monitor: Monitor, command: Command) -> None:
+def test_a_hot_key_is_reported_with_advice(monitor: Monitor, command: Command) -> None:
     endpoints = ("--endpoints", monitor.cluster.endpoints, "--timeout", "20")
 
     async def ask_much() -> None:

@@ -1,6 +1,6 @@
-"""Clients run where nodes do not, as on Windows; nodes do without what only Linux has.
+"""Clients run on Windows, where nodes do not, and nodes run without Linux-only features.
 
-What those systems lack is taken away from Python: see tests/support/windows and macos.
+The tests remove from Python what those systems lack: see tests/support/windows and macos.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def run_at(system: str, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def kvstore_at(system: str, *arguments: str) -> str:
-    """The output of a command that succeeds there."""
+    """Runs a command on the simulated system, asserts that it succeeds, and returns its output."""
     finished = run_at(system, "-m", "kvstore", *arguments)
     assert finished.returncode == 0, finished.stderr
     return finished.stdout
@@ -64,7 +64,7 @@ def kvstore_at(system: str, *arguments: str) -> str:
         ("linux", "armv7l", set()),
     ],
 )
-def test_what_has_no_wheels_for_a_system_is_not_asked_for_there(
+def test_native_dependencies_are_required_only_on_platforms_with_wheels(
     system: str, machine: str, brought: set[str]
 ) -> None:
     there = {"sys_platform": system, "platform_machine": machine, "extra": ""}
@@ -104,14 +104,16 @@ def test_commands_that_talk_to_a_cluster_work_on_windows(
         ("simulate",),
     ],
 )
-def test_commands_that_need_nodes_say_so_on_windows(arguments: tuple[str, ...]) -> None:
+def test_commands_that_run_nodes_fail_with_a_clear_error_on_windows(
+    arguments: tuple[str, ...],
+) -> None:
     finished = run_at("windows", "-m", "kvstore", *arguments)
     assert finished.returncode == 2
     assert finished.stderr.startswith("kvstore: nodes do not run on Windows: ")
     assert len(finished.stderr.splitlines()) == 1
 
 
-def test_a_local_cluster_lives_without_what_only_linux_has(tmp_path: Path) -> None:
+def test_a_local_cluster_works_without_linux_only_features(tmp_path: Path) -> None:
     at = ("--data-dir", str(tmp_path / "cluster"))
     up = ("local", "up", "--nodes", "3", "--partitions", "2", "--base-port", "0")
     there = ("--timeout", "20", "--endpoints", kvstore_at("macos", *up, *at).strip())

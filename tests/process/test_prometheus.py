@@ -35,7 +35,7 @@ FILES = Path(__file__).parents[2] / "monitoring"
 
 @contextmanager
 def prometheus(folder: Path, targets: list[str]) -> Iterator[str]:
-    """A server with the files as they are, but that looks every second, and alerts at once."""
+    """Runs Prometheus with the shipped files, changed to scrape every second and alert at once."""
     config, rules = (FILES / "prometheus.yml").read_text(), (FILES / "alerts.yml").read_text()
     config = re.sub(r"targets: .*", f"targets: {json.dumps(targets)}", config)
     (folder / "prometheus.yml").write_text(config.replace("15s", "1s"))
@@ -59,7 +59,7 @@ def prometheus(folder: Path, targets: list[str]) -> Iterator[str]:
 
 
 class Server:
-    """A Prometheus that looks at a cluster."""
+    """A Prometheus server that scrapes a cluster."""
 
     def __init__(self, cluster: LocalCluster, targets: dict[str, str], address: str) -> None:
         self.cluster = cluster
@@ -67,7 +67,7 @@ class Server:
         self._address = address
 
     def ask(self, path: str, **query: str) -> Any:
-        """The answer of its API; None: it is still starting."""
+        """Returns the data of an API response, or None while Prometheus is still starting."""
         try:
             url = f"http://{self._address}/api/v1/{path}?{urlencode(query)}"
             with urlopen(url, timeout=10) as answer:
@@ -87,7 +87,7 @@ class Server:
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    """Watches a cluster in which n3 has a full disk: it is to keep back more than any disk has."""
+    """Scrapes a cluster in which n3's disk counts as full, because its reserve exceeds any disk."""
     folder = tmp_path_factory.mktemp("prometheus")
     targets = {node: f"127.0.0.1:{unused_port()}" for node in ("n1", "n2", "n3")}
     settings: dict[str, dict[str, object]] = {
@@ -112,7 +112,7 @@ def until(condition: Callable[[], bool], what: str) -> None:
 
 
 def queries() -> Iterator[tuple[str, str]]:
-    """Those of the dashboard's panels, as Grafana would ask them."""
+    """Yields the title and query of each dashboard panel, with Grafana's variables filled in."""
     for panel in json.loads((FILES / "grafana-dashboard.json").read_text())["panels"]:
         for target in panel.get("targets", ()):
             query = target["expr"].replace("$job", "kvstore").replace("$__rate_interval", "10s")
@@ -120,7 +120,7 @@ def queries() -> Iterator[tuple[str, str]]:
 
 
 @pytest.mark.parametrize(("title", "query"), list(queries()))
-def test_a_panel_has_something_to_show(server: Server, title: str, query: str) -> None:
+def test_each_dashboard_query_returns_data(server: Server, title: str, query: str) -> None:
     until(lambda: bool((server.ask("query", query=query) or {}).get("result")), title)
 
 

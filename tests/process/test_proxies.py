@@ -1,5 +1,8 @@
-"""Both clients, the commands and grpcio reach a cluster directly and through nginx, with and
-without TLS. The nodes' addresses in the cluster map lead nowhere, unless nginx listens there."""
+"""Both clients, the CLI and grpcio reach a cluster directly and through nginx.
+
+Each case runs with and without TLS. The nodes' addresses in the cluster map are unreachable unless
+nginx listens on them.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,7 @@ TIMEOUT_S = 60
 
 
 class Nodes:
-    """Three nodes. The cluster map has them at the ports `advertised`, where none listens."""
+    """Three nodes that advertise the ports `advertised`, on which they do not listen."""
 
     def __init__(self, folder: Path, *, has_tls: bool) -> None:
         self.folder = folder
@@ -59,7 +62,7 @@ class Nodes:
             return subprocess.Popen(command, stdout=log, stderr=log)
 
     def documented(self) -> str:
-        """The page's configuration of nginx, for these nodes."""
+        """Returns the nginx configuration in docs/grpc.md, adapted to these nodes."""
         (config,) = re.findall(r"```nginx\n(.*?)```", PAGE.read_text(), re.DOTALL)
         for number, address in enumerate(self.listen.values(), 1):
             config = config.replace(f"10.0.0.{number}:7001", address)
@@ -71,7 +74,7 @@ class Nodes:
         return str(config)
 
     def blocks(self, proxy: str, names: Path) -> dict[str, str]:
-        """The blocks of a configuration that logs to `names` which hosts callers ask for."""
+        """Returns nginx configuration blocks that log the requested host names to `names`."""
         ports = [(port, self.listen[node]) for node, port in self.advertised.items()]
         if proxy == "passthrough":
             log = "map $bytes_received $has_spoken { 0 0; default 1; }"
@@ -79,7 +82,7 @@ class Nodes:
             log += f"access_log {names} name if=$has_spoken;"
             server = "server {{ listen 127.0.0.1:{}; ssl_preread on; proxy_pass {}; }}"
             return {"stream": log + "".join(server.format(*each) for each in ports)}
-        # nginx ends each connection after few calls, as it does after 1,000 by default.
+        # nginx closes each connection after a few calls, as it does after 1,000 by default.
         http = f"log_format name '$host $ssl_server_name'; access_log {names} name;"
         http += "keepalive_requests 25;"
         if proxy == "per node":
@@ -99,7 +102,7 @@ class Way:
     endpoints: list[str]
     ca: Path | None
     has_leaders: bool = False
-    """Whether the addresses in the cluster map answer, which short commands need."""
+    """Whether the addresses in the cluster map are reachable, which short commands need."""
 
     @property
     def tls(self) -> Tls | None:
@@ -129,7 +132,7 @@ def nodes(
 
 @pytest.fixture(params=["direct", "documented", "round robin", "per node"])
 def way(request: pytest.FixtureRequest, nodes: Nodes, tmp_path: Path) -> Iterator[Way]:
-    """At the end it checks that every caller has named the host of its endpoint."""
+    """A route to the nodes. On teardown, checks that each caller sent its endpoint's host name."""
     proxy = "passthrough" if request.param == "per node" and nodes.ca else request.param
     if proxy == "direct":
         yield Way(list(nodes.listen.values()), nodes.ca)
@@ -147,7 +150,7 @@ def way(request: pytest.FixtureRequest, nodes: Nodes, tmp_path: Path) -> Iterato
     assert set(names.read_text().splitlines()) == {f"{host} {sni}"}
 
 
-async def test_the_async_client(way: Way) -> None:
+async def test_the_async_client_works_over_each_route(way: Way) -> None:
     large = bytes(range(256)) * 4096
     async with AsyncClient(way.endpoints, tls=way.tls, timeout_s=TIMEOUT_S) as kv:
         await kv.put("large", large)
@@ -158,7 +161,7 @@ async def test_the_async_client(way: Way) -> None:
             assert (await anext(watch)).value == b"new"
 
 
-def test_the_client_for_threads(way: Way) -> None:
+def test_the_blocking_client_works_over_each_route(way: Way) -> None:
     with Client(way.endpoints, tls=way.tls, timeout_s=TIMEOUT_S) as kv:
         kv.delete("counter")
         assert [kv.increment("counter") for _ in range(60)] == list(range(1, 61))
@@ -166,13 +169,13 @@ def test_the_client_for_threads(way: Way) -> None:
             assert list(threads.map(kv.get, KEYS * 2)) == [key.encode() for key in KEYS * 2]
 
 
-def test_commands(
+def test_cli_commands_work_over_each_route(
     way: Way, command: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("KVSTORE_TIMEOUT", str(TIMEOUT_S))
     for name, value in way.options.items():
         monkeypatch.setenv(f"KVSTORE_{name.upper().replace('-', '_')}", value)
-    # In a process of its own, a command takes the short way first.
+    # In its own process, a command tries the fast path first.
     subprocess.run([sys.executable, "-m", "kvstore", "put", "short", tmp_path], check=True)
     assert command("get", "short").out.decode().strip() == str(tmp_path)
     status_when(command, is_healthy)
@@ -181,7 +184,7 @@ def test_commands(
     assert command("restore", "--check", backup).code == 0
 
 
-def test_short_calls_need_no_help_from_the_client(
+def test_short_calls_work_without_the_full_client(
     way: Way, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(short_call, "TIMEOUT_S", TIMEOUT_S)
@@ -196,7 +199,7 @@ def test_short_calls_need_no_help_from_the_client(
             break
 
 
-def test_grpcio(way: Way) -> None:
+def test_grpcio_works_over_each_route(way: Way) -> None:
     if way.ca:
         trust = grpc.ssl_channel_credentials(way.ca.read_bytes())
         channel = grpc.secure_channel(way.endpoints[0], trust, OPTIONS)
@@ -204,7 +207,7 @@ def test_grpcio(way: Way) -> None:
         channel = grpc.insecure_channel(way.endpoints[0], OPTIONS)
     with channel:
         kv = kv_pb2_grpc.KVStub(channel)
-        for key in map(str.encode, KEYS):  # among them those that the called node leads
+        for key in map(str.encode, KEYS):  # includes keys that the called node leads
             assert kv.Get(kv_pb2.GetRequest(key=key), timeout=TIMEOUT_S).record.value == key
         watch = kv.Watch(kv_pb2.WatchRequest(key=b"plain"), timeout=TIMEOUT_S)
         next(watch)

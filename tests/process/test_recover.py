@@ -47,7 +47,7 @@ def has_all_replicas(status: Any) -> bool:
     return is_full and bool(status["healthy"]) and not status["waiting"]
 
 
-def test_two_of_five_nodes_are_lost(
+def test_recover_restores_a_cluster_that_lost_two_of_five_nodes(
     command: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with (
@@ -72,7 +72,7 @@ def test_two_of_five_nodes_are_lost(
 
         assert done.code == 0, done.err
         assert b"may lose their latest writes" in done.out
-        assert dict(kv.scan()) == ORDERS, "and the same client goes on"
+        assert dict(kv.scan()) == ORDERS, "the same client keeps working"
         assert b"recovered already" in command("recover", "--lost", lost, "--yes").out
         status_when(command, has_all_replicas)
         assert command("scrub").code in (0, 3), "replicas are equal, or one was slow"

@@ -1,4 +1,4 @@
-"""Every RPC, with each field at and past its limit: a refusal is quick, clear and leaves nothing.
+"""Every RPC, with each field at and past its limit: refusals are quick, clear and leak nothing.
 
 Methods and fields come from the descriptors, so new ones are covered as soon as they exist.
 """
@@ -64,7 +64,7 @@ from tests.support.watched_loop import WatchedLoop, watched_loop
 pytestmark = pytest.mark.process
 
 STALL_S_MAX: Final = 0.2
-"""Twice the promise: on a busy machine, the same work takes up to twice the processor time."""
+"""Twice the guaranteed bound: on a busy machine, the same work takes up to twice the CPU time."""
 SERVICES: Final = (
     KV,
     ADMIN,
@@ -75,7 +75,7 @@ METHODS: Final = {
     f"/{service.full_name}/{method.name}": method
     for service in SERVICES
     for method in service.methods
-    if method.full_name != "grpc.health.v1.Health.List"  # of newer grpcio; nodes do not have it
+    if method.full_name != "grpc.health.v1.Health.List"  # in newer grpcio; nodes do not have it
 }
 UNSURE: Final = "may not know the cluster's newest users"
 """A node refuses with this instead of a denial if the meta leader was silent for a second."""
@@ -87,7 +87,7 @@ HOME: Final = PartitionId(partition_of_hash(key_hash(KEY), PARTITIONS))
 FieldPath = tuple[FieldDescriptor, ...]
 
 
-# --- requests as bytes, which may be larger than anybody would like to build as messages
+# --- requests as bytes, because some are too large to build as messages
 
 
 def varint(number: int) -> bytes:
@@ -152,7 +152,7 @@ class Outcome:
 
 
 class Nodes:
-    """Calls the leader of HOME as "root", who may do everything, or as "nobody", who may not."""
+    """Calls the leader of `KEY` as "root", who has all permissions, or "nobody", who has none."""
 
     def __init__(self, watched: WatchedLoop, channel: grpc.Channel, of_node: grpc.Channel) -> None:
         self.watched = watched
@@ -230,7 +230,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
 
 
 @pytest.mark.parametrize("path", METHODS)
-def test_each_field_is_taken_at_its_limit_and_refused_past_it(nodes: Nodes, path: str) -> None:
+def test_each_field_is_accepted_at_its_limit_and_refused_past_it(nodes: Nodes, path: str) -> None:
     padding = delimited(999, bytes(64 << 10))  # an unknown field; small requests are not skimmed
     for fields in field_paths(METHODS[path].input_type):
         field = fields[-1]
@@ -252,7 +252,7 @@ def test_each_field_is_taken_at_its_limit_and_refused_past_it(nodes: Nodes, path
 
 
 @pytest.mark.parametrize("name", sorted(set(KV.methods_by_name) - {"Batch", "Events", "Snapshot"}))
-def test_keys_values_and_ranges_are_taken_at_their_limits_and_refused_past_them(
+def test_keys_values_and_ranges_are_accepted_at_their_limits_and_refused_past_them(
     nodes: Nodes, name: str
 ) -> None:
     path, fields = f"/{KV.full_name}/{name}", KV.methods_by_name[name].input_type.fields_by_name
@@ -302,7 +302,7 @@ def extreme_requests(draw: st.DrawFn) -> tuple[str, bytes]:
 
 @given(extreme_requests(), st.sampled_from(("root", "nobody")))
 @settings(max_examples=100, deadline=None)
-def test_no_mix_of_extreme_values_stalls_or_confuses_a_node(
+def test_no_mix_of_extreme_values_stalls_a_node_or_causes_an_internal_error(
     nodes: Nodes, asked: tuple[str, bytes], user: str
 ) -> None:
     outcome = nodes.call(*asked, user, wait_s=2)
@@ -311,13 +311,13 @@ def test_no_mix_of_extreme_values_stalls_or_confuses_a_node(
         nodes.quick_call(*asked, user, wait_s=2)
 
 
-def test_refused_requests_leave_no_memory_behind(nodes: Nodes) -> None:
+def test_refused_requests_leak_no_memory(nodes: Nodes) -> None:
     def send_all(size: int) -> None:
         for path, method in METHODS.items():
             for field in filter(is_text, method.input_type.fields):
                 nodes.call(path, encoded((field,), size), "nobody", wait_s=2)
 
-    send_all(1)  # loads what is loaded on first use
+    send_all(1)  # triggers the lazy imports
     tracemalloc.start()
     try:
         send_all(900_000)
@@ -360,7 +360,7 @@ def sections(more: int) -> dict[str, tuple[int, bytes]]:
     }
 
 
-def test_a_section_at_its_limit_is_denied_without_a_stall_or_done(nodes: Nodes) -> None:
+def test_a_section_at_its_limit_is_denied_without_a_stall_or_else_executed(nodes: Nodes) -> None:
     at_limit = list(sections(0).values())
     assert nodes.is_denied(at_limit)
     del at_limit[1:3]  # these take longest to apply
@@ -395,11 +395,13 @@ def test_a_list_of_a_million_entries_is_refused_by_its_count(nodes: Nodes) -> No
     assert all("a list has 1000000 entries" in each for each in nodes.batch(bodies).details)
 
 
-def test_the_most_sections_are_denied_without_a_stall(nodes: Nodes) -> None:
+def test_a_batch_with_the_maximum_number_of_sections_is_denied_without_a_stall(
+    nodes: Nodes,
+) -> None:
     assert nodes.is_denied([transactions(1, 1)] * SECTIONS_MAX)
 
 
-def test_the_largest_plain_transaction_is_denied_without_a_stall(nodes: Nodes) -> None:
+def test_the_largest_gateway_transaction_is_denied_without_a_stall(nodes: Nodes) -> None:
     puts = [{"put": {"key": KEY, "value": b"v", "ttl_ms": 9999}}] * OPERATIONS_MAX
     compare = [{"key": KEY, "subject": 2, "relation": 1, "number": 1}] * OPERATIONS_MAX
     request = pb.TransactionRequest(compare=compare, then=puts, otherwise=puts)
@@ -420,7 +422,7 @@ def test_reads_of_far_more_than_fits_in_a_response_stop_early(nodes: Nodes, kind
     assert outcome.stall_s < 3
 
 
-def test_one_user_cannot_take_the_views_of_another(nodes: Nodes) -> None:
+def test_one_user_cannot_exhaust_the_view_quota_of_another(nodes: Nodes) -> None:
     def open_views(user: str, first: int, count: int) -> list[int]:
         views = range(first, first + count)
         scans = [Scan(b"v", b"w", 1, 1, view_action=ViewAction.OPEN, view=each) for each in views]

@@ -1,4 +1,4 @@
-"""What other languages and tools see of a node: plain calls, health and reflection."""
+"""The gRPC services that other languages and tools use: gateway calls, health and reflection."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ KEYS = [b"plain/%03d" % number for number in range(50)]
 
 
 class Plain:
-    """Plain calls to one node, as a client in any language makes them."""
+    """Makes gateway calls to one node, as a client in any language would."""
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self._channel = channel
@@ -73,7 +73,7 @@ async def test_any_node_puts_gets_and_deletes_any_key(plain: Plain) -> None:
         assert not (await plain.get(key)).HasField("record")
 
 
-async def test_pages_of_a_scan_join_to_all_keys_in_order(plain: Plain) -> None:
+async def test_the_pages_of_a_scan_return_all_keys_in_order(plain: Plain) -> None:
     for key in KEYS:
         await plain.put(key, b"value of " + key)
     found: list[tuple[bytes, bytes]] = []
@@ -89,7 +89,7 @@ async def test_pages_of_a_scan_join_to_all_keys_in_order(plain: Plain) -> None:
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-async def test_pages_by_cursor_join_to_all_keys_in_either_direction(
+async def test_paging_by_cursor_returns_all_keys_in_either_direction(
     plain: Plain, reverse: bool
 ) -> None:
     for key in KEYS[:20]:
@@ -104,7 +104,7 @@ async def test_pages_by_cursor_join_to_all_keys_in_either_direction(
     assert found == sorted(KEYS[:20], reverse=reverse)
 
 
-async def test_pages_of_a_consistent_scan_are_of_one_revision_while_writes_go_on(
+async def test_the_pages_of_a_consistent_scan_keep_their_revisions_during_writes(
     plain: Plain,
 ) -> None:
     for key in KEYS[:20]:
@@ -127,7 +127,7 @@ async def test_pages_of_a_consistent_scan_are_of_one_revision_while_writes_go_on
     assert refused.value.code() is grpc.StatusCode.ABORTED
 
 
-async def test_many_keys_and_scans_are_of_the_level_that_is_asked_for(plain: Plain) -> None:
+async def test_get_many_and_scan_use_the_requested_consistency_level(plain: Plain) -> None:
     written = [await plain.put(key, b"v") for key in KEYS]
     seen: dict[int, int] = {}
     for each in written:
@@ -151,7 +151,7 @@ async def test_many_keys_and_scans_are_of_the_level_that_is_asked_for(plain: Pla
             assert all(each.index >= seen.get(each.partition_id, 0) for each in receipts)
 
 
-async def test_keys_are_counted(plain: Plain) -> None:
+async def test_count_returns_the_number_of_keys_in_a_prefix_or_range(plain: Plain) -> None:
     for key in KEYS:
         await plain.put(key, b"v")
     for wanted, count in (
@@ -176,7 +176,7 @@ async def test_a_scan_of_keys_only_leaves_the_values_out(plain: Plain) -> None:
         lambda plain: plain.scan(cursor="nonsense"),
     ],
 )
-async def test_a_call_that_breaks_a_rule_is_refused_as_invalid(
+async def test_an_invalid_key_or_cursor_is_refused_with_invalid_argument(
     plain: Plain, call: Callable[[Plain], Any]
 ) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as refused:
@@ -201,7 +201,7 @@ async def test_a_client_with_an_older_map_is_given_the_newer_one(plain: Plain) -
     assert not (await plain("/kvstore.v1.KV/Batch", again, kv_pb2.BatchResponse)).HasField("map")
 
 
-async def test_a_healthy_node_says_that_it_serves(plain: Plain) -> None:
+async def test_the_health_check_of_a_healthy_node_reports_serving(plain: Plain) -> None:
     answer = await plain(
         "/grpc.health.v1.Health/Check",
         health_pb2.HealthCheckRequest(),
@@ -223,7 +223,7 @@ async def test_reflection_lists_the_services(cluster: LocalCluster) -> None:
             assert {"kvstore.v1.KV", "kvstore.v1.Admin", "grpc.health.v1.Health"} <= names
 
 
-async def test_status_tells_of_every_replica(plain: Plain) -> None:
+async def test_status_reports_every_replica(plain: Plain) -> None:
     status = await plain(
         "/kvstore.v1.Admin/Status", admin_pb2.StatusRequest(), admin_pb2.StatusResponse
     )
@@ -231,7 +231,7 @@ async def test_status_tells_of_every_replica(plain: Plain) -> None:
     assert all(replica.applied_index <= replica.commit_index for replica in status.replicas)
 
 
-async def test_a_watch_goes_on_by_its_cursor_at_any_node(cluster: LocalCluster) -> None:
+async def test_a_watch_resumes_from_its_cursor_at_any_node(cluster: LocalCluster) -> None:
     async with contextlib.AsyncExitStack() as stack:
         channels = [
             await stack.enter_async_context(grpc.aio.insecure_channel(address))

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.process
 TIMEOUT_S = 60.0
 
 
-def test_snapshots_of_a_running_bank_show_states_that_it_had(cluster: LocalCluster) -> None:
+def test_snapshots_during_bank_transfers_show_consistent_states(cluster: LocalCluster) -> None:
     with Client(cluster.endpoints, timeout_s=TIMEOUT_S) as kv:
         bank = kv.prefixed("snapshots/bank/")
         with running_bank(bank) as done:
@@ -24,7 +24,7 @@ def test_snapshots_of_a_running_bank_show_states_that_it_had(cluster: LocalClust
                 check(found, before)
 
 
-def test_every_blocking_read_shows_the_moment_of_the_snapshot(cluster: LocalCluster) -> None:
+def test_every_blocking_read_of_a_snapshot_ignores_later_writes(cluster: LocalCluster) -> None:
     with Client(cluster.endpoints, timeout_s=TIMEOUT_S) as client:
         kv = client.prefixed("snapshots/reads/")
         kv.put_many({"a/1": "[1]", "a/2": "[2]"})

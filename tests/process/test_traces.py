@@ -1,4 +1,4 @@
-"""One put, from the caller to the disks of a majority, as a collector sees it."""
+"""Traces of real nodes: the spans of a put as a collector receives them, and collector outages."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ SLACK_NS = 2_000_000
 
 
 class Collector:
-    """Takes spans by OTLP over HTTP, and keeps them."""
+    """Receives spans by OTLP over HTTP, and stores them."""
 
     def __init__(self) -> None:
         self.spans: dict[bytes, Span] = {}
@@ -80,14 +80,16 @@ def collector(monkeypatch: pytest.MonkeyPatch) -> Iterator[Collector]:
 
 
 def within(inner: Span, outer: Span) -> bool:
-    """Processes may read the clock of one machine a little differently."""
+    """Returns whether `inner` lies within `outer`, allowing for clock skew between processes."""
     return (
         outer.start_time_unix_nano - SLACK_NS <= inner.start_time_unix_nano
         and inner.end_time_unix_nano <= outer.end_time_unix_nano + SLACK_NS
     )
 
 
-def test_a_put_shows_the_disks_of_a_majority(collector: Collector, tmp_path: Path) -> None:
+def test_the_trace_of_a_put_shows_its_stages_and_the_log_write_of_each_replica(
+    collector: Collector, tmp_path: Path
+) -> None:
     provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(OTLPSpanExporter()))
     with (
@@ -122,7 +124,7 @@ def test_a_put_shows_the_disks_of_a_majority(collector: Collector, tmp_path: Pat
 
 
 def serve_without_collector(endpoint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
-    """What a node logs whose spans nobody takes."""
+    """Runs a node whose spans cannot be exported to `endpoint`, and returns its log."""
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", f"http://{endpoint}")
     monkeypatch.setenv("OTEL_BSP_SCHEDULE_DELAY", "10")
     traces = ClientTraces(TracerProvider())  # it exports nothing, and samples all
@@ -138,14 +140,14 @@ def serve_without_collector(endpoint: str, tmp_path: Path, monkeypatch: pytest.M
         return cluster.logs("n1")
 
 
-def test_a_collector_that_is_gone_costs_nothing_but_the_spans(
+def test_an_unreachable_collector_loses_only_the_spans(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     log = serve_without_collector(f"127.0.0.1:{unused_port()}", tmp_path, monkeypatch)
     assert log.count("traces are lost") <= 2
 
 
-def test_a_collector_that_never_answers_keeps_no_node_from_stopping(
+def test_an_unresponsive_collector_does_not_block_shutdown(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:

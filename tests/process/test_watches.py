@@ -1,4 +1,4 @@
-"""Watches of real nodes: nothing is missed and nothing comes twice, whichever nodes die."""
+"""Watches on real nodes neither miss nor repeat a change, whichever nodes die."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 NODES = ("n1", "n2", "n3")
 KEYS = [f"surviving/{number}" for number in range(40)]
 PAUSE_S = 0.05
-"""Of each writer between two writes: with one, nodes have time to start beside the load."""
+"""Each writer's pause between writes. It leaves CPU time for nodes that are starting."""
 
 
 class Log:
-    """The changes that one watch gave, in the order of each partition."""
+    """The changes that one watch delivered, in order within each partition."""
 
     def __init__(self) -> None:
         self.revisions: dict[int, list[int]] = {}
@@ -42,7 +42,7 @@ async def read(changes: AsyncWatch, log: Log, is_over: Callable[[], bool]) -> No
 async def read_in_parts(
     kv: AsyncClient, log: Log, cursor: str, is_over: Callable[[], bool]
 ) -> None:
-    """As a program that restarts all the time."""
+    """Reopens the watch from its cursor after each batch, like a program that keeps restarting."""
     while not is_over():
         async with kv.watch(cursor=cursor) as changes:
             for change in await changes.take(20, wait_s=0.1):
@@ -100,7 +100,7 @@ async def test_watches_miss_nothing_while_nodes_die(cluster: LocalCluster) -> No
         assert await kv.delete_range(prefix="surviving/") == len(KEYS)
 
 
-async def test_a_watch_goes_on_when_the_whole_cluster_was_restarted(cluster: LocalCluster) -> None:
+async def test_a_watch_resumes_after_the_whole_cluster_restarts(cluster: LocalCluster) -> None:
     async with AsyncClient(cluster.endpoints, timeout_s=60) as kv:
         async with kv.watch("restarted") as changes:
             for act in (cluster.stop, cluster.start):

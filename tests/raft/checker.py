@@ -1,5 +1,5 @@
-"""What must hold in a cluster at every step (dissertation figure 3.2, chapters 4 and 5, and what
-Ready promises)."""
+"""The invariants that a simulated cluster must keep at every step (dissertation figure 3.2,
+chapters 4 and 5, and the contract of Ready)."""
 
 from __future__ import annotations
 
@@ -29,16 +29,16 @@ if TYPE_CHECKING:
 
 
 class Checker:
-    """Sees every bundle, every message and every read of a cluster; raises AssertionError."""
+    """Checks every Ready bundle, message and read of a cluster. Raises AssertionError."""
 
     def __init__(self, configuration: Configuration, promotion_lag_max: int) -> None:
         self._promotion_lag_max = promotion_lag_max
         self.committed: list[tuple[Term, bytes, Term]] = []
         """By index - 1: the entry's term and data, and a term in which it was committed."""
         self.configurations: list[tuple[int, Configuration]] = [(0, configuration)]
-        """Those that were committed, and where."""
+        """The committed configurations, each with its log index."""
         self._appended: list[tuple[int, Configuration]] = []
-        """Those that a leader has appended, and where."""
+        """The configurations that any leader has appended, each with its log index."""
         self._leaders: dict[Term, ReplicaId] = {}
         self._entries: dict[tuple[Index, Term], tuple[Term, bytes]] = {}
         self._votes: dict[tuple[ReplicaId, Term], ReplicaId] = {}
@@ -48,37 +48,37 @@ class Checker:
         self.reads_by_lease = 0
         self.snapshots_installed = 0
 
-    # What is known
+    # Configurations
 
     def configuration_at(self, index: int) -> Configuration | None:
-        """The configuration of the state as of `index`; None if it is the first."""
+        """Returns the committed configuration at `index`, or None if that is the initial one."""
         return next((c for at, c in reversed(self.configurations[1:]) if at <= index), None)
 
     @property
     def in_use(self) -> list[Configuration]:
-        """The last that was committed, and whatever may have been appended since."""
+        """The last committed configuration, and all that were appended at later indexes."""
         last = len(self.committed)
         return [self.configurations[-1][1], *[each for at, each in self._appended if at > last]]
 
     # Bundles
 
     def on_bundle(self, cluster: Cluster, member: Member, bundle: Ready) -> None:
-        """Before its entries are put into the member's log."""
+        """Checks a bundle before its entries are added to the member's log."""
         raft = member.raft
         assert raft is not None
         if bundle.snapshot is not None:
             self._check_snapshot(member, bundle.snapshot)
             if not any(entry.kind is EntryKind.MEMBERSHIP for entry in bundle.entries):
-                assert raft.configuration == bundle.snapshot.configuration, "not the snapshot's"
+                assert raft.configuration == bundle.snapshot.configuration, "not its configuration"
             member.note_snapshot(bundle)
         if bundle.role is Role.LEADER:
             self._check_leader(member, bundle)
         elif bundle.role is not Role.FOLLOWER:
-            assert not raft.status().is_installing, "a candidate without a state"
+            assert not raft.status().is_installing, "a candidate is installing a snapshot"
         if member.led_term == bundle.term:  # also if it has just stepped down with a commit
             self._check_commit(cluster, member, bundle)
         if raft.configuration.all_voters != {member.replica}:
-            # Alone, it may lead a term again after a crash if nobody had seen that term.
+            # A single voter may lead a term again after a crash, if no peer saw that term.
             for entry in bundle.entries:
                 self._check_log_matching(member, entry)
         if bundle.must_sync:
@@ -103,9 +103,9 @@ class Checker:
         member.hard_state = state
 
     def _check_snapshot(self, member: Member, snapshot: SnapshotMeta) -> None:
-        """It is of what was committed, and moves its receiver forward."""
+        """Checks that the snapshot covers only committed entries and advances its receiver."""
         self.snapshots_installed += 1
-        assert snapshot.index <= len(self.committed), "a snapshot of what is not committed"
+        assert snapshot.index <= len(self.committed), "a snapshot covers uncommitted entries"
         assert self.committed[snapshot.index - 1][0] == snapshot.term
         expected = self.configuration_at(snapshot.index) or self.configurations[0][1]
         assert snapshot.configuration == expected, "a snapshot with another configuration"
@@ -115,7 +115,7 @@ class Checker:
             assert log.term(snapshot.index) != snapshot.term, "a matching suffix is dropped"
 
     def _check_leader(self, member: Member, bundle: Ready) -> None:
-        """Election safety; and leader completeness when it is first seen."""
+        """Checks election safety, and leader completeness when a leader is first seen."""
         known = self._leaders.setdefault(bundle.term, member.replica)
         assert known == member.replica, f"{known} and {member.replica} lead term {bundle.term}"
         configurations = [
@@ -146,12 +146,12 @@ class Checker:
                 assert has == term, f"the leader of {bundle.term} lacks committed {place}"
 
     def _check_change(self, member: Member, bundle: Ready) -> None:
-        """A leader changes the group only once an entry of its term and the last change are
-        committed (4.1)."""
+        """Checks that a leader changes the membership only after an entry of its term and the
+        previous change are committed (4.1)."""
         raft, log = member.raft, member.storage
         assert raft is not None
         new = bundle.entries[0].index
-        if raft.commit >= new:  # alone, it commits at once
+        if raft.commit >= new:  # a single voter commits at once
             return
         assert log.term(raft.commit) == bundle.term, "a change before the term's first commit"
         if raft.commit + 1 < new:
@@ -159,8 +159,8 @@ class Checker:
             assert not open_changes, "a change before the last is committed"
 
     def _check_promoted(self, member: Member, promoted: frozenset[ReplicaId]) -> None:
-        """Who becomes a voter holds up no commit: it was heard of late, and has most of the log
-        (4.2.1)."""
+        """Checks that a promoted learner cannot stall commits: it has responded recently and has
+        most of the log (4.2.1)."""
         raft = member.raft
         assert raft is not None
         if not promoted:
@@ -169,12 +169,12 @@ class Checker:
         peers = {peer.replica: peer for peer in status.peers}
         for replica in sorted(promoted):
             peer = peers[replica]
-            # The change itself is in the log by now, and not at the peer.
+            # The change itself is already in the leader's log, but not yet in the peer's.
             assert peer.lag <= self._promotion_lag_max + 1, f"{replica} lacks {peer.lag} entries"
             assert peer.active, f"{replica} was promoted and is silent"
 
     def _check_elected(self, member: Member, term: Term) -> None:
-        """Majorities of its group have given it their votes: two of them while it is joint."""
+        """Checks that the leader got the votes of a majority, or of both in joint consensus."""
         assert member.raft is not None
         group, me = member.raft.configuration, member.replica
         assert group.all_voters == {me} or is_majority(
@@ -182,13 +182,13 @@ class Checker:
         ), f"{me} leads term {term} without the votes of {group}"
 
     def _check_commit(self, cluster: Cluster, member: Member, bundle: Ready) -> None:
-        """A majority, by a configuration that was in force, holds on disk what is committed."""
+        """Checks that a majority of a configuration in force has persisted each committed entry."""
         raft = member.raft
         assert raft is not None
         first = len(self.committed) + 1
         if raft.commit < first:
             return
-        # What came with earlier terms is committed only along with an entry of this one (3.6.2).
+        # Entries of earlier terms are committed only along with an entry of this term (3.6.2).
         assert member.storage.term(raft.commit) == bundle.term, "an old term committed by counting"
         for entry in member.storage.entries(Index(first), Index(raft.commit + 1), 1 << 60):
             holders = [
@@ -207,14 +207,14 @@ class Checker:
                 self.configurations.append((entry.index, after))
 
     def _check_log_matching(self, member: Member, entry: Entry) -> None:
-        """The same index and term: the same entry, and the same one before it."""
+        """Checks log matching: equal index and term imply an equal entry and predecessor."""
         previous = member.term_before(entry)
         known = self._entries.setdefault((entry.index, entry.term), (previous, entry.data))
         assert known == (previous, entry.data), f"two entries {entry.index} of term {entry.term}"
         member.last_seen = entry
 
     def _check_handed_out(self, member: Member, entry: Entry) -> None:
-        """State machine safety; and it is on the own disk."""
+        """Checks state machine safety, and that the member has persisted the entry."""
         member.handed_out += 1
         assert entry.index == member.handed_out, "applied out of order, or twice"
         assert member.disk.holds(entry.index, entry.term), "committed before it was persisted here"
@@ -225,13 +225,13 @@ class Checker:
     # Messages and reads
 
     def on_send(self, member: Member, message: Message, receiver: Member | None) -> None:
-        """Whatever a message claims is on the sender's disk; what it acknowledges to the leader of
-        its term is what that leader has."""
+        """Checks that the sender has persisted what a message claims, and that the entries it
+        acknowledges to the leader of its term match that leader's log."""
         disk, raft = member.disk, member.raft
         if isinstance(message, TimeoutNow) and raft is not None and raft.role is Role.LEADER:
             assert message.to in raft.configuration.all_voters, "a learner was told to campaign"
         if isinstance(message, SnapshotRequest) and raft is not None:
-            assert message.snapshot.index <= raft.applied, "a snapshot of what is not applied"
+            assert message.snapshot.index <= raft.applied, "a snapshot covers unapplied entries"
         if isinstance(message, VoteRequest) and message.pre_vote:
             return
         if isinstance(message, VoteResponse) and message.pre_vote and message.granted:
@@ -264,11 +264,11 @@ class Checker:
         assert (state.term, state.vote) == (term, candidate) or state.term > term, "vote not kept"
 
     def on_read(self, context: int) -> None:
-        """A read comes in: it has to see all that was committed, and so answered, by now."""
+        """Records that a new read must see every entry that is committed by now."""
         self._reads[context] = len(self.committed)
 
     def on_requests_sent(self, member: Member, context: int) -> None:
-        """The read was handed in. If it has been served, it was by a lease."""
+        """Counts the read as a lease read if it was served as soon as it was submitted."""
         if member.in_force.all_voters != {member.replica} and context not in self._reads:
             self.reads_by_lease += 1
 
@@ -278,8 +278,8 @@ class Checker:
         assert read.index >= floor, f"a read at {read.index} misses entries up to {floor}"
 
     def on_tick(self, member: Member) -> None:
-        """A leader's match indexes never move back, as long as it knows the follower; and it gives
-        way once its removal is committed (4.2.2)."""
+        """Checks that a leader's match index for a known follower never decreases, and that a
+        leader steps down once its removal is committed (4.2.2)."""
         assert member.raft is not None
         status = member.raft.status()
         if status.role is Role.LEADER and status.configuration == self.configuration_at(

@@ -1,7 +1,7 @@
-"""Whole groups in memory, in virtual time, from one seed: the same seed gives the same run.
+"""Simulates a Raft group in memory and in virtual time. The same seed gives the same run.
 
-The network loses, repeats, delays and so reorders; a disk finishes late, and a crash loses what it
-had not finished, though by chance some of it may have got there. `Checker` watches every step.
+The network drops, duplicates, delays and reorders messages. Disk writes complete late, and a crash
+loses a random suffix of the pending ones. `Checker` checks every step.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ TICK = 10
 
 @dataclass(slots=True)
 class Faults:
-    """Chances per message, and times in units."""
+    """Fault probabilities per message, and maximum delays in units of virtual time."""
 
     loss: float = 0.0
     duplication: float = 0.0
@@ -43,13 +43,13 @@ class Faults:
 
     @property
     def are_mild(self) -> bool:
-        """Whether messages arrive in time, and disks answer within a second."""
+        """Whether messages arrive in time, and disks respond within a second."""
         is_quick = self.delay_max <= TICK and self.persist_max <= DISK_TICKS_MAX * TICK
         return is_quick and not self.loss
 
 
 class Cluster:
-    """`size` replicas of one group, and all that lies between them."""
+    """`size` replicas of one group, with their simulated network and disks."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class Cluster:
         self.faults = faults or Faults()
         self.now = 0
         self.cuts: set[tuple[ReplicaId, ReplicaId]] = set()
-        """Links (from, to) that carry nothing."""
+        """The links (from, to) that drop all messages."""
         self.drop: Callable[[Message], bool] = lambda message: False
         self.sent: int = 0
         self._events: list[tuple[int, int, Member | None, Callable[[], object]]] = []
@@ -78,12 +78,12 @@ class Cluster:
         self._drift_ppm = 0 if lease is None else lease.drift_ppm
         self.members = {replica: self._made(replica, group) for replica in ids}
         self.graves: dict[ReplicaId, Member] = {}
-        """Those that were destroyed: what they acknowledged before counts."""
+        """The destroyed members, whose earlier acknowledgements still count."""
         self._next_replica = size + 1
         for replica in ids:
             self.start(replica)
 
-    # Lives
+    # Starts and crashes
 
     def _made(self, replica: ReplicaId, base: Configuration) -> Member:
         drift = self.random.choice((-1, 1)) * self._drift_ppm
@@ -92,7 +92,7 @@ class Cluster:
     def start(self, replica: ReplicaId) -> None:
         member = self.members[replica]
         disk = member.disk
-        # The commit index alone need not have survived.
+        # A hard state that only advanced the commit index may not have been synced.
         state = self.random.choice((disk.hard_state, disk.synced_hard_state))
         member.revive(state)
         member.raft = Raft(
@@ -107,7 +107,7 @@ class Cluster:
         member.in_force = member.raft.configuration
 
     def join(self) -> ReplicaId:
-        """Starts a replica that is new, under an id that was never used, and knows nobody."""
+        """Starts a new replica with an unused id and an empty configuration."""
         replica = ReplicaId(self._next_replica)
         self._next_replica += 1
         self.members[replica] = self._made(replica, Configuration())
@@ -115,13 +115,13 @@ class Cluster:
         return replica
 
     def destroy(self, replica: ReplicaId) -> None:
-        """The replica and all its data are gone for good."""
+        """Removes the replica and all its data permanently."""
         member = self.graves[replica] = self.members.pop(replica)
         member.raft = None
         member.incarnation += 1
 
     def crash(self, replica: ReplicaId) -> None:
-        """Loses what is not on disk, except that some of it may have got there unseen."""
+        """Crashes the replica. Only a random prefix of its pending writes reaches the disk."""
         member = self.members[replica]
         assert member.raft is not None
         self.flush(replica, self.random.randint(member.disk.applied, member.raft.applied))
@@ -131,12 +131,12 @@ class Cluster:
         member.incarnation += 1
 
     def flush(self, replica: ReplicaId, applied: int) -> None:
-        """The state as of `applied` reaches the disk."""
+        """Persists the state machine up to index `applied`."""
         disk = self.members[replica].disk
         disk.applied = max(disk.applied, applied)
 
     def compact(self, replica: int, through: int | None = None) -> None:
-        """Drops the beginning of the log, up to `through` or all that is applied."""
+        """Compacts the log up to `through`, by default up to the applied index."""
         member = self.members[ReplicaId(replica)]
         raft = member.raft
         assert raft is not None
@@ -145,7 +145,7 @@ class Cluster:
             member.compact(member.disk.applied if through is None else through)
 
     def replace_log(self, replica: int, terms: Sequence[int], *, term: int) -> None:
-        """Starts `replica` anew with entries of these terms on its disk."""
+        """Restarts `replica` with entries of these terms on its disk."""
         member = self.members[ReplicaId(replica)]
         member.disk.log = MemoryLogStorage()
         member.disk.log.append(
@@ -160,13 +160,13 @@ class Cluster:
     # Events
 
     def _at(self, due: int, action: Callable[[], object], owner: Member | None = None) -> None:
-        """`action` happens at `due`, or when `owner` is no longer paused."""
+        """Schedules `action` for `due`, or for later if `owner` is paused then."""
         self._sequence += 1
         heappush(self._events, (due, self._sequence, owner, action))
 
     def pause(self, replica: ReplicaId, ticks: int) -> None:
-        """The replica does nothing for so long, and its clock goes on. Afterwards a client's read
-        reaches it before anything else does."""
+        """Pauses the replica for `ticks` while its clock keeps running. When it resumes, a client's
+        read reaches it before anything else."""
         member = self.members[replica]
         member.paused_until = max(member.paused_until, self.now + TICK * ticks)
         incarnation = member.incarnation
@@ -179,7 +179,7 @@ class Cluster:
         heappush(self._events, (member.paused_until, -self._sequence, None, ask))
 
     def run(self, ticks: int) -> None:
-        """Ticks everyone `ticks` times, by true time, and does all that falls due."""
+        """Advances true time by `ticks`, ticking all members and running the due events."""
         for _ in range(ticks):
             for member in list(self.members.values()):
                 for _ in range(member.ticks_due()):
@@ -273,15 +273,15 @@ class Cluster:
         return True
 
     def deliver_later(self, message: Message, units: int, *, cut_off: bool) -> None:
-        """`message` arrives after that time, whatever becomes of its sender: it may be `cut_off`
-        right after."""
+        """Delivers `message` after `units`, whatever happens to its sender. With `cut_off`, the
+        sender is isolated right afterwards."""
         due = self.now + units
         self._at(due, partial(self._deliver, message), self.members.get(message.to))
         if cut_off:
             self._at(due, lambda: self.cut(message.sender))
 
     def _send_snapshot(self, sender: Member, request: SnapshotRequest) -> None:
-        """What the host does with it: streams the state, in its own time, and says if it failed."""
+        """Streams the snapshot as a host does: with a delay, and usually reporting a failure."""
         incarnation = sender.incarnation
 
         def arrive() -> None:
@@ -302,7 +302,7 @@ class Cluster:
             self._at(due, arrive, sender)
 
     def _state_of(self, member: Member, raft: Raft) -> SnapshotMeta:
-        """The state that a host holds now: it may be later than the one it was asked for."""
+        """Returns a snapshot of the applied state, which may be newer than the requested one."""
         index = raft.applied
         configuration = self.checker.configuration_at(index) or self.checker.configurations[0][1]
         return SnapshotMeta(index, member.storage.term(index), configuration)
@@ -316,7 +316,7 @@ class Cluster:
 
     @property
     def leaders(self) -> list[Raft]:
-        """All that think they lead and are not paused, the highest term last."""
+        """All unpaused replicas that consider themselves leader, the highest term last."""
         members = [m for m in self.members.values() if m.paused_until <= self.now]
         rafts = [m.raft for m in members if m.raft is not None]
         return sorted((r for r in rafts if r.role is Role.LEADER), key=lambda r: r.term)
@@ -329,7 +329,7 @@ class Cluster:
         return next(m.replica for m in self.members.values() if m.raft is self.leader)
 
     def elect(self, replica: int = 1) -> Raft:
-        """Makes `replica` the leader of a group that has none yet: time passes only for it."""
+        """Makes `replica` the leader of a leaderless group by ticking only that replica."""
         raft = self.raft(replica)
         while raft.role is not Role.LEADER:
             raft.tick(self.members[ReplicaId(replica)].clock_us(self.now))
@@ -358,7 +358,7 @@ class Cluster:
         self._pump(self.members[ReplicaId(replica)])
 
     def propose(self, replica: int, data: bytes) -> Index | None:
-        """The index, or None if it was refused."""
+        """Returns the index of the proposed entry, or None if the proposal was refused."""
         try:
             index = self.raft(replica).propose(data)
         except ProposalRefused:
@@ -380,7 +380,7 @@ class Cluster:
         self.checker.on_requests_sent(member, self._contexts)
 
     def _ask_peers(self, member: Member) -> None:
-        """What a host of many groups does instead of heartbeats for a round of reads."""
+        """Confirms a read round by direct requests instead of heartbeats, as a host does."""
         raft = member.raft
         assert raft is not None
         read_round = raft.begin_read_round()
@@ -404,7 +404,7 @@ class Cluster:
                 self._pass(member, peer, partial(ask, peer, raft.commit_index_for(replica)))
 
     def _pass(self, sender: Member, to: Member, action: Callable[[], object]) -> None:
-        """Lets something happen at `to` as a message would that `sender` sends."""
+        """Runs `action` at `to`, subject to the same faults as a message from `sender`."""
         faults = self.faults
         link = (sender.replica, to.replica)
 
@@ -419,7 +419,7 @@ class Cluster:
                 self._at(self.now + self.random.randint(1, faults.delay_max), arrive, to)
 
     def read_everywhere(self, *, at: Iterable[int] = (0,)) -> None:
-        """Whoever thinks that it leads is asked, so many units from now."""
+        """Schedules a read on every replica that considers itself leader, at each delay in `at`."""
 
         def ask() -> None:
             for replica, member in list(self.members.items()):
@@ -435,7 +435,7 @@ class Cluster:
         self._pump(self.members[ReplicaId(replica)])
 
     def change(self, replica: int, voters: Iterable[int], learners: Iterable[int] = ()) -> bool:
-        """Whether the change was taken."""
+        """Proposes a membership change and returns whether it was accepted."""
         change = MembershipChange(
             frozenset(map(ReplicaId, voters)), frozenset(map(ReplicaId, learners))
         )

@@ -15,7 +15,7 @@ from tests.raft.memory_log import MemoryLogStorage
 
 @dataclass(slots=True)
 class Disk:
-    """What survives a crash."""
+    """The state of a replica that survives a crash."""
 
     hard_state: HardState = field(default_factory=HardState)
     synced_hard_state: HardState = field(default_factory=HardState)
@@ -23,7 +23,7 @@ class Disk:
     applied: int = 0
 
     def write(self, bundle: Ready) -> None:
-        """One atomic step."""
+        """Persists a bundle atomically."""
         if bundle.snapshot is not None:
             self.log.install(bundle.snapshot.index, bundle.snapshot.term)
             self.applied = bundle.snapshot.index
@@ -35,19 +35,19 @@ class Disk:
 
     @property
     def terms(self) -> list[Term]:
-        """Of the entries in the log."""
+        """The terms of the entries in the log."""
         log = self.log
         return [log.term(Index(i)) for i in range(log.first_index(), log.last_index() + 1)]
 
     def holds(self, index: int, term: Term) -> bool:
-        """Whether the entry is here, or in the state that took its place."""
+        """Whether the entry is in the log or was compacted."""
         if index < self.log.first_index() - 1:
             return True
         return index <= self.log.last_index() and self.log.term(Index(index)) == term
 
 
 class Member:
-    """One replica of a `Cluster`. `base` is what it knew of the group when it was made."""
+    """One replica of a `Cluster`. `base` is the configuration that it was created with."""
 
     def __init__(self, replica: ReplicaId, base: Configuration, *, drift_ppm: int = 0) -> None:
         self.replica = replica
@@ -78,11 +78,11 @@ class Member:
         return ticks
 
     def clock_us(self, now: int) -> int:
-        """What the member's own clock says at `now`, in milliseconds of true time."""
+        """Converts `now`, in milliseconds of true time, to the member's drifting clock."""
         return now * (1_000_000 + self._drift_ppm) // 1000
 
     def revive(self, hard_state: HardState) -> None:
-        """What memory holds after a start."""
+        """Resets the volatile state from the disk, as a restart does."""
         disk = self.disk
         disk.hard_state = disk.synced_hard_state = hard_state
         self.storage = _copied(disk.log)
@@ -95,7 +95,7 @@ class Member:
         self.incarnation += 1
 
     def take(self, bundle: Ready) -> None:
-        """What a host does with a bundle at once: the log shows it."""
+        """Makes the bundle's snapshot and entries visible in the log, without persisting them."""
         if bundle.snapshot is not None:
             self.storage.install(bundle.snapshot.index, bundle.snapshot.term)
         self.storage.append(bundle.entries)
@@ -107,14 +107,14 @@ class Member:
                 log.compact(Index(through))
 
     def term_before(self, entry: Entry) -> Term:
-        """The term of the entry before `entry`, of which the log may not know yet."""
+        """Returns the term of the entry before `entry`, which may not be in the log yet."""
         last = self.last_seen
         if last is not None and last.index == entry.index - 1:
             return last.term
         return self.storage.term(Index(entry.index - 1))
 
     def note_snapshot(self, bundle: Ready) -> None:
-        """What follows the bundle's snapshot follows its last entry."""
+        """Records that the next entries must follow the last entry of the bundle's snapshot."""
         if bundle.snapshot is not None:
             index, term = bundle.snapshot.index, bundle.snapshot.term
             self.last_seen = Entry(index, term, EntryKind.NORMAL, b"")

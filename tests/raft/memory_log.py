@@ -55,7 +55,7 @@ class MemoryLogStorage:
         ]
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Puts `entries` at their indexes and drops whatever stood there or after."""
+        """Stores `entries` at their indexes, truncating the log from the first of them."""
         if not entries:
             return
         first = entries[0].index
@@ -64,14 +64,14 @@ class MemoryLogStorage:
         self._entries.extend(entries)
 
     def compact(self, through: Index) -> None:
-        """Drops the entries up to `through`, which is held."""
+        """Drops the entries up to `through`, which must be in the log."""
         self._check(through, self.last_index())
         self._previous_term = self.term(through)
         del self._entries[: through - self._first_index + 1]
         self._first_index = Index(through + 1)
 
     def install(self, index: Index, term: Term) -> None:
-        """Begins anew behind a snapshot whose last entry is `index`, of `term`."""
+        """Resets the log to start after a snapshot whose last entry is `index`, of `term`."""
         self._entries.clear()
         self._first_index = Index(index + 1)
         self._previous_term = term

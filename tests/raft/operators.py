@@ -1,4 +1,4 @@
-"""What operators and bad luck do to the membership of a cluster, chosen at random."""
+"""Random membership changes and disk losses for simulated clusters."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ MEMBERS_MAX = 8
 
 
 def change_membership(cluster: Cluster, random: Random) -> None:
-    """Asks whoever leads for one change; it may refuse."""
+    """Proposes one random membership change to the leader, which may refuse it."""
     group = cluster.leader.configuration
     voters, learners = set(group.voters), set(group.learners)
     one = random.choice(sorted(voters))
@@ -40,22 +40,23 @@ def change_membership(cluster: Cluster, random: Random) -> None:
 
 
 def _ask(cluster: Cluster, voters: set[ReplicaId], learners: set[ReplicaId]) -> bool:
-    """Proposes it, unless it would put the group into the hands of those that are gone."""
+    """Proposes the change, unless destroyed replicas would leave the new voters without a
+    quorum."""
     if not is_majority(Configuration(frozenset(voters)), cluster.members.__contains__):
         return False
     return cluster.change(cluster.leader_id(), voters, learners)
 
 
 def wipe(cluster: Cluster, replica: ReplicaId) -> None:
-    """A disk is lost, if the group can live without it; its node joins under another id."""
+    """Destroys a replica, if the group keeps a quorum. Its node can rejoin under another id."""
     left = [each for each in cluster.members if each != replica]
     if all(is_majority(group, left.__contains__) for group in cluster.checker.in_use):
         cluster.destroy(replica)
 
 
 def retire(cluster: Cluster, *, at_the_end: bool = False) -> None:
-    """Replicas that were removed, for certain, are switched off. At the end nobody can be left whom
-    only an entry names that was cut from all logs."""
+    """Destroys the replicas that are certainly removed. With `at_the_end`, that includes those that
+    are named only in an entry that was truncated from all logs."""
     in_use = cluster.checker.in_use[:1] if at_the_end else cluster.checker.in_use
     for replica in list(cluster.members):
         if not any(replica in group.members for group in in_use):
@@ -63,7 +64,7 @@ def retire(cluster: Cluster, *, at_the_end: bool = False) -> None:
 
 
 def repair(cluster: Cluster) -> bool:
-    """Asks for the removal of members that were lost; whether there are none left."""
+    """Proposes to remove the destroyed members, and returns whether the removal is complete."""
     if not cluster.has_leader():
         return False
     group = cluster.leader.configuration

@@ -1,7 +1,8 @@
-"""Whether leaders fall for no reason: a change of leader that nothing made necessary is a fault.
+"""Detects needless elections: a leader change without a cause is a bug.
 
-Nothing did where for long all was as it is, and the leader could talk to a majority whose disks
-answer within a second. Crashes, cuts, pauses, transfers and changes of members are reasons.
+A change has no cause if conditions were stable for long, and the leader could reach a majority
+whose disks respond within a second. Crashes, network partitions, pauses, leadership transfers and
+membership changes are causes.
 """
 
 from __future__ import annotations
@@ -17,14 +18,14 @@ if TYPE_CHECKING:
 
 Reign = tuple[ReplicaId, Term]
 DISK_TICKS_MAX: Final = 20
-"""A second, at the pace of real nodes."""
+"""One second, at the tick rate of real nodes."""
 
 
 class Reigns:
-    """The leaders of one group, one after another, as seen once a tick."""
+    """Samples the leader of one group once per tick and records needless elections."""
 
     def __init__(self, timeout_ticks: int) -> None:
-        """`timeout_ticks`: how long a reason may take to bring a leader down."""
+        """`timeout_ticks` is how long after a cause a leader change is still expected."""
         self._timeout_ticks = timeout_ticks
         self._now = 0
         self._calm_since = 0
@@ -32,15 +33,15 @@ class Reigns:
         self._leader_term: Reign | None = None
         self._reign_since = 0
         self.needless_elections: list[tuple[int, Reign, Reign | None]] = []
-        """Ends of reigns that had no reason: when, whose, and who came next."""
+        """The leader changes without a cause: the tick, the old leader and the new one."""
 
     def disturb(self) -> None:
-        """Something has happened that may bring a leader down."""
+        """Records an event that may cause a leader change."""
         self._calm_since = self._now
 
     def see(self, reign: Reign | None, conditions: Hashable, *, is_served: bool) -> None:
-        """One tick passed. `conditions`: all that may be a reason when it changes. `is_served`:
-        whether whoever leads can talk to a majority whose disks answer."""
+        """Records one tick. A change of `conditions` counts as a cause for an election. `is_served`
+        is whether the leader can reach a majority whose disks respond."""
         self._now += 1
         if conditions != self._conditions or not is_served:
             self._conditions = conditions
@@ -55,7 +56,7 @@ class Reigns:
             self._leader_term, self._reign_since = reign, self._now
 
     def see_cluster(self, cluster: Cluster) -> None:
-        """One tick of a whole group passed."""
+        """Records one tick of a simulated cluster."""
         members = cluster.members.values()
         incarnations = tuple(
             (member.replica, member.incarnation, member.paused_until) for member in members

@@ -1,4 +1,4 @@
-"""One replica, driven by hand: its peers are what the test says they are."""
+"""A single replica that a test drives by hand, playing the role of its peers."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def membership_entry(index: int, term: int, group: Configuration) -> Entry:
 
 
 class Solo:
-    """Replica 1 of a group; what it sends is collected by `messages`."""
+    """Replica 1 of a group. `step`, `tick` and `settle` return the messages that it sends."""
 
     def __init__(
         self,
@@ -90,8 +90,8 @@ class Solo:
         log: Sequence[Entry] | None = None,
         before: tuple[int, int] = (0, 0),
     ) -> None:
-        """A group of `size` voters, or `group`; a log with these terms, or these entries, behind
-        the place `before`: an index and its term."""
+        """The group is `group`, or else has `size` voters. The log is `log`, or else has entries of
+        `terms`. It starts after `before`, an index and its term."""
         group = configuration(size) if group is None else group
         self.storage = MemoryLogStorage()
         self.storage.install(Index(before[0]), Term(before[1]))
@@ -118,7 +118,7 @@ class Solo:
         """The host's clock: a tick is 10 ms, unless a test says otherwise."""
 
     def take(self) -> Ready:
-        """The next bundle; its entries become visible, nothing is persisted."""
+        """Returns the next Ready bundle and makes its entries visible, without persisting them."""
         bundle = self.raft.ready(self.now_us)
         if bundle.snapshot is not None:
             self.storage.install(bundle.snapshot.index, bundle.snapshot.term)
@@ -127,7 +127,7 @@ class Solo:
         return bundle
 
     def settle(self) -> list[Message]:
-        """Takes, persists and applies all there is; returns everything sent on the way."""
+        """Persists and applies all bundles, and returns the messages that they send."""
         sent: list[Message] = []
         for _ in range(100):
             if not self.raft.has_ready:
@@ -163,7 +163,7 @@ class Solo:
         raise AssertionError(f"not {role.name} after {ticks_max} ticks")
 
     def role(self) -> Role:
-        """What a type checker does not take for what it was before."""
+        """Returns the role. Unlike the property, a type checker does not narrow this call."""
         return self.raft.role
 
     # Peers
@@ -199,7 +199,7 @@ class Solo:
         sender: ReplicaId = TWO,
         data: bytes = b"",
     ) -> AppendRequest:
-        """Entries with `terms` behind `prev` (index, term), each with `data`."""
+        """Builds an append of entries with `terms` and `data`, after `prev` (index, term)."""
         return AppendRequest(
             sender,
             ME,
@@ -230,13 +230,14 @@ class Solo:
         )
 
     def beats(self, sender: ReplicaId = TWO, read_round: int = 0) -> HeartbeatResponse:
-        """Its sender promises what this one would."""
+        """Builds a heartbeat response with the lease promise that this replica would give."""
         lease = self.config.lease
         protection_us = 0 if lease is None else lease.protection_us(self.config.election_ticks_min)
         return HeartbeatResponse(sender, ME, self.raft.term, read_round, protection_us)
 
     def lead(self, *, caught_up: Iterable[ReplicaId] = ()) -> list[Message]:
-        """Wins an election; `caught_up` acknowledge all of it. Returns what was sent since."""
+        """Wins an election, lets the `caught_up` peers acknowledge the whole log, and returns the
+        messages sent since the win."""
         voters = sorted(self.raft.configuration.all_voters - {ME})
         sent = self.tick_until(Role.PRE_CANDIDATE if voters else Role.LEADER)
         for role, pre_vote in ((Role.CANDIDATE, True), (Role.LEADER, False)):

@@ -1,4 +1,4 @@
-"""Elections (dissertation 3.4, 3.6.1, 6.2, 6.4.1, 9.6), and the mistakes others made in them."""
+"""Elections (dissertation 3.4, 3.6.1, 6.2, 6.4.1, 9.6), and bugs of other implementations."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ FOUR = ReplicaId(4)
 # Becoming leader
 
 
-def test_a_follower_that_hears_nothing_asks_first_whether_it_could_win() -> None:
+def test_a_follower_starts_a_pre_vote_after_its_election_timeout() -> None:
     solo = Solo(terms=[1, 2], term=2)
     sent = solo.tick_until(Role.PRE_CANDIDATE)
     assert [(m.to, m.term, m.last_index, m.last_term) for m in only(VoteRequest, sent)] == [
@@ -68,7 +68,7 @@ def test_a_vote_from_outside_the_group_does_not_count() -> None:
 
 
 def candidate(size: int = 3, term: int = 5) -> Solo:
-    """In the term after `term`."""
+    """Returns a candidate in the term after `term`."""
     solo = Solo(size, term=term)
     solo.tick_until(Role.PRE_CANDIDATE)
     for peer in range(2, size // 2 + 2):
@@ -122,7 +122,7 @@ def test_a_pre_candidate_knows_no_leader_and_has_no_votes_from_before() -> None:
     assert solo.raft.role is Role.PRE_CANDIDATE, "the vote of the first campaign was kept"
 
 
-def test_a_campaign_that_times_out_is_begun_anew_without_its_votes() -> None:
+def test_a_campaign_that_times_out_restarts_without_its_votes() -> None:
     solo = Solo(5)
     solo.tick_until(Role.PRE_CANDIDATE)
     solo.step(solo.grant(TWO, pre_vote=True))
@@ -132,8 +132,8 @@ def test_a_campaign_that_times_out_is_begun_anew_without_its_votes() -> None:
     assert solo.raft.role is Role.PRE_CANDIDATE
 
 
-def test_a_candidate_that_times_out_asks_again_first() -> None:
-    """Else a replica that is cut off in mid-campaign would drive the term up."""
+def test_a_candidate_that_times_out_returns_to_the_pre_vote() -> None:
+    """Otherwise a replica that is cut off in mid-campaign would drive the term up."""
     solo = candidate(term=5)
     solo.tick(100)
     assert (solo.raft.role, solo.raft.term) == (Role.PRE_CANDIDATE, 6)
@@ -160,7 +160,7 @@ def test_stepping_down_within_a_term_keeps_the_vote() -> None:
     assert [m.granted for m in only(VoteResponse, sent)] == [False]
 
 
-def test_votes_that_come_after_the_campaign_make_nobody_leader() -> None:
+def test_votes_that_arrive_after_the_campaign_ended_are_ignored() -> None:
     solo = candidate(term=5)
     solo.step(solo.heartbeat(term=6, sender=THREE))
     solo.step(solo.grant(TWO))
@@ -176,8 +176,8 @@ def test_a_follower_that_hears_its_leader_never_campaigns(append: bool) -> None:
     assert (solo.raft.role, solo.raft.leader) == (Role.FOLLOWER, TWO)
 
 
-def test_each_campaign_waits_for_a_time_of_its_own() -> None:
-    """Else two candidates that once split the vote would split it for ever (3.4)."""
+def test_each_campaign_draws_a_new_random_election_timeout() -> None:
+    """Otherwise two candidates that once split the vote would split it forever (3.4)."""
     solo = Solo()
     campaigns = [tick for tick in range(2000) if only(VoteRequest, solo.tick())]
     waits = {after - before for before, after in pairwise(campaigns)}
@@ -193,7 +193,7 @@ def test_the_leader_of_a_higher_term_is_followed_at_once(append: bool) -> None:
 
 @pytest.mark.parametrize("role", [Role.PRE_CANDIDATE, Role.CANDIDATE])
 @pytest.mark.parametrize("append", [True, False])
-def test_a_campaign_ends_when_the_terms_leader_is_heard(role: Role, append: bool) -> None:
+def test_a_campaign_ends_on_a_message_from_the_leader_of_the_term(role: Role, append: bool) -> None:
     solo = Solo(term=5)
     solo.tick_until(Role.PRE_CANDIDATE)
     if role is Role.CANDIDATE:
@@ -203,14 +203,14 @@ def test_a_campaign_ends_when_the_terms_leader_is_heard(role: Role, append: bool
     assert (solo.raft.role, solo.raft.leader, solo.raft.term) == (Role.FOLLOWER, TWO, term)
 
 
-def test_two_leaders_in_a_term_are_a_broken_invariant() -> None:
+def test_two_leaders_in_a_term_are_an_invariant_violation() -> None:
     solo = Solo(term=5)
     solo.step(solo.heartbeat(term=5, sender=TWO))
     with pytest.raises(InvariantViolation, match="replicas 2 and 3 both lead term 5"):
         solo.raft.step(solo.heartbeat(term=5, sender=THREE))
 
 
-def test_a_leader_that_hears_of_another_in_its_term_is_a_broken_invariant() -> None:
+def test_an_append_to_the_leader_of_the_same_term_is_an_invariant_violation() -> None:
     solo = Solo()
     solo.lead()
     with pytest.raises(InvariantViolation, match="both lead term 1"):
@@ -235,7 +235,7 @@ def test_a_leader_that_hears_of_another_in_its_term_is_a_broken_invariant() -> N
         (5, None, 4, (9, 9), False),  # an older term
     ],
 )
-def test_a_vote_goes_to_whoever_has_a_log_as_good_and_once_per_term(
+def test_a_vote_is_granted_once_per_term_and_only_for_an_up_to_date_log(
     pre_vote: bool,
     term: int,
     vote: int | None,
@@ -255,7 +255,7 @@ def test_a_vote_goes_to_whoever_has_a_log_as_good_and_once_per_term(
         assert (solo.raft.vote == TWO) is granted
 
 
-def test_a_granted_pre_vote_repeats_the_term_that_was_asked_for() -> None:
+def test_a_granted_pre_vote_echoes_the_requested_term() -> None:
     solo = Solo(term=3)
     (answer,) = only(VoteResponse, solo.step(solo.vote_request(term=9, pre_vote=True)))
     assert (answer.granted, answer.term) == (True, 9)
@@ -278,7 +278,7 @@ def test_no_vote_goes_to_another_once_the_terms_leader_is_known() -> None:
     assert not answer.granted
 
 
-def test_giving_a_vote_puts_off_the_own_campaign_and_refusing_does_not() -> None:
+def test_granting_a_vote_resets_the_election_timer_and_rejecting_does_not() -> None:
     solo = Solo(terms=[1], seed=5)
     timeout = 0
     while not Solo(terms=[1], seed=5).tick(timeout):
@@ -295,7 +295,7 @@ def test_giving_a_vote_puts_off_the_own_campaign_and_refusing_does_not() -> None
     assert other.raft.role is Role.FOLLOWER
 
 
-def test_a_pre_candidate_that_gives_its_vote_gives_up_its_campaign() -> None:
+def test_a_pre_candidate_that_grants_a_vote_abandons_its_campaign() -> None:
     solo = Solo(term=5)
     solo.tick_until(Role.PRE_CANDIDATE)
     solo.step(solo.vote_request(THREE, term=5))
@@ -313,7 +313,7 @@ def test_a_pre_candidate_that_gives_its_vote_gives_up_its_campaign() -> None:
         VoteResponse(TWO, ME, Term(9), False, pre_vote=True),
     ],
 )
-def test_an_answer_of_a_higher_term_makes_a_leader_a_follower(answer: Message) -> None:
+def test_a_response_with_a_higher_term_makes_a_leader_step_down(answer: Message) -> None:
     solo = Solo()
     solo.lead()
     solo.step(answer)
@@ -324,7 +324,7 @@ def test_an_answer_of_a_higher_term_makes_a_leader_a_follower(answer: Message) -
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
-def test_who_heard_its_leader_lately_does_not_help_to_replace_it(pre_vote: bool) -> None:
+def test_a_follower_with_recent_leader_contact_grants_no_vote(pre_vote: bool) -> None:
     solo = Solo(term=5)
     solo.step(solo.heartbeat(term=5, sender=TWO))
     solo.tick(solo.config.election_ticks_min - 1)
@@ -333,7 +333,7 @@ def test_who_heard_its_leader_lately_does_not_help_to_replace_it(pre_vote: bool)
     assert (solo.raft.term, solo.raft.leader) == (5, TWO)
 
 
-def test_who_has_not_heard_its_leader_lately_helps() -> None:
+def test_a_follower_without_recent_leader_contact_grants_a_pre_vote() -> None:
     solo = Solo(term=5, seed=1)
     solo.step(solo.heartbeat(term=5, sender=TWO))
     solo.tick(solo.config.election_ticks_min)
@@ -342,7 +342,7 @@ def test_who_has_not_heard_its_leader_lately_helps() -> None:
     assert answer.granted
 
 
-def test_a_leader_that_asks_for_votes_itself_has_restarted_and_is_helped() -> None:
+def test_a_follower_grants_votes_to_its_own_restarted_leader() -> None:
     solo = Solo(term=5)
     solo.step(solo.heartbeat(term=5, sender=TWO))
     (answer,) = only(VoteResponse, solo.step(solo.vote_request(TWO, term=6, pre_vote=True)))
@@ -351,14 +351,14 @@ def test_a_leader_that_asks_for_votes_itself_has_restarted_and_is_helped() -> No
     assert answer.granted
 
 
-def test_a_campaign_that_the_leader_asked_for_is_helped() -> None:
+def test_a_vote_for_a_leadership_transfer_is_granted_despite_recent_leader_contact() -> None:
     solo = Solo(term=5)
     solo.step(solo.heartbeat(term=5, sender=TWO))
     (answer,) = only(VoteResponse, solo.step(solo.vote_request(THREE, term=6, handover=True)))
     assert answer.granted
 
 
-def test_a_leader_protects_itself_however_long_its_election_took() -> None:
+def test_a_leader_grants_no_vote_however_long_its_election_took() -> None:
     solo = Solo(config=RaftConfig(election_ticks_min=5, election_ticks_max=10_000))
     solo.tick_until(Role.PRE_CANDIDATE, ticks_max=10_000)
     solo.tick(10)
@@ -390,7 +390,7 @@ def test_a_leader_that_hears_no_majority_steps_down() -> None:
     assert (solo.raft.term, solo.raft.leader, solo.raft.vote) == (1, None, ME)
 
 
-def test_answers_to_appends_count_as_hearing() -> None:
+def test_append_responses_count_for_check_quorum() -> None:
     solo = Solo()
     solo.lead()
     for _ in range(50):
@@ -399,7 +399,7 @@ def test_answers_to_appends_count_as_hearing() -> None:
     assert solo.raft.role is Role.LEADER
 
 
-def test_answers_of_strangers_do_not_count() -> None:
+def test_responses_of_non_members_do_not_count_for_check_quorum() -> None:
     solo = Solo()
     solo.lead()
     for _ in range(20):
@@ -411,7 +411,7 @@ def test_answers_of_strangers_do_not_count() -> None:
 # Stale messages
 
 
-def test_a_leader_of_an_older_term_is_told() -> None:
+def test_a_stale_leader_is_sent_the_current_term() -> None:
     solo = Solo(terms=[1], term=7)
     for message in (solo.append(term=6), solo.heartbeat(term=6)):
         (answer,) = only(HeartbeatResponse, solo.step(message))
@@ -430,7 +430,7 @@ def test_other_messages_of_an_older_term_are_dropped() -> None:
     assert (solo.raft.role, solo.raft.term) == (Role.FOLLOWER, 7)
 
 
-def test_answers_to_a_leader_that_was_are_dropped() -> None:
+def test_a_follower_drops_responses_meant_for_a_leader_or_candidate() -> None:
     solo = Solo(term=7)
     assert solo.step(solo.beats(TWO), solo.accepts(3), solo.grant(TWO)) == []
 
@@ -447,7 +447,7 @@ def test_a_group_elects_one_leader_and_keeps_it() -> None:
         assert (len(cluster.leaders), cluster.leader.term) == (1, term)
 
 
-def test_a_replica_alone_in_its_group_leads_with_its_first_tick() -> None:
+def test_a_single_voter_becomes_leader_on_its_first_tick() -> None:
     cluster = Cluster(1)
     cluster.run(1)
     assert cluster.leader.role is Role.LEADER
@@ -463,7 +463,7 @@ def test_a_failed_leader_is_replaced() -> None:
     assert cluster.led_by(2, 3)
 
 
-def test_a_replica_that_rejoins_disturbs_nobody() -> None:
+def test_a_rejoining_replica_does_not_disrupt_the_leader() -> None:
     """9.6: it was cut off for long, and its term has not grown."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
@@ -479,7 +479,7 @@ def test_a_replica_that_rejoins_disturbs_nobody() -> None:
 
 
 def test_a_replica_with_a_higher_term_comes_back_into_the_group() -> None:
-    """It campaigned for real before it was cut off: its term does not fall, so others' rise."""
+    """It raised its term before the partition healed. Terms never fall, so the others' rise."""
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.cut(3)
@@ -508,8 +508,8 @@ def test_a_longer_log_and_a_higher_term_do_not_block_each_other() -> None:
     cluster.run_until(lambda: cluster.led_by(1), ticks_max=200)
 
 
-def test_a_leader_that_speaks_but_does_not_hear_gives_way() -> None:
-    """Half-connected: its heartbeats would keep the others from electing for ever."""
+def test_a_leader_that_can_send_but_not_receive_is_replaced() -> None:
+    """Half-connected: its heartbeats would keep the others from electing forever."""
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.cuts = {(TWO, ME), (THREE, ME)}
@@ -518,7 +518,7 @@ def test_a_leader_that_speaks_but_does_not_hear_gives_way() -> None:
     assert cluster.raft(1).role is not Role.LEADER
 
 
-def test_a_leader_that_reaches_only_a_hub_gives_way_to_a_connected_majority() -> None:
+def test_a_leader_that_reaches_only_a_hub_is_replaced_by_the_hub() -> None:
     """Only 3 reaches everybody; the old leader 1 reaches only 3, and so has no majority."""
     cluster = Cluster(5)
     cluster.elect(1)
@@ -539,7 +539,7 @@ def test_a_minority_elects_nobody() -> None:
     assert cluster.raft(1).term == cluster.raft(3).term
 
 
-def test_pre_votes_and_votes_of_a_restarted_leader_reach_a_quiet_group() -> None:
+def test_a_quiet_group_elects_a_leader_after_its_leader_restarts() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.run_until(cluster.all_quiet)
@@ -549,13 +549,13 @@ def test_pre_votes_and_votes_of_a_restarted_leader_reach_a_quiet_group() -> None
     cluster.run_until(cluster.all_quiet)
 
 
-def test_elections_end_in_spite_of_loss() -> None:
+def test_elections_succeed_despite_message_loss() -> None:
     for seed in range(20):
         cluster = Cluster(5, seed=seed, faults=Faults(loss=0.2, delay_max=8, persist_max=8))
         cluster.run_until(cluster.has_leader, ticks_max=400)
 
 
-def test_a_new_leader_speaks_at_once() -> None:
+def test_a_new_leader_sends_appends_at_once() -> None:
     solo = Solo(terms=[1])
     sent = solo.lead()
     assert [m.to for m in only(AppendRequest, sent)] == [TWO, THREE]

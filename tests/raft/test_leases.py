@@ -1,4 +1,4 @@
-"""Lease reads (dissertation 6.4.1): when a leader may answer alone, and what voters owe it."""
+"""Lease reads (dissertation 6.4.1): when a leader may serve them, and what voters promise it."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ LEASE_US = PROTECTION_US * 9 // 11
 
 
 def leader(size: int = 3, *, learners: tuple[int, ...] = ()) -> Solo:
-    """Leads, has committed, and has no lease yet. It has more to do: its group is not quiet."""
+    """Returns a leader that has committed but has no lease. A pending entry keeps it awake."""
     group = members(range(1, size + 1), (), learners)
     solo = Solo(group=group, config=CONFIG)
     solo.lead(caught_up=(TWO, THREE))
@@ -42,13 +42,13 @@ def leader(size: int = 3, *, learners: tuple[int, ...] = ()) -> Solo:
 
 
 def beat(solo: Solo) -> int:
-    """The round of the heartbeats that go out next."""
+    """Ticks until the next heartbeats are sent, and returns their read round."""
     (heartbeat, *_) = only(HeartbeatRequest, solo.tick(2))
     return heartbeat.read_round
 
 
 def leased(size: int = 3, **kwargs: tuple[int, ...]) -> Solo:
-    """Leads, with a lease that began now."""
+    """Returns a leader whose lease has just started."""
     solo = leader(size, **kwargs)
     number = beat(solo)
     for peer in (TWO, THREE):
@@ -57,7 +57,7 @@ def leased(size: int = 3, **kwargs: tuple[int, ...]) -> Solo:
 
 
 def reads_at_once(solo: Solo, context: int = 77) -> bool:
-    """Whether a read that comes in now is served without asking anybody."""
+    """Submits a read and returns whether it is served without contacting any peer."""
     solo.raft.read_index(context, solo.now_us)
     since = len(solo.bundles)
     solo.settle()
@@ -68,7 +68,7 @@ def reads_at_once(solo: Solo, context: int = 77) -> bool:
 # The leader's side
 
 
-def test_the_lease_is_the_protection_shortened_by_what_two_clocks_may_drift_apart() -> None:
+def test_the_lease_is_the_voters_promise_minus_the_maximum_clock_drift() -> None:
     config = LeaseConfig(tick_us=10_000, drift_ppm=200)
     assert config.protection_us(12) == 120_000
     assert config.lease_us(12) == 119_952
@@ -80,14 +80,12 @@ def test_the_lease_is_the_protection_shortened_by_what_two_clocks_may_drift_apar
     ("settings", "complaint"),
     [((0, 0), "tick_us"), ((1, -1), "drift_ppm"), ((1, 1_000_000), "drift_ppm")],
 )
-def test_a_lease_that_rests_on_nothing_is_refused(
-    settings: tuple[int, int], complaint: str
-) -> None:
+def test_invalid_lease_settings_are_refused(settings: tuple[int, int], complaint: str) -> None:
     with pytest.raises(ValueError, match=complaint):
         LeaseConfig(*settings)
 
 
-def test_a_leader_with_a_lease_reads_at_once_what_is_committed() -> None:
+def test_a_leader_with_a_lease_serves_a_read_at_once_at_the_commit_index() -> None:
     solo = leased()
     since = len(solo.bundles)
     solo.raft.read_index(1, solo.now_us)
@@ -96,7 +94,7 @@ def test_a_leader_with_a_lease_reads_at_once_what_is_committed() -> None:
 
 
 def test_a_lease_begins_when_its_heartbeats_were_handed_out() -> None:
-    """Not when they were answered: a voter's protection may have begun right after."""
+    """Not when the responses arrived: a voter's promise may have started right after the send."""
     solo = leader()
     number = beat(solo)
     begun = solo.now_us
@@ -107,7 +105,7 @@ def test_a_lease_begins_when_its_heartbeats_were_handed_out() -> None:
     assert not reads_at_once(solo)
 
 
-def test_a_lease_needs_the_answers_of_a_majority_to_one_round() -> None:
+def test_a_lease_needs_responses_of_a_majority_to_the_same_round() -> None:
     solo = leader(5)
     number = beat(solo)
     solo.step(solo.beats(TWO, number))
@@ -119,7 +117,7 @@ def test_a_lease_needs_the_answers_of_a_majority_to_one_round() -> None:
     assert reads_at_once(solo)
 
 
-def test_late_answers_renew_only_as_of_their_round() -> None:
+def test_a_late_response_renews_the_lease_only_from_the_start_of_its_round() -> None:
     solo = leader()
     first = beat(solo)
     begun = solo.now_us
@@ -131,7 +129,7 @@ def test_late_answers_renew_only_as_of_their_round() -> None:
     assert not reads_at_once(solo)
 
 
-def test_answers_that_say_nothing_of_a_round_renew_nothing() -> None:
+def test_responses_without_a_read_round_do_not_renew_the_lease() -> None:
     solo = leader()
     beat(solo)
     solo.step(solo.beats(TWO), solo.beats(THREE), solo.accepts(2), solo.accepts(2, THREE))
@@ -174,16 +172,16 @@ def test_there_is_no_lease_before_the_first_commit_of_the_term() -> None:
     assert reads_at_once(solo)
 
 
-def test_there_is_no_lease_while_leadership_is_handed_over() -> None:
+def test_there_is_no_lease_during_a_leadership_transfer() -> None:
     solo = leased()
-    solo.raft.transfer_leadership(THREE)  # THREE lacks an entry: nobody was told yet
+    solo.raft.transfer_leadership(THREE)  # THREE lacks an entry: no TimeoutNow is sent yet
     assert not reads_at_once(solo)
     number = beat(solo)
     solo.step(solo.beats(TWO, number))
     assert not reads_at_once(solo)
 
 
-def test_a_transfer_that_was_given_up_before_anybody_was_told_leaves_room_for_a_lease() -> None:
+def test_the_lease_returns_if_a_transfer_is_aborted_before_timeout_now_is_sent() -> None:
     solo = leased()
     solo.raft.transfer_leadership(THREE)
     while solo.raft.status().transfer_to is not None:
@@ -192,9 +190,9 @@ def test_a_transfer_that_was_given_up_before_anybody_was_told_leaves_room_for_a_
     assert reads_at_once(solo)
 
 
-def test_there_is_no_lease_in_the_term_once_anybody_was_told_to_campaign() -> None:
-    """TimeoutNow may arrive long after the transfer was given up, and no voter protects anybody
-    from the campaign that it begins."""
+def test_there_is_no_lease_for_the_rest_of_the_term_after_timeout_now() -> None:
+    """TimeoutNow may arrive long after the transfer was aborted, and voters ignore their lease
+    promise in the campaign that it starts."""
     solo = leased()
     solo.raft.transfer_leadership(TWO)
     solo.settle()
@@ -214,7 +212,7 @@ def test_there_is_no_lease_while_quiet() -> None:
     assert not reads_at_once(solo)
 
 
-def test_a_group_that_is_read_by_lease_does_not_fall_quiet_between_two_reads() -> None:
+def test_lease_reads_keep_a_group_from_quiescing() -> None:
     solo = leased()
     solo.step(solo.accepts(2), solo.accepts(2, THREE))
     for _ in range(5):
@@ -252,7 +250,7 @@ def test_a_leader_that_steps_down_has_no_lease_when_it_leads_again() -> None:
     assert not reads_at_once(solo)
 
 
-def test_a_host_that_does_not_say_the_time_gets_no_lease() -> None:
+def test_there_is_no_lease_if_the_host_passes_no_time() -> None:
     solo = leader()
     solo.raft.wake()
     solo.raft.tick(solo.now_us)
@@ -273,7 +271,7 @@ def test_without_leases_no_read_is_served_at_once() -> None:
     assert not reads_at_once(solo)
 
 
-def test_reads_by_lease_are_bounded_too() -> None:
+def test_lease_reads_count_against_the_limit_on_waiting_reads() -> None:
     solo = Solo(config=RaftConfig(lease=CONFIG.lease, reads_waiting_max=2))
     solo.lead(caught_up=(TWO, THREE))
     solo.raft.propose(b"x")
@@ -285,7 +283,7 @@ def test_reads_by_lease_are_bounded_too() -> None:
         solo.raft.read_index(3, solo.now_us)
 
 
-def test_rounds_that_nobody_answers_are_not_kept_without_bound() -> None:
+def test_the_number_of_unconfirmed_lease_rounds_is_bounded() -> None:
     lease = Lease(5000)
     for number in range(1, 1001):
         lease.begin_round(number, number)
@@ -294,7 +292,7 @@ def test_rounds_that_nobody_answers_are_not_kept_without_bound() -> None:
     assert not lease.is_valid(64 + 5000)
 
 
-def test_a_clock_that_goes_back_stops_the_node() -> None:
+def test_a_clock_that_goes_backwards_is_an_invariant_violation() -> None:
     lease = Lease(100)
     lease.begin_round(1, 50)
     with pytest.raises(InvariantViolation, match="the clock went back from 50 to 49"):
@@ -314,23 +312,23 @@ def test_leases_need_the_time_of_each_tick() -> None:
 
 
 def follower(term: int = 4) -> Solo:
-    """Has just answered TWO, and told a higher term: it knows no leader."""
+    """Returns a follower that has just responded to a heartbeat of its leader, TWO."""
     solo = Solo(term=term, config=CONFIG)
-    solo.tick(20)  # what it owed for its time before the start is over
+    solo.tick(20)  # any lease promise from before the start expires
     solo.step(solo.heartbeat(term=term))
     return solo
 
 
 def wants_vote(solo: Solo, term: int, *, pre_vote: bool, handover: bool = False) -> bool:
-    """Whether THREE would get, or gets, the vote of `solo`."""
+    """Requests a vote or pre-vote for THREE and returns whether `solo` grants it."""
     request = solo.vote_request(THREE, term=term, last=(9, 9), pre_vote=pre_vote, handover=handover)
     answers = only(VoteResponse, solo.step(request))
     return any(answer.granted for answer in answers)
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
-def test_a_voter_protects_its_leader_through_a_change_of_term(pre_vote: bool) -> None:
-    """A late answer of somebody's failed campaign brings the term, and with it forgetfulness."""
+def test_a_lease_promise_survives_a_term_change(pre_vote: bool) -> None:
+    """A late response from a failed campaign raises the term, so the voter forgets its leader."""
     solo = follower()
     solo.step(VoteResponse(THREE, ME, Term(5), False))
     assert (solo.raft.term, solo.raft.leader) == (5, None)
@@ -339,7 +337,7 @@ def test_a_voter_protects_its_leader_through_a_change_of_term(pre_vote: bool) ->
     assert solo.raft.vote is None
 
 
-def test_the_protection_ends_by_the_clock() -> None:
+def test_a_lease_promise_expires_by_the_clock() -> None:
     solo = follower()
     solo.step(VoteResponse(THREE, ME, Term(5), False))
     begun = solo.now_us + 1  # counted from the next tick
@@ -350,7 +348,7 @@ def test_the_protection_ends_by_the_clock() -> None:
     assert wants_vote(solo, 5, pre_vote=False)
 
 
-def test_ticks_in_a_burst_do_not_end_the_protection() -> None:
+def test_a_burst_of_ticks_does_not_expire_a_lease_promise() -> None:
     solo = follower()
     for _ in range(100):
         solo.raft.tick(solo.now_us + 1)
@@ -359,7 +357,7 @@ def test_ticks_in_a_burst_do_not_end_the_protection() -> None:
     assert not wants_vote(solo, 5, pre_vote=True)
 
 
-def test_a_hastened_election_waits_for_the_protection() -> None:
+def test_an_expedited_election_waits_until_the_lease_promise_expires() -> None:
     solo = follower()
     solo.raft.wake(CONFIG.election_ticks_max)
     assert only(VoteRequest, solo.tick(12)) == []
@@ -367,26 +365,26 @@ def test_a_hastened_election_waits_for_the_protection() -> None:
 
 
 @pytest.mark.parametrize("handover", [True, False])
-def test_a_campaign_that_the_leader_asked_for_is_not_hindered(handover: bool) -> None:
+def test_only_a_leadership_transfer_overrides_a_lease_promise(handover: bool) -> None:
     solo = follower()
     assert wants_vote(solo, 5, pre_vote=False, handover=handover) is handover
 
 
-def test_a_leader_that_asks_itself_has_no_lease_any_more_and_is_helped() -> None:
+def test_a_lease_promise_does_not_block_a_vote_for_the_leader_itself() -> None:
     solo = follower()
     solo.step(solo.vote_request(TWO, term=5, last=(9, 9)))
     assert solo.raft.vote == TWO
 
 
-def test_who_is_told_to_campaign_does() -> None:
+def test_timeout_now_starts_a_campaign_despite_a_lease_promise() -> None:
     solo = follower()
     sent = solo.step(TimeoutNow(TWO, ME, Term(4)))
     assert len(only(VoteRequest, sent)) == 2
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
-def test_a_replica_that_restarts_helps_nobody_at_first(pre_vote: bool) -> None:
-    """Before, it may have answered a leader that counts on it (6.4.1)."""
+def test_a_restarted_replica_grants_no_vote_for_one_promise_period(pre_vote: bool) -> None:
+    """Before the restart, it may have given a promise that a leader relies on (6.4.1)."""
     solo = Solo(terms=[1], term=4, config=CONFIG)
     assert not wants_vote(solo, 5, pre_vote=pre_vote)
     solo.raft.tick(1)
@@ -397,15 +395,15 @@ def test_a_replica_that_restarts_helps_nobody_at_first(pre_vote: bool) -> None:
     assert wants_vote(solo, 5, pre_vote=pre_vote)
 
 
-def test_a_replica_that_restarts_does_not_campaign_at_first_however_it_is_hastened() -> None:
+def test_a_restarted_replica_does_not_campaign_for_one_promise_period_even_if_woken() -> None:
     solo = Solo(terms=[1], term=4, config=CONFIG)
     solo.raft.wake(CONFIG.election_ticks_max)
     assert only(VoteRequest, solo.tick(12)) == []
     assert len(only(VoteRequest, solo.tick(1))) == 2
 
 
-def test_a_replica_alone_owes_it_too() -> None:
-    """It may be alone by a change that is not committed, and have answered the leader before."""
+def test_a_restarted_single_voter_also_waits_for_one_promise_period() -> None:
+    """An uncommitted change may have made it the only voter after it gave a lease promise."""
     solo = Solo(terms=[1], term=4, group=configuration(1), config=CONFIG)
     solo.tick(12)
     assert solo.role() is Role.FOLLOWER
@@ -413,7 +411,7 @@ def test_a_replica_alone_owes_it_too() -> None:
     assert solo.role() is Role.LEADER
 
 
-def test_a_new_replica_owes_nothing() -> None:
+def test_a_new_replica_does_not_wait_for_a_promise_period() -> None:
     solo = Solo(config=CONFIG)
     assert wants_vote(solo, 1, pre_vote=False)
     solo = Solo(group=configuration(1), config=CONFIG)
@@ -480,7 +478,7 @@ def test_two_of_three_restart_and_elect_nobody_while_the_third_has_a_lease() -> 
 
 
 @pytest.mark.parametrize("protection_us", [0, 119_999])
-def test_who_promises_too_little_gives_no_lease(protection_us: int) -> None:
+def test_voters_whose_promise_is_too_short_give_no_lease(protection_us: int) -> None:
     solo = leader(3)
     number = beat(solo)
     for peer in (TWO, THREE):

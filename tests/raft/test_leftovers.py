@@ -1,4 +1,4 @@
-"""What an earlier term, transfer, round or write leaves behind has no say in the next one."""
+"""State left over from an earlier term, transfer, round or write does not affect the next one."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def hear_both(solo: Solo, ticks: int) -> None:
         solo.step(solo.beats(TWO), solo.beats(THREE))
 
 
-def test_a_transfer_after_one_that_was_given_up_is_begun_and_has_all_its_time() -> None:
+def test_a_transfer_after_an_aborted_one_starts_and_gets_its_full_timeout() -> None:
     solo = leader()
     solo.raft.transfer_leadership(TWO)
     hear_both(solo, solo.config.election_ticks_min)
@@ -39,7 +39,7 @@ def test_a_transfer_after_one_that_was_given_up_is_begun_and_has_all_its_time() 
 
 
 @pytest.mark.parametrize("old_entries", [1, 3])
-def test_an_acknowledgement_of_an_old_term_does_not_take_the_place_of_one_of_the_new(
+def test_a_pending_acknowledgement_of_an_old_term_does_not_replace_one_of_the_new_term(
     old_entries: int,
 ) -> None:
     solo = Solo()
@@ -49,7 +49,7 @@ def test_an_acknowledgement_of_an_old_term_does_not_take_the_place_of_one_of_the
     assert answers == [AppendResponse(ME, THREE, solo.raft.term, True, Index(2))]
 
 
-def test_reads_that_were_confirmed_make_room_for_as_many_again() -> None:
+def test_confirmed_reads_no_longer_count_against_the_read_limit() -> None:
     solo = leader(RaftConfig(reads_waiting_max=3))
     for round_number in range(1, 4):
         for context in range(3):
@@ -64,10 +64,10 @@ def test_reads_that_were_confirmed_make_room_for_as_many_again() -> None:
 @pytest.mark.parametrize(
     ("bytes_max", "expected"), [(1, [1]), (4, [1, 2]), (5, [1, 2]), (6, [1, 2, 3, 4, 5])]
 )
-def test_entries_that_a_bound_cuts_short_are_not_followed_by_later_ones(
+def test_a_batch_cut_short_by_the_size_limit_skips_no_entries(
     bytes_max: int, expected: list[int]
 ) -> None:
-    """Three of two bytes are with the host, two that are empty are not yet handed out."""
+    """Three entries of two bytes are in storage, and two empty ones are still unstable."""
     storage = MemoryLogStorage()
     storage.append(log_of([1, 1, 1], data=b"xx"))
     log = RaftLog(storage, commit=Index(0), applied=Index(0), configuration=configuration(3))

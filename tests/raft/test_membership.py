@@ -1,4 +1,4 @@
-"""Membership changes (dissertation chapter 4), and the mistakes others made in them."""
+"""Membership changes (dissertation chapter 4), and bugs of other implementations."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ THREE_AND_A_LEARNER = members((1, 2, 3), (), (4,))
 
 
 def leader(group: Configuration | None = None, config: RaftConfig | None = None) -> Solo:
-    """Leads, with all of its log on every member."""
+    """Returns a leader whose whole log is on every member."""
     group = group or configuration(3)
     solo = Solo(group=group, config=config)
     solo.lead(caught_up=group.peers_of(ME))
@@ -61,7 +61,7 @@ def appended(solo: Solo, since: int = 0) -> list[Configuration]:
 
 
 def accept_all(solo: Solo, *peers: ReplicaId) -> None:
-    """`peers` acknowledge all there is, and what is appended because of that."""
+    """Lets `peers` acknowledge the whole log, and any entry that is appended as a result."""
     for _ in range(2):
         for peer in peers:
             solo.step(solo.accepts(solo.raft.last_index, peer))
@@ -70,7 +70,7 @@ def accept_all(solo: Solo, *peers: ReplicaId) -> None:
 # Learners (4.2.1)
 
 
-def test_learners_come_and_go_with_one_entry_each() -> None:
+def test_adding_or_removing_learners_takes_one_entry() -> None:
     solo = leader()
     assert solo.raft.propose_membership(change((1, 2, 3), (4, 5))) == 2
     assert solo.raft.configuration == members((1, 2, 3), (), (4, 5)), "in force when appended"
@@ -84,7 +84,7 @@ def test_learners_come_and_go_with_one_entry_each() -> None:
     assert appended(solo) == [members((1, 2, 3), (), (4, 5)), members((1, 2, 3), (), (5,))]
 
 
-def test_a_learner_gets_entries_and_heartbeats_and_does_not_count() -> None:
+def test_a_learner_gets_entries_and_heartbeats_but_does_not_count_for_commit() -> None:
     solo = leader(THREE_AND_A_LEARNER)
     index = solo.raft.propose(b"x")
     sent = solo.settle()
@@ -96,7 +96,7 @@ def test_a_learner_gets_entries_and_heartbeats_and_does_not_count() -> None:
     assert solo.raft.commit == index
 
 
-def test_a_learner_confirms_no_read_and_keeps_no_leader_in_office() -> None:
+def test_a_learner_counts_neither_for_read_index_nor_for_check_quorum() -> None:
     solo = leader(THREE_AND_A_LEARNER)
     solo.raft.read_index(1)
     solo.settle()
@@ -117,7 +117,7 @@ def test_a_learner_never_campaigns() -> None:
     assert (solo.raft.role, solo.raft.term) == (Role.FOLLOWER, 3)
 
 
-def test_a_replica_that_knows_no_group_never_campaigns_and_learns_from_its_leader() -> None:
+def test_a_replica_without_a_configuration_never_campaigns_and_learns_it_from_the_leader() -> None:
     solo = Solo(group=Configuration())
     assert solo.tick(100) == []
     first = membership_entry(1, 4, members((2, 3), (), (1,)))
@@ -126,7 +126,7 @@ def test_a_replica_that_knows_no_group_never_campaigns_and_learns_from_its_leade
     assert (solo.raft.leader, solo.raft.last_index) == (TWO, 1)
 
 
-def test_a_learner_gives_its_vote_to_who_counts_it() -> None:
+def test_a_learner_grants_its_vote_when_asked() -> None:
     """The candidate may know of the promotion already, and the learner not yet (4.2.1)."""
     solo = Solo(group=members((2, 3), (), (1,)))
     solo.step(solo.vote_request(term=1))
@@ -165,7 +165,7 @@ def test_a_learner_that_needs_a_snapshot_is_not_promoted_however_short_the_log_i
         solo.raft.propose_membership(change((1, 2, 3, 4)))
 
 
-def test_a_learner_that_was_not_heard_of_lately_is_not_promoted() -> None:
+def test_a_learner_that_has_not_responded_recently_is_not_promoted() -> None:
     """It may never have been started: every commit would wait for one more of the others."""
     solo = leader(THREE_AND_A_LEARNER)
     for _ in range(solo.config.election_ticks_min):
@@ -177,18 +177,18 @@ def test_a_learner_that_was_not_heard_of_lately_is_not_promoted() -> None:
     solo.raft.propose_membership(change((1, 2, 3, 4)))
 
 
-def test_a_learner_that_was_never_heard_is_not_promoted() -> None:
+def test_a_learner_that_has_never_responded_is_not_promoted() -> None:
     solo = Solo(group=THREE_AND_A_LEARNER)
     solo.lead(caught_up=(TWO,))
     with pytest.raises(LearnerNotReady, match="learner 4 has not responded lately"):
         solo.raft.propose_membership(change((1, 2, 3, 4)))
 
 
-def test_the_group_is_not_given_to_voters_of_whom_no_majority_is_heard() -> None:
-    """Nobody could ever take it back."""
+def test_a_change_to_voters_without_a_reachable_majority_is_refused() -> None:
+    """No quorum could ever undo the change."""
     solo = leader()
     solo.tick(solo.config.heartbeat_ticks)
-    solo.raft.wake()  # from quiet: nobody has been heard since
+    solo.raft.wake()  # no peer has responded since the group was quiet
     solo.step(solo.beats(TWO))
     for voters in ((3,), (1, 3), (2, 3)):
         with pytest.raises(VotersUnreachable, match=f"no majority of .{voters[0]}"):
@@ -196,12 +196,12 @@ def test_the_group_is_not_given_to_voters_of_whom_no_majority_is_heard() -> None
     solo.raft.propose_membership(change((1, 2), (3,)))
 
 
-def test_who_is_no_learner_is_not_promoted() -> None:
+def test_a_non_member_cannot_become_a_voter_directly() -> None:
     with pytest.raises(LearnerNotReady, match="replica 4 has to be a learner before"):
         leader().raft.propose_membership(change((1, 2, 3, 4)))
 
 
-def test_a_quiet_group_wakes_before_it_judges_a_learner() -> None:
+def test_a_promotion_wakes_a_quiet_group_and_succeeds_once_the_learner_responds() -> None:
     solo = leader(THREE_AND_A_LEARNER)
     solo.tick(solo.config.heartbeat_ticks)
     assert solo.raft.status().is_quiet
@@ -216,10 +216,10 @@ def test_a_quiet_group_wakes_before_it_judges_a_learner() -> None:
 @pytest.mark.parametrize(
     ("voters", "error"), [((1, 2, 3, 4), LearnerNotReady), ((1, 2), VotersUnreachable)]
 )
-def test_a_group_that_has_refused_a_change_stays_awake_until_it_is_asked_again(
+def test_a_group_that_refused_a_change_stays_awake_long_enough_for_a_retry(
     voters: tuple[int, ...], error: type[ProposalRefused]
 ) -> None:
-    """Whoever asks now and then would else find it quiet each time."""
+    """Otherwise a caller that retries periodically would find the group quiet every time."""
     solo = leader(THREE_AND_A_LEARNER)
     config = solo.config
     solo.tick(config.heartbeat_ticks)
@@ -233,7 +233,7 @@ def test_a_group_that_has_refused_a_change_stays_awake_until_it_is_asked_again(
     with pytest.raises(error):
         solo.raft.propose_membership(change(voters))
     answered_ticks(config.election_ticks_min + config.heartbeat_ticks)
-    assert solo.raft.is_quiet, "nobody has asked again"
+    assert solo.raft.is_quiet, "the change was not retried"
     with pytest.raises(error):
         solo.raft.propose_membership(change(voters))
     answered_ticks(2 * config.heartbeat_ticks)
@@ -243,7 +243,7 @@ def test_a_group_that_has_refused_a_change_stays_awake_until_it_is_asked_again(
 # When a change may begin
 
 
-def test_no_change_begins_before_an_entry_of_the_own_term_is_committed() -> None:
+def test_no_change_begins_before_an_entry_of_the_current_term_is_committed() -> None:
     """Else two leaders in turn could each change by one and share no majority (raft-dev, 2015)."""
     solo = Solo(terms=[1, 1], commit=2, applied=2)
     solo.lead()
@@ -253,7 +253,7 @@ def test_no_change_begins_before_an_entry_of_the_own_term_is_committed() -> None
     solo.raft.propose_membership(change((1, 2)))
 
 
-def test_one_change_at_a_time() -> None:
+def test_only_one_membership_change_may_be_in_progress() -> None:
     solo = leader()
     solo.raft.propose_membership(change((1, 2, 3), (4,)))
     with pytest.raises(ChangeInProgress, match="the change at 2 is not committed"):
@@ -271,14 +271,14 @@ def test_one_change_at_a_time() -> None:
     solo.raft.propose_membership(change((1, 2)))
 
 
-def test_a_change_to_what_already_is_appends_nothing() -> None:
+def test_a_change_to_the_current_configuration_is_refused() -> None:
     solo = leader(THREE_AND_A_LEARNER)
     with pytest.raises(NothingToChange):
         solo.raft.propose_membership(change((1, 2, 3), (4,)))
     assert solo.raft.last_index == 1
 
 
-def test_a_change_and_a_transfer_do_not_go_together() -> None:
+def test_a_change_is_refused_during_a_leadership_transfer() -> None:
     solo = leader()
     solo.raft.transfer_leadership(TWO)
     with pytest.raises(TransferInProgress):
@@ -294,7 +294,7 @@ def test_only_a_leader_changes_the_membership() -> None:
 
 
 def promoting() -> Solo:
-    """Leads {1, 2, 3} on the way to {1, 4, 5}: the joint entry, 2, is appended."""
+    """Returns a leader that changes {1, 2, 3} to {1, 4, 5} and has appended the joint entry, 2."""
     solo = leader(members((1, 2, 3), (), (4, 5)))
     assert solo.raft.propose_membership(change((1, 4, 5))) == 2
     solo.settle()
@@ -323,7 +323,7 @@ def test_the_leader_leaves_joint_consensus_once_it_is_committed() -> None:
     assert solo.raft.configuration == members((1, 4, 5))
     assert solo.raft.commit == 2
     solo.step(solo.accepts(3, TWO), solo.accepts(3, THREE))
-    assert solo.raft.commit == 2, "the old voters decide no more"
+    assert solo.raft.commit == 2, "the old voters no longer count"
     solo.step(solo.accepts(3, FIVE))
     assert solo.raft.commit == 3
     assert len(appended(solo)) == 2
@@ -352,7 +352,7 @@ def test_reads_under_joint_consensus_need_both_majorities() -> None:
 
 
 @pytest.mark.parametrize("heard", [(TWO, THREE), (FOUR, FIVE)])
-def test_a_leader_under_joint_consensus_has_to_hear_both_majorities(
+def test_check_quorum_under_joint_consensus_needs_both_majorities(
     heard: tuple[ReplicaId, ...],
 ) -> None:
     solo = promoting()
@@ -396,7 +396,7 @@ def test_joint_consensus_is_left_by_a_leader_that_finds_it_uncommitted() -> None
     assert appended(solo) == [members((1, 2))]
 
 
-def test_joint_consensus_is_left_after_a_transfer_that_was_given_up() -> None:
+def test_joint_consensus_is_left_after_an_aborted_transfer() -> None:
     solo = promoting()
     solo.raft.transfer_leadership(FIVE)
     solo.step(solo.accepts(2, TWO), solo.accepts(2, FOUR))
@@ -407,11 +407,11 @@ def test_joint_consensus_is_left_after_a_transfer_that_was_given_up() -> None:
     assert solo.raft.configuration == members((1, 4, 5))
 
 
-# In force when appended, and no more when cut (4.1)
+# A configuration takes effect when appended, and reverts when truncated (4.1)
 
 
-def test_a_follower_goes_by_an_uncommitted_configuration() -> None:
-    """Else it would elect a leader by the old majority while another commits by the new one."""
+def test_a_follower_uses_an_uncommitted_configuration() -> None:
+    """Otherwise the old majority could elect a leader while another commits with the new one."""
     solo = Solo()
     joint = members((1, 4), (1, 2, 3))
     first = membership_entry(1, 1, joint)
@@ -425,20 +425,20 @@ def test_a_follower_goes_by_an_uncommitted_configuration() -> None:
     assert solo.role() is Role.CANDIDATE
 
 
-def test_a_configuration_that_a_conflict_cuts_out_of_the_log_is_no_longer_in_force() -> None:
+def test_a_configuration_reverts_when_a_conflict_truncates_its_entry() -> None:
     solo = Solo(terms=[1])
     entries = (membership_entry(2, 1, members((1, 2, 3), (), (4,))), entry(3, 1))
     request = AppendRequest(TWO, ME, Term(1), Index(1), Term(1), Index(0), entries)
     solo.step(request)
     assert solo.raft.configuration == THREE_AND_A_LEARNER
     solo.step(solo.append(term=2, prev=(2, 1), terms=[2], sender=THREE))
-    assert solo.raft.configuration == THREE_AND_A_LEARNER, "cut above it"
+    assert solo.raft.configuration == THREE_AND_A_LEARNER, "only later entries were truncated"
     solo.step(solo.append(term=3, prev=(1, 1), terms=[3], sender=THREE))
     assert solo.raft.configuration == configuration(3)
     assert solo.raft.last_index == 2
 
 
-def test_a_late_request_changes_no_configuration_back() -> None:
+def test_a_delayed_append_does_not_revert_the_configuration() -> None:
     solo = Solo(terms=[1])
     one = membership_entry(2, 1, members((1, 2, 3), (), (4,)))
     two = membership_entry(3, 1, members((1, 2, 3), (), (5,)))
@@ -465,7 +465,7 @@ def test_joint_consensus_survives_a_restart(applied: int) -> None:
 
 
 def removing_itself() -> Solo:
-    """Leads {1, 2, 3} and has appended the entry, 3, that leaves {2, 3}."""
+    """Returns a leader of {1, 2, 3} that has appended entry 3, the final configuration {2, 3}."""
     solo = leader()
     solo.raft.propose_membership(change((2, 3)))
     solo.settle()
@@ -476,7 +476,7 @@ def removing_itself() -> Solo:
     return solo
 
 
-def test_a_leader_that_removes_itself_leads_on_without_counting_itself() -> None:
+def test_a_leader_that_removes_itself_keeps_leading_without_counting_itself() -> None:
     solo = removing_itself()
     index = solo.raft.propose(b"x")
     assert [m.to for m in only(AppendRequest, solo.settle())] == [2, 3]
@@ -495,7 +495,7 @@ def test_a_leader_that_is_removed_steps_down_once_that_is_committed() -> None:
     assert solo.tick(100) == [], "no heartbeats, no campaign"
 
 
-def test_a_leader_that_steps_down_lets_the_best_of_the_voters_campaign_at_once() -> None:
+def test_a_removed_leader_sends_timeout_now_to_the_most_up_to_date_voter() -> None:
     solo = removing_itself()
     last = solo.raft.propose(b"x")
     solo.settle()
@@ -550,8 +550,8 @@ def test_an_acknowledgement_of_a_removed_replica_does_not_count() -> None:
     assert solo.raft.commit == 2
 
 
-def test_a_replica_that_comes_back_is_known_from_the_start() -> None:
-    """What it had acknowledged before it went may be gone with its data: nothing is assumed."""
+def test_the_progress_of_a_re_added_replica_starts_from_zero() -> None:
+    """It may have lost the entries that it acknowledged before its removal."""
     solo = leader(THREE_AND_A_LEARNER)
     solo.raft.propose_membership(change((1, 2, 3)))
     solo.settle()
@@ -565,7 +565,7 @@ def test_a_replica_that_comes_back_is_known_from_the_start() -> None:
 # Sizes
 
 
-def test_a_voter_alone_takes_in_another_and_lets_it_go_again() -> None:
+def test_a_single_voter_adds_a_second_and_removes_it_again() -> None:
     solo = leader(configuration(1))
     solo.raft.propose_membership(change((1,), (2,)))
     solo.settle()
@@ -599,10 +599,10 @@ def test_groups_of_every_size_change_to_every_other(size: int) -> None:
 
 
 @pytest.mark.parametrize("voters", [(1,), (1, 2)])
-def test_reads_that_waited_for_voters_who_left_are_confirmed_by_those_that_stay(
+def test_pending_reads_are_confirmed_by_the_remaining_voters_after_a_removal(
     voters: tuple[int, ...],
 ) -> None:
-    """They have answered the round, and would not do so again. Found by simulation."""
+    """They have already responded to the round, and would not do so again. Found by simulation."""
     solo = leader(configuration(4))
     solo.raft.read_index(1)
     solo.settle()

@@ -1,4 +1,4 @@
-"""Membership changes of whole groups (dissertation chapter 4): what no replica shows alone."""
+"""Membership changes (dissertation chapter 4) in scenarios that need a whole simulated group."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from tests.raft.solo import ME, THREE, TWO, configuration, members
 
 
 def settled(cluster: Cluster, group: Configuration) -> bool:
-    """Whether the group has changed to `group`, for certain."""
+    """Whether `group` is the last committed configuration."""
     return cluster.checker.configurations[-1][1] == group
 
 
 def change(cluster: Cluster, voters: Iterable[int], learners: Iterable[int] = ()) -> None:
-    """Asked for until 1 takes it: a quiet group has to hear its members first."""
+    """Retries the change until replica 1 accepts it: a quiet group first needs responses."""
     cluster.run_until(lambda: cluster.change(1, tuple(voters), tuple(learners)), ticks_max=10)
 
 
 def with_learners(count: int, size: int = 3) -> Cluster:
-    """Led by 1, with learners that have caught up."""
+    """Returns a cluster led by replica 1, with `count` learners that have caught up."""
     cluster = Cluster(size)
     cluster.elect(1)
     joined = [cluster.join() for _ in range(count)]
@@ -33,7 +33,7 @@ def with_learners(count: int, size: int = 3) -> Cluster:
 
 
 def test_a_replica_whose_data_were_lost_comes_back_under_another_id() -> None:
-    """Under its own it would vote twice in a term, and deny what it had acknowledged."""
+    """Under its old id, it could vote twice in a term and lack entries that it acknowledged."""
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.propose(1, b"x")
@@ -54,7 +54,7 @@ def test_a_replica_whose_data_were_lost_comes_back_under_another_id() -> None:
     assert cluster.raft(1).commit == last
 
 
-def test_a_change_that_its_leader_began_is_completed_by_the_next() -> None:
+def test_a_change_begun_by_one_leader_is_completed_by_the_next() -> None:
     """The leader dies between the two entries of joint consensus: nobody has to ask again."""
     cluster = with_learners(1)
     sent: list[Message] = []
@@ -78,7 +78,7 @@ def test_a_change_that_its_leader_began_is_completed_by_the_next() -> None:
     assert cluster.raft(1).configuration == members((1, 2, 4))
 
 
-def test_a_change_that_reached_nobody_is_as_if_it_had_never_been() -> None:
+def test_a_change_that_reached_no_follower_is_rolled_back() -> None:
     cluster = with_learners(1)
     cluster.run_until(cluster.all_quiet)
     cluster.wake(1)
@@ -124,11 +124,11 @@ def test_a_removed_leader_is_replaced_without_an_election_timeout() -> None:
     cluster.run_until(lambda: cluster.raft(2).is_quiet and cluster.raft(3).is_quiet, ticks_max=20)
     sent = cluster.sent
     cluster.run(200)
-    assert cluster.sent == sent, "whoever was removed is silent"
+    assert cluster.sent == sent, "the removed leader sends nothing"
     assert old.is_quiet
 
 
-def test_a_removed_replica_that_does_not_know_disturbs_nobody_for_long() -> None:
+def test_a_replica_unaware_of_its_removal_does_not_disrupt_the_leader() -> None:
     """It has not got the entry that removes it, and campaigns: pre-votes are refused (4.2.3)."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
@@ -148,7 +148,7 @@ def test_a_removed_replica_that_does_not_know_disturbs_nobody_for_long() -> None
     assert cluster.raft(3).term == term
 
 
-def test_only_the_removed_replica_can_win_and_it_does() -> None:
+def test_a_replica_being_removed_campaigns_when_no_other_can_win() -> None:
     """Its log alone ends with the entry that removes it, and the old majority needs its vote:
     nobody could be elected if it did not campaign (4.2.2)."""
     cluster = with_learners(2)

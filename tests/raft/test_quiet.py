@@ -1,4 +1,4 @@
-"""Quiet groups: what stops, what wakes them, and that nobody is left behind."""
+"""Quiescence: when an idle group stops ticking, what wakes it, and that no replica stays behind."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def quiet_follower(commit: int = 2) -> Solo:
     return solo
 
 
-def test_an_idle_leader_says_so_in_its_last_heartbeat() -> None:
+def test_an_idle_leader_quiesces_and_flags_its_last_heartbeat() -> None:
     solo = idle_leader()
     beats = only(HeartbeatRequest, solo.tick(solo.config.heartbeat_ticks))
     assert [(m.to, m.commit, m.quiesce) for m in beats] == [(TWO, 1, True), (THREE, 1, True)]
@@ -55,7 +55,7 @@ def unacknowledged(solo: Solo) -> None:
 
 
 def unheard(solo: Solo) -> None:
-    """Replica 3 has all, but was not heard for long."""
+    """Replica 3 has the whole log, but has not responded for long."""
     solo.raft.read_index(1)
     for _ in range(20):
         solo.tick()
@@ -96,7 +96,7 @@ def transferring(solo: Solo) -> None:
     "busy",
     [unacknowledged, unheard, unapplied, unpersisted, reading, read_not_handed_out, transferring],
 )
-def test_a_leader_with_something_to_do_does_not_fall_quiet(busy: Callable[[Solo], None]) -> None:
+def test_a_leader_with_pending_work_does_not_quiesce(busy: Callable[[Solo], None]) -> None:
     solo = idle_leader()
     busy(solo)
     for _ in range(solo.config.heartbeat_ticks):
@@ -106,7 +106,7 @@ def test_a_leader_with_something_to_do_does_not_fall_quiet(busy: Callable[[Solo]
     assert [m.quiesce for m in beats] == [False, False]
 
 
-def test_work_between_the_decision_and_the_bundle_takes_it_back() -> None:
+def test_a_proposal_before_the_last_heartbeat_is_sent_cancels_quiescence() -> None:
     solo = idle_leader()
     for _ in range(solo.config.heartbeat_ticks):
         solo.raft.tick()
@@ -127,7 +127,7 @@ def test_work_between_the_decision_and_the_bundle_takes_it_back() -> None:
         lambda raft: raft.step(Solo(term=1).accepts(1)),
     ],
 )
-def test_a_quiet_leader_wakes_beats_soon_and_does_not_step_down_at_once(
+def test_a_woken_leader_sends_heartbeats_soon_and_does_not_step_down_at_once(
     wake: Callable[..., object],
 ) -> None:
     solo = quiet_leader()
@@ -146,7 +146,7 @@ def test_a_woken_leader_that_hears_nobody_steps_down_in_time() -> None:
     assert solo.raft.role is not Role.LEADER
 
 
-def test_a_woken_leader_falls_quiet_again_only_when_all_have_answered() -> None:
+def test_a_woken_leader_quiesces_again_only_when_all_followers_have_responded() -> None:
     solo = quiet_leader()
     solo.raft.wake()
     solo.tick(4)
@@ -159,13 +159,13 @@ def test_a_woken_leader_falls_quiet_again_only_when_all_have_answered() -> None:
 
 
 @pytest.mark.parametrize("read_round", [0, 3])
-def test_an_answer_to_a_heartbeat_does_not_wake_a_quiet_leader(read_round: int) -> None:
+def test_a_heartbeat_response_does_not_wake_a_quiet_leader(read_round: int) -> None:
     solo = quiet_leader()
     assert solo.step(solo.beats(TWO, read_round)) == []
     assert solo.raft.is_quiet
 
 
-def test_waking_one_who_is_awake_changes_nothing() -> None:
+def test_waking_an_awake_leader_does_not_reset_check_quorum() -> None:
     solo = idle_leader()
     for _ in range(40):
         solo.raft.wake()
@@ -173,7 +173,7 @@ def test_waking_one_who_is_awake_changes_nothing() -> None:
     assert solo.raft.role is not Role.LEADER, "check-quorum still works"
 
 
-def test_a_replica_alone_falls_quiet_and_wakes() -> None:
+def test_a_single_voter_quiesces_and_wakes() -> None:
     solo = Solo(1)
     solo.tick(5)
     assert (solo.raft.is_quiet, solo.raft.has_ready) == (True, False)
@@ -185,7 +185,7 @@ def test_a_replica_alone_falls_quiet_and_wakes() -> None:
     assert solo.raft.is_quiet
 
 
-def test_a_follower_that_has_all_falls_quiet_without_an_answer() -> None:
+def test_a_caught_up_follower_quiesces_and_never_campaigns() -> None:
     solo = quiet_follower()
     assert (solo.raft.is_quiet, solo.raft.commit) == (True, 2)
     solo.settle()
@@ -193,22 +193,22 @@ def test_a_follower_that_has_all_falls_quiet_without_an_answer() -> None:
     assert (solo.raft.role, solo.raft.leader) == (Role.FOLLOWER, TWO)
 
 
-def test_a_follower_that_has_more_answers_and_goes_on() -> None:
-    """The heartbeat is a late one: the leader has long gone on."""
+def test_a_follower_with_newer_entries_responds_and_stays_awake() -> None:
+    """The heartbeat was delayed: the leader has appended more entries since."""
     solo = Solo(terms=[1, 1, 1], term=1)
     sent = solo.step(solo.heartbeat(term=1, commit=2, fall_quiet=True))
     assert len(only(HeartbeatResponse, sent)) == 1
     assert (solo.raft.is_quiet, solo.raft.commit) == (False, 2)
 
 
-def test_a_follower_that_does_not_know_its_log_to_match_does_not_fall_quiet() -> None:
+def test_a_follower_whose_log_is_not_known_to_match_does_not_quiesce() -> None:
     solo = Solo(terms=[1, 1], term=2)
     sent = solo.step(solo.heartbeat(term=2, commit=2, fall_quiet=True))
     assert (solo.raft.is_quiet, solo.raft.commit) == (False, 0)
     assert len(only(HeartbeatResponse, sent)) == 1
 
 
-def test_a_leader_of_an_older_term_quiets_nobody() -> None:
+def test_a_stale_leader_cannot_quiesce_a_follower() -> None:
     solo = Solo(terms=[1, 1], term=2, commit=2, applied=2)
     solo.step(solo.heartbeat(term=1, commit=2, fall_quiet=True))
     assert not solo.raft.is_quiet
@@ -238,14 +238,14 @@ def test_a_repeated_last_heartbeat_leaves_a_follower_quiet() -> None:
     assert solo.raft.is_quiet
 
 
-def test_a_follower_that_slept_still_protects_its_leader() -> None:
+def test_a_quiet_follower_rejects_pre_votes_however_long_it_was_quiet() -> None:
     solo = quiet_follower()
     solo.tick(1000)
     (answer,) = only(VoteResponse, solo.step(solo.vote_request(THREE, term=2, pre_vote=True)))
     assert not answer.granted
 
 
-def test_a_follower_told_of_its_leaders_silence_helps_and_campaigns() -> None:
+def test_a_follower_woken_by_leader_silence_grants_pre_votes_and_campaigns() -> None:
     config = quiet_follower().config
     solo = quiet_follower()
     solo.raft.wake(config.election_ticks_min)
@@ -260,7 +260,7 @@ def test_a_follower_told_of_its_leaders_silence_helps_and_campaigns() -> None:
     assert len(only(VoteRequest, other.tick())) == 2
 
 
-def test_silence_never_shortens_what_a_follower_saw_itself() -> None:
+def test_reporting_a_short_silence_does_not_reset_the_election_timer() -> None:
     solo = Solo(term=1)
     solo.step(solo.heartbeat(term=1))
     while solo.raft.role is Role.FOLLOWER:
@@ -271,7 +271,7 @@ def test_silence_never_shortens_what_a_follower_saw_itself() -> None:
 # Whole groups
 
 
-def test_an_idle_group_falls_quiet_and_says_nothing() -> None:
+def test_an_idle_group_quiesces_and_sends_nothing() -> None:
     for size in (1, 2, 3, 5):
         cluster = Cluster(size)
         cluster.elect(1)
@@ -281,7 +281,7 @@ def test_an_idle_group_falls_quiet_and_says_nothing() -> None:
         assert cluster.sent == sent
 
 
-def test_a_quiet_group_takes_a_proposal_to_all_and_falls_quiet_again() -> None:
+def test_a_quiet_group_replicates_a_proposal_and_quiesces_again() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.run_until(cluster.all_quiet)
@@ -328,7 +328,7 @@ def test_a_group_with_a_replica_down_stays_awake() -> None:
     cluster.run_until(cluster.all_quiet, ticks_max=40)
 
 
-def test_status_tells_who_lags() -> None:
+def test_status_reports_the_lag_of_each_follower() -> None:
     solo = idle_leader()
     solo.raft.propose(b"x")
     assert len(only(AppendRequest, solo.settle())) == 2

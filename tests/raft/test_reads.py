@@ -1,4 +1,4 @@
-"""ReadIndex (dissertation 6.4), and the mistakes others made in it."""
+"""ReadIndex (dissertation 6.4), and bugs of other implementations."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_no_read_is_served_before_the_first_commit_of_the_term() -> None:
     assert solo.raft.commit == 3
 
 
-def test_a_late_answer_confirms_only_the_rounds_before_it() -> None:
+def test_a_late_response_confirms_only_rounds_up_to_its_own() -> None:
     """A pause lies between the rounds: the follower may have left for another leader since."""
     solo = leader()
     since = len(solo.bundles)
@@ -94,8 +94,8 @@ def test_a_later_round_confirms_all_before_it() -> None:
     assert [read.context for read in served(solo, since)] == [1, 2, 3]
 
 
-def test_a_context_used_again_is_another_read() -> None:
-    """The caller retries after a pause: the answer to the first try must not serve the second."""
+def test_a_reused_context_is_a_separate_read() -> None:
+    """The caller retries after a pause: the first attempt's response must not serve the second."""
     solo = leader()
     since = len(solo.bundles)
     solo.raft.read_index(7)
@@ -133,7 +133,7 @@ def test_heartbeats_repeat_a_round_that_was_not_confirmed() -> None:
     assert [m.read_round for m in beats] == [0, 0]
 
 
-def test_heartbeats_repeat_a_round_even_where_requests_take_their_place_otherwise() -> None:
+def test_heartbeats_repeat_an_unconfirmed_round_even_while_appends_flow() -> None:
     solo = leader()
     solo.raft.read_index(1)
     solo.settle()
@@ -147,7 +147,7 @@ def test_heartbeats_repeat_a_round_even_where_requests_take_their_place_otherwis
     assert len(beats) == 2 * 3
 
 
-def test_a_follower_repeats_the_round_it_was_asked() -> None:
+def test_a_follower_echoes_the_read_round_of_a_heartbeat() -> None:
     solo = Solo(term=4)
     (answer,) = only(HeartbeatResponse, solo.step(solo.heartbeat(term=4, read_round=9)))
     assert answer.read_round == 9
@@ -159,7 +159,7 @@ def test_a_leader_of_an_older_term_is_not_confirmed() -> None:
     assert (answer.term, answer.read_round) == (4, 0)
 
 
-def test_only_a_leader_takes_reads() -> None:
+def test_only_a_leader_accepts_reads() -> None:
     with pytest.raises(NotLeader):
         Solo().raft.read_index(1)
 
@@ -191,7 +191,7 @@ def test_reads_are_dropped_when_leadership_is_lost() -> None:
     assert solo.raft.status().reads_waiting == 0
 
 
-def test_an_answer_of_an_older_term_confirms_nothing() -> None:
+def test_a_response_of_an_older_term_confirms_no_read() -> None:
     solo = leader()
     late = solo.beats(TWO, 5)
     solo.step(solo.heartbeat(term=2, sender=THREE))
@@ -208,7 +208,7 @@ def test_an_answer_of_an_older_term_confirms_nothing() -> None:
     assert len(served(solo, since)) == 1
 
 
-def test_a_replica_alone_answers_at_once() -> None:
+def test_a_single_voter_serves_reads_at_once_after_its_first_commit() -> None:
     solo = Solo(1)
     solo.raft.tick()
     solo.raft.read_index(1)
@@ -240,10 +240,10 @@ def test_a_leader_that_was_replaced_serves_no_read() -> None:
     assert cluster.checker.reads_served == before
 
 
-# Rounds of which the host asks the peers itself
+# Read rounds that the host confirms with its own requests to the peers
 
 
-def test_a_round_that_the_host_asks_about_needs_no_heartbeats() -> None:
+def test_a_round_that_the_host_confirms_needs_no_heartbeats() -> None:
     solo = leader(5)
     solo.raft.read_index(7)
     assert (solo.raft.begin_read_round(), solo.raft.peers) == (1, (2, 3, 4, 5))
@@ -258,7 +258,7 @@ def test_a_round_that_the_host_asks_about_needs_no_heartbeats() -> None:
     assert solo.raft.begin_read_round() == 0, "no read waits"
 
 
-def test_a_confirmation_of_another_term_or_of_a_stranger_says_nothing() -> None:
+def test_a_confirmation_of_another_term_or_from_a_non_member_is_ignored() -> None:
     solo = leader()
     solo.raft.read_index(1)
     read_round = solo.raft.begin_read_round()
@@ -271,7 +271,7 @@ def test_a_confirmation_of_another_term_or_of_a_stranger_says_nothing() -> None:
     assert len(solo.raft.take_read_states()) == 1
 
 
-def test_a_late_confirmation_is_of_the_rounds_up_to_its_own() -> None:
+def test_a_late_confirmation_covers_only_rounds_up_to_its_own() -> None:
     solo = leader()
     rounds = []
     for context in (1, 2):
@@ -283,7 +283,7 @@ def test_a_late_confirmation_is_of_the_rounds_up_to_its_own() -> None:
     assert [read.context for read in solo.raft.take_read_states()] == [2]
 
 
-def test_what_is_not_confirmed_the_next_heartbeat_asks_again() -> None:
+def test_the_next_heartbeat_retries_a_round_that_the_host_did_not_confirm() -> None:
     solo = leader()
     since = len(solo.bundles)
     solo.raft.read_index(7)
@@ -294,7 +294,7 @@ def test_what_is_not_confirmed_the_next_heartbeat_asks_again() -> None:
     assert served(solo, since) == [ReadState(7, solo.raft.commit)]
 
 
-def test_before_the_first_commit_of_the_term_there_is_no_round_to_ask_about() -> None:
+def test_the_host_cannot_begin_a_read_round_before_the_first_commit_of_the_term() -> None:
     solo = Solo(terms=[1, 1], commit=1, applied=1)
     solo.lead()
     since = len(solo.bundles)
@@ -306,7 +306,7 @@ def test_before_the_first_commit_of_the_term_there_is_no_round_to_ask_about() ->
     assert served(solo, since) == [ReadState(1, solo.raft.commit)]
 
 
-def test_who_alone_has_a_vote_asks_nobody() -> None:
+def test_a_single_voter_needs_no_read_round() -> None:
     solo = Solo(1)
     solo.lead()
     solo.raft.read_index(1)
@@ -314,15 +314,15 @@ def test_who_alone_has_a_vote_asks_nobody() -> None:
     assert solo.raft.take_read_states() == (ReadState(1, solo.raft.commit),)
 
 
-def test_a_replica_that_does_not_lead_has_no_round() -> None:
+def test_a_non_leader_has_no_read_round() -> None:
     solo = Solo()
     assert (solo.raft.begin_read_round(), solo.raft.take_read_states()) == (0, ())
     solo.raft.on_confirmed(TWO, Term(1), 1)
 
 
-def test_a_follower_confirms_its_leader_in_its_term_once_that_is_on_its_disk() -> None:
+def test_a_follower_confirms_only_its_current_leader_and_only_once_the_term_is_persisted() -> None:
     solo = Solo(term=3)
-    assert not solo.raft.confirm_leader(TWO, Term(3), Index(0)), "it has not heard who leads"
+    assert not solo.raft.confirm_leader(TWO, Term(3), Index(0)), "it knows no leader yet"
     solo.raft.step(solo.heartbeat(term=4))
     assert not solo.raft.confirm_leader(TWO, Term(4), Index(0)), (
         "after a crash it would be in term 3 again"
@@ -334,7 +334,7 @@ def test_a_follower_confirms_its_leader_in_its_term_once_that_is_on_its_disk() -
     assert not solo.raft.confirm_leader(TWO, Term(5), Index(0))
 
 
-def test_who_has_voted_in_a_later_term_confirms_no_more() -> None:
+def test_a_follower_that_voted_in_a_later_term_no_longer_confirms_its_old_leader() -> None:
     solo = Solo(term=3)
     solo.step(solo.heartbeat(term=3))
     assert solo.raft.confirm_leader(TWO, Term(3), Index(0))
@@ -351,7 +351,7 @@ def test_a_quiet_follower_confirms_and_stays_quiet() -> None:
     assert solo.raft.is_quiet
 
 
-def test_who_confirms_learns_what_is_committed() -> None:
+def test_confirming_the_leader_advances_the_commit_index() -> None:
     solo = Solo(terms=[1])
     solo.step(solo.append(term=1, prev=(1, 1), terms=[1]))
     assert (solo.raft.confirm_leader(TWO, Term(1), Index(1)), solo.raft.commit) == (True, 1)
@@ -363,14 +363,14 @@ def test_who_confirms_learns_what_is_committed() -> None:
         solo.raft.confirm_leader(TWO, Term(1), Index(3))
 
 
-def test_who_follows_another_learns_nothing() -> None:
+def test_a_confirmation_request_of_a_stale_leader_does_not_advance_the_commit_index() -> None:
     solo = Solo(terms=[1])
     solo.step(solo.append(term=2, prev=(1, 1), terms=[2], sender=THREE))
     assert not solo.raft.confirm_leader(TWO, Term(1), Index(2))
     assert solo.raft.commit == 0
 
 
-def test_a_peer_is_told_no_more_than_it_is_known_to_have() -> None:
+def test_the_commit_index_for_a_peer_is_capped_at_its_match_index() -> None:
     solo = leader()
     solo.raft.propose(b"x")
     solo.settle()

@@ -1,4 +1,4 @@
-"""Leaders stay while they can talk to a majority, whatever is asked of them and of its disks."""
+"""A leader that reaches a majority stays leader, under any load and with slow disks."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ TWO: Reign = (ReplicaId(2), Term(2))
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_no_leader_falls_while_a_majority_is_connected_and_its_disks_answer(seed: int) -> None:
+def test_the_leader_is_stable_while_a_majority_is_connected_and_its_disks_respond(
+    seed: int,
+) -> None:
     random = Random(seed)
     cluster = Cluster(random.choice((3, 3, 5)), seed=seed)
     cluster.run_until(cluster.has_leader)
@@ -40,7 +42,7 @@ def test_no_leader_falls_while_a_majority_is_connected_and_its_disks_answer(seed
 
 
 def reigns_of(*reigns: Reign | None) -> Reigns:
-    """One that has seen these, each for longer than it is patient."""
+    """Returns a monitor that has seen each of these leaders for longer than its timeout."""
     seen = Reigns(TIMEOUT_TICKS)
     for reign in reigns:
         for _ in range(TIMEOUT_TICKS + 2):
@@ -48,14 +50,14 @@ def reigns_of(*reigns: Reign | None) -> Reigns:
     return seen
 
 
-def test_a_settled_leader_that_falls_for_no_reason_is_noted() -> None:
+def test_the_monitor_records_a_leader_change_without_a_cause() -> None:
     assert [(was, now) for _, was, now in reigns_of(ONE, None, TWO).needless_elections] == [
         (ONE, None)
     ]
     assert [(was, now) for _, was, now in reigns_of(ONE, TWO).needless_elections] == [(ONE, TWO)]
 
 
-def test_leaders_that_have_a_reason_to_fall_are_passed_over() -> None:
+def test_the_monitor_ignores_leader_changes_with_a_cause() -> None:
     cut_off, changed, disturbed = (reigns_of(ONE) for _ in range(3))
     cut_off.see(ONE, "as always", is_served=False)
     cut_off.see(TWO, "as always", is_served=True)
@@ -70,7 +72,7 @@ def test_leaders_that_have_a_reason_to_fall_are_passed_over() -> None:
     )
 
 
-def test_an_election_that_is_not_settled_yet_is_passed_over() -> None:
+def test_the_monitor_ignores_leader_changes_before_a_leader_is_established() -> None:
     seen = reigns_of(None)
     for reign in (ONE, TWO, ONE):
         seen.see(reign, "as always", is_served=True)

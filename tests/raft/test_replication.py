@@ -1,4 +1,4 @@
-"""Replication and commit (dissertation 3.5, 3.6.2, 10.2.1), and the mistakes others made."""
+"""Replication and commit (dissertation 3.5, 3.6.2, 10.2.1), and bugs of other implementations."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def log_terms(solo: Solo) -> list[int]:
         ((3, 3), [3], None, [1, 1, 2]),
     ],
 )
-def test_entries_are_taken_where_what_precedes_them_matches(
+def test_an_append_is_accepted_only_if_the_previous_entry_matches(
     prev: tuple[int, int], terms: list[int], accepted: int | None, log: list[int]
 ) -> None:
     solo = follower([1, 1, 2], term=3)
@@ -57,7 +57,7 @@ def test_entries_are_taken_where_what_precedes_them_matches(
     assert log_terms(solo) == log
 
 
-def test_a_delayed_append_does_not_cut_what_matches() -> None:
+def test_a_delayed_append_does_not_truncate_matching_entries() -> None:
     solo = follower([], term=1)
     solo.step(solo.append(term=1, terms=[1, 1, 1, 1]))
     solo.step(solo.append(term=1, terms=[1, 1]))
@@ -83,7 +83,7 @@ def test_a_rejection_hints_at_the_last_entry_that_could_match(
     assert (answer.hint_index, answer.hint_term) == hint
 
 
-def test_a_request_against_what_is_committed_is_a_broken_invariant() -> None:
+def test_an_append_that_conflicts_with_committed_entries_is_an_invariant_violation() -> None:
     solo = follower([1, 1, 1], term=3, commit=2)
     with pytest.raises(InvariantViolation, match="term 1 is committed"):
         solo.raft.step(solo.append(term=3, prev=(2, 2), terms=[3]))
@@ -117,14 +117,14 @@ def test_a_heartbeat_commits_no_more_than_is_known_to_match() -> None:
     assert solo.raft.commit == 2
 
 
-def test_what_matched_an_older_leader_is_not_known_to_match_the_next() -> None:
+def test_a_match_with_an_older_leader_does_not_carry_over_to_the_next() -> None:
     solo = follower([1], term=1)
     solo.step(solo.append(term=1, prev=(1, 1), terms=[1, 1]))
     solo.step(solo.heartbeat(term=2, commit=3, sender=THREE))
     assert solo.raft.commit == 0
 
 
-def test_a_follower_that_restarts_in_mid_term_knows_its_log_from_its_leader() -> None:
+def test_a_restarted_follower_knows_that_entries_of_the_current_term_match() -> None:
     """An entry of the current term came from its leader, and all before it matches."""
     solo = Solo(terms=[1, 1, 2], term=2)
     solo.step(solo.heartbeat(term=2, commit=3))
@@ -153,7 +153,7 @@ def test_a_leader_probes_with_its_first_entry() -> None:
     assert (request.prev_index, request.prev_term, indexes(request.entries)) == (2, 1, [3])
 
 
-def test_one_probe_at_a_time_and_a_heartbeat_allows_the_next() -> None:
+def test_only_one_probe_is_in_flight_until_a_heartbeat_response() -> None:
     solo = Solo()
     solo.lead()
     solo.raft.propose(b"x")
@@ -162,17 +162,17 @@ def test_one_probe_at_a_time_and_a_heartbeat_allows_the_next() -> None:
     assert indexes(again.entries) == [1, 2]
 
 
-def test_many_proposals_travel_in_one_request_per_follower() -> None:
+def test_proposals_are_batched_into_one_append_per_follower() -> None:
     solo = Solo()
     solo.lead(caught_up=(TWO, THREE))
     first, *_ = [solo.raft.propose(bytes([i])) for i in range(50)]
     sent = only(AppendRequest, solo.settle())
     assert [m.to for m in sent] == [TWO, THREE]
     assert indexes(sent[0].entries) == list(range(first, first + 50))
-    assert sent[0].entries is sent[1].entries, "cut from the log once"
+    assert sent[0].entries is sent[1].entries, "the batch is read from the log once"
 
 
-def test_requests_follow_each_other_without_waiting_for_answers() -> None:
+def test_appends_are_pipelined() -> None:
     solo = Solo()
     solo.lead(caught_up=(TWO,))
     prevs = []
@@ -185,7 +185,7 @@ def test_requests_follow_each_other_without_waiting_for_answers() -> None:
 SMALL = RaftConfig(inflight_messages_max=3, inflight_bytes_max=100, append_bytes_max=40)
 
 
-def test_requests_are_cut_to_size_and_stop_at_the_windows_bound_in_bytes() -> None:
+def test_appends_are_split_by_size_and_stop_at_the_in_flight_byte_limit() -> None:
     solo = Solo(config=SMALL)
     solo.lead(caught_up=(TWO, THREE))
     for _ in range(10):
@@ -198,7 +198,7 @@ def test_requests_are_cut_to_size_and_stop_at_the_windows_bound_in_bytes() -> No
     assert [indexes(m.entries) for m in sent] == [[7, 8]]
 
 
-def test_requests_stop_at_the_windows_bound_in_messages() -> None:
+def test_appends_stop_at_the_in_flight_message_limit() -> None:
     solo = Solo(config=SMALL)
     solo.lead(caught_up=(TWO, THREE))
     sent = 0
@@ -210,7 +210,7 @@ def test_requests_stop_at_the_windows_bound_in_messages() -> None:
     assert indexes(request.entries) == [5, 6]
 
 
-def test_an_entry_larger_than_the_window_travels_alone() -> None:
+def test_an_entry_larger_than_the_window_is_sent_alone() -> None:
     solo = Solo(config=SMALL)
     solo.lead(caught_up=(TWO, THREE))
     solo.raft.propose(b"x")
@@ -224,7 +224,7 @@ def test_an_entry_larger_than_the_window_travels_alone() -> None:
 
 
 def test_the_window_does_not_leak() -> None:
-    """Over losses, rejections and late answers: in the end it is as empty as at first."""
+    """Despite losses, rejections and late responses, the in-flight window ends up empty."""
     solo = Solo(config=SMALL)
     solo.lead(caught_up=(TWO, THREE))
     for round_number in range(50):
@@ -243,7 +243,7 @@ def test_the_window_does_not_leak() -> None:
         assert (peer.match, peer.inflight_messages, peer.inflight_bytes) == (last, 0, 0)
 
 
-def test_what_was_lost_is_found_out_by_a_heartbeat_even_with_a_full_window() -> None:
+def test_a_heartbeat_detects_lost_appends_even_with_a_full_window() -> None:
     solo = Solo(config=SMALL)
     solo.lead(caught_up=(TWO, THREE))
     for _ in range(5):
@@ -252,10 +252,10 @@ def test_what_was_lost_is_found_out_by_a_heartbeat_even_with_a_full_window() -> 
     (check,) = only(AppendRequest, solo.step(solo.beats(TWO)), TWO)
     assert (check.prev_index, check.entries) == (4, ())
     sent = only(AppendRequest, solo.step(solo.rejects(4, (1, 1))), TWO)
-    assert [indexes(m.entries) for m in sent] == [[2, 3]], "a probe, from where the logs part"
+    assert [indexes(m.entries) for m in sent] == [[2, 3]], "a probe, from where logs diverge"
 
 
-def test_a_follower_that_has_all_is_sent_nothing() -> None:
+def test_a_caught_up_follower_is_sent_nothing() -> None:
     solo = Solo()
     solo.lead(caught_up=(TWO, THREE))
     assert solo.step(solo.beats(TWO), solo.accepts(1), solo.accepts(0)) == []
@@ -300,7 +300,7 @@ def test_a_request_that_overtook_another_is_sent_again() -> None:
     ]
 
 
-def test_match_does_not_move_back_on_reordered_answers() -> None:
+def test_match_does_not_move_back_on_reordered_responses() -> None:
     solo = Solo()
     solo.lead(caught_up=(TWO, THREE))
     solo.raft.propose(b"x")
@@ -310,25 +310,25 @@ def test_match_does_not_move_back_on_reordered_answers() -> None:
     assert (solo.raft.status().peers[0].match, solo.raft.commit) == (3, 3)
 
 
-def test_an_acknowledgement_beyond_the_log_is_a_broken_invariant() -> None:
+def test_an_acknowledgement_beyond_the_log_is_an_invariant_violation() -> None:
     solo = Solo()
     solo.lead()
     with pytest.raises(InvariantViolation, match="acknowledges 7 in term 1"):
         solo.raft.step(solo.accepts(7))
 
 
-def test_a_heartbeat_tells_no_commit_index_beyond_what_the_follower_has() -> None:
+def test_the_commit_index_in_a_heartbeat_is_capped_at_the_match_index() -> None:
     solo = Solo()
     solo.lead(caught_up=(TWO,))
     beats = only(HeartbeatRequest, solo.tick(solo.config.heartbeat_ticks))
     assert [(m.to, m.commit) for m in beats] == [(TWO, 1), (THREE, 0)]
 
 
-# Requests in the place of heartbeats
+# Appends that replace heartbeats
 
 
 def replicated(solo: Solo, *peers: ReplicaId) -> list[HeartbeatRequest]:
-    """An entry that `peers` acknowledge, and a tick; the heartbeats that were sent."""
+    """Proposes an entry, lets `peers` acknowledge it, ticks, and returns the heartbeats sent."""
     index = solo.raft.propose(b"entry")
     sent = solo.settle()
     sent += solo.step(*(solo.accepts(index, peer) for peer in peers))
@@ -344,14 +344,14 @@ def steady(config: RaftConfig | None = None) -> Solo:
     return solo
 
 
-def test_requests_in_every_tick_take_the_place_of_heartbeats() -> None:
+def test_appends_in_every_tick_replace_heartbeats() -> None:
     solo = steady()
     for _ in range(10 * solo.config.election_ticks_max):
         assert replicated(solo, TWO, THREE) == []
-    assert solo.raft.role is Role.LEADER, "acknowledgements are heard, too"
+    assert solo.raft.role is Role.LEADER, "acknowledgements count for check-quorum"
 
 
-def test_heartbeats_are_sent_again_as_soon_as_there_is_a_tick_without_requests() -> None:
+def test_heartbeats_resume_after_a_tick_without_appends() -> None:
     solo = steady()
     ticks = solo.config.heartbeat_ticks
     for _ in range(ticks - 1):
@@ -359,15 +359,15 @@ def test_heartbeats_are_sent_again_as_soon_as_there_is_a_tick_without_requests()
     assert {beat.to for beat in only(HeartbeatRequest, solo.tick(ticks + 1))} == {TWO, THREE}
 
 
-def test_heartbeats_go_on_while_a_peer_is_sent_no_requests() -> None:
+def test_heartbeats_continue_while_a_peer_is_sent_no_appends() -> None:
     solo = steady(RaftConfig(inflight_messages_max=1))
     ticks = solo.config.heartbeat_ticks
     beats = [beat for _ in range(3 * ticks) for beat in replicated(solo, TWO)]
     assert {beat.to for beat in beats} == {TWO, THREE}
 
 
-def test_heartbeats_go_on_while_a_peer_answers_no_requests() -> None:
-    """Its disk hangs, or is full. It may answer all else, such as who leads."""
+def test_heartbeats_continue_while_a_peer_acknowledges_no_appends() -> None:
+    """Its disk hangs or is full. It may still respond to other requests, such as read rounds."""
     solo = steady()
     intervals = 10
     beats: list[HeartbeatRequest] = []
@@ -378,7 +378,7 @@ def test_heartbeats_go_on_while_a_peer_answers_no_requests() -> None:
     assert len([beat for beat in beats if beat.to == THREE]) >= intervals - 1
 
 
-def test_a_single_request_in_an_interval_of_one_tick_is_no_steady_speech() -> None:
+def test_appends_do_not_replace_heartbeats_if_the_interval_is_one_tick() -> None:
     solo = steady(RaftConfig(heartbeat_ticks=1))
     assert {beat.to for beat in replicated(solo, TWO, THREE)} == {TWO, THREE}
 
@@ -402,7 +402,9 @@ def test_entries_of_older_terms_are_not_committed_by_counting() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(2, 5), st.integers(1, 8)), max_size=30))
-def test_the_commit_index_is_the_majoritys(answers: list[tuple[int, int]]) -> None:
+def test_the_commit_index_is_the_highest_index_that_a_majority_has(
+    answers: list[tuple[int, int]],
+) -> None:
     solo = Solo(5)
     solo.lead()
     for _ in range(7):
@@ -415,7 +417,7 @@ def test_the_commit_index_is_the_majoritys(answers: list[tuple[int, int]]) -> No
         assert solo.raft.commit == sorted(match.values())[2]
 
 
-def test_only_a_leader_takes_proposals() -> None:
+def test_only_a_leader_accepts_proposals() -> None:
     solo = Solo(term=3)
     with pytest.raises(NotLeader, match="replica 1 is FOLLOWER in term 3; its leader is not known"):
         solo.raft.propose(b"x")
@@ -440,7 +442,7 @@ def test_proposals_beyond_the_bound_are_refused_until_others_are_committed() -> 
         solo.raft.propose(b"x")
 
 
-def test_what_older_leaders_proposed_does_not_count_against_the_bound() -> None:
+def test_entries_of_earlier_leaders_do_not_count_against_the_uncommitted_limit() -> None:
     solo = Solo(config=RaftConfig(uncommitted_bytes_max=100))
     solo.step(solo.heartbeat(term=1))
     solo.step(solo.append(term=1, terms=[1, 1], data=bytes(80)))
@@ -472,7 +474,7 @@ def test_committed_entries_are_handed_out_in_bundles_of_bounded_size() -> None:
 # Whole groups
 
 
-def test_logs_as_in_figure_3_6_are_made_equal() -> None:
+def test_the_divergent_logs_of_figure_3_6_converge() -> None:
     logs = {
         1: [1, 1, 1, 4, 4, 5, 5, 6, 6, 6],
         2: [1, 1, 1, 4, 4, 5, 5, 6, 6],
@@ -504,7 +506,7 @@ def test_a_follower_catches_up_in_few_round_trips_over_many_conflicting_terms() 
     assert sent < 60
 
 
-def test_an_old_leaders_unacknowledged_entries_give_way() -> None:
+def test_an_old_leaders_unacknowledged_entries_are_overwritten() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.run_until(cluster.all_quiet)

@@ -1,4 +1,4 @@
-"""Every cluster script prints what it says: tests/raft/scripts, and script_runner.py for how."""
+"""Runs the cluster scripts in tests/raft/scripts. script_runner.py describes their format."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ SCRIPTS = sorted((Path(__file__).parent / "scripts").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
-def test_script(path: Path) -> None:
+def test_script_prints_its_expected_output(path: Path) -> None:
     run_script(path)
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
-def test_each_script_opens_with_its_source(path: Path) -> None:
+def test_each_script_opens_with_a_reference_to_the_raft_literature(path: Path) -> None:
     opening = read_script(path).opening
     assert opening.startswith(("Dissertation ", "Raft paper, ")), opening
 
@@ -51,15 +51,13 @@ def written(tmp_path: Path, text: str) -> Path:
         ("> group 1..2\n> add 1..2\n> apply 1\n", "replica 1 has nothing to apply"),
     ],
 )
-def test_a_command_that_makes_no_sense_is_an_error(
-    tmp_path: Path, text: str, complaint: str
-) -> None:
+def test_an_invalid_command_is_an_error(tmp_path: Path, text: str, complaint: str) -> None:
     with pytest.raises(AssertionError) as caught:
         run_script(written(tmp_path, text))
     assert complaint in str(caught.value)
 
 
-def test_another_output_is_an_error_that_names_file_line_and_command(
+def test_unexpected_output_is_an_error_that_names_file_line_and_command(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv(REWRITE, raising=False)
@@ -82,10 +80,10 @@ def test_rewriting_replaces_the_outputs_and_nothing_else(
     run_script(path)
 
 
-def test_rewriting_does_not_bless_a_broken_promise(
+def test_rewriting_does_not_hide_a_safety_violation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Two groups that share a number: each has a leader of term 1."""
+    """The script starts two single-voter groups, so term 1 has two leaders."""
     monkeypatch.setenv(REWRITE, "1")
     text = "> group 1\n> add 1\n> group 2\n> add 2\n> tick 1..2\n> ready 1\n> ready 2\n"
     path = written(tmp_path, text)

@@ -1,4 +1,4 @@
-"""Compaction and snapshots (dissertation chapter 5), and the mistakes others made in them."""
+"""Compaction and snapshots (dissertation chapter 5), and bugs of other implementations."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def meta(index: int, term: int, group: Configuration = ALL) -> SnapshotMeta:
 def snapshot(
     index: int, of: int, *, term: int, group: Configuration = ALL, sender: ReplicaId = TWO
 ) -> SnapshotRequest:
-    """Of a log whose entry at `index` is of term `of`, sent by the leader of `term`."""
+    """Builds a snapshot request from the leader of `term`. Its last entry is of term `of`."""
     return SnapshotRequest(sender, ME, Term(term), meta(index, of, group))
 
 
@@ -57,7 +57,7 @@ def snapshot(
 
 
 def compacted_leader(config: RaftConfig | None = None) -> Solo:
-    """Leads with a log that begins at 4 and ends at 5; TWO has all of it, THREE has nothing."""
+    """Returns a leader whose log has entries 4 and 5. TWO is caught up, and THREE has nothing."""
     solo = Solo(terms=[1, 1, 1, 1], commit=4, applied=4, compacted=3, config=config)
     solo.lead(caught_up=(TWO,))
     assert solo.raft.applied == 5
@@ -75,7 +75,7 @@ def state_of_three(solo: Solo) -> tuple[ProgressState, int | None]:
     return three.state, three.snapshot_index
 
 
-def test_a_follower_that_needs_compacted_entries_is_sent_the_applied_state() -> None:
+def test_a_follower_that_needs_compacted_entries_is_sent_a_snapshot() -> None:
     solo = compacted_leader()
     sent = solo.step(solo.rejects(4, (1, 1), THREE))
     assert sent == [SnapshotRequest(ME, THREE, Term(2), meta(5, 2))]
@@ -92,7 +92,7 @@ def test_a_snapshot_carries_the_configuration_of_the_applied_state_and_no_later_
     assert solo.raft.configuration == members((1, 2, 3), (), (4, 5))
 
 
-def test_one_snapshot_at_a_time_goes_to_a_follower_and_no_entries() -> None:
+def test_a_follower_with_a_snapshot_in_flight_is_sent_only_heartbeats() -> None:
     solo = sent_snapshot()
     solo.raft.propose(b"x")
     sent = solo.settle()
@@ -102,7 +102,7 @@ def test_one_snapshot_at_a_time_goes_to_a_follower_and_no_entries() -> None:
     assert state_of_three(solo) == (SNAPSHOT, 5)
 
 
-def test_entries_flow_behind_a_snapshot_once_it_is_acknowledged() -> None:
+def test_replication_resumes_once_the_snapshot_is_acknowledged() -> None:
     solo = sent_snapshot()
     solo.raft.propose(b"x")
     solo.settle()
@@ -118,7 +118,7 @@ def test_an_acknowledgement_below_the_snapshot_does_not_end_it() -> None:
     assert solo.raft.status().peers[1].match == 2
 
 
-def test_a_receiver_that_took_a_later_state_goes_on_behind_that() -> None:
+def test_replication_resumes_after_a_snapshot_that_is_newer_than_requested() -> None:
     """The host may stream what it has applied by the time it starts to."""
     solo = sent_snapshot()
     last = solo.raft.propose(b"x")
@@ -129,7 +129,7 @@ def test_a_receiver_that_took_a_later_state_goes_on_behind_that() -> None:
     assert state_of_three(solo) == (ProgressState.REPLICATE, None)
 
 
-def test_a_lost_acknowledgement_is_found_out_with_the_next_heartbeat() -> None:
+def test_a_lost_snapshot_acknowledgement_is_detected_after_the_next_heartbeat() -> None:
     solo = sent_snapshot()
     (probe,) = only(AppendRequest, solo.step(solo.beats(THREE)), THREE)
     assert (probe.prev_index, probe.prev_term, probe.entries) == (5, 2, ())
@@ -139,7 +139,7 @@ def test_a_lost_acknowledgement_is_found_out_with_the_next_heartbeat() -> None:
     assert state_of_three(solo) == (ProgressState.REPLICATE, None)
 
 
-def test_a_snapshot_that_failed_is_sent_again_when_its_receiver_is_heard() -> None:
+def test_a_failed_snapshot_is_resent_once_the_follower_responds() -> None:
     solo = sent_snapshot()
     (request,) = only(SnapshotRequest, [m for b in solo.bundles for m in b.messages])
     solo.raft.report_snapshot_failed(request)
@@ -149,7 +149,7 @@ def test_a_snapshot_that_failed_is_sent_again_when_its_receiver_is_heard() -> No
     assert only(SnapshotRequest, sent, THREE) == [request]
 
 
-def test_a_late_report_says_nothing_of_another_snapshot() -> None:
+def test_a_failure_report_for_another_snapshot_is_ignored() -> None:
     solo = sent_snapshot()
     old = SnapshotRequest(ME, THREE, solo.raft.term, meta(4, 1))
     solo.raft.report_snapshot_failed(old)
@@ -160,7 +160,7 @@ def test_a_late_report_says_nothing_of_another_snapshot() -> None:
     solo.raft.report_snapshot_failed(SnapshotRequest(ME, THREE, Term(9), meta(5, 2)))
 
 
-def test_a_snapshot_that_is_not_acknowledged_for_long_is_given_up() -> None:
+def test_an_unacknowledged_snapshot_times_out_and_is_resent() -> None:
     solo = sent_snapshot(RaftConfig(snapshot_ticks_max=40))
     for _ in range(40):
         assert state_of_three(solo) == (SNAPSHOT, 5)
@@ -170,9 +170,9 @@ def test_a_snapshot_that_is_not_acknowledged_for_long_is_given_up() -> None:
     assert len(only(SnapshotRequest, solo.step(solo.beats(THREE)), THREE)) == 1
 
 
-def test_no_snapshot_goes_to_who_was_not_heard_lately() -> None:
+def test_no_snapshot_is_sent_to_a_follower_that_has_not_responded_recently() -> None:
     solo = compacted_leader()
-    solo.step(solo.rejects(4, (3, 1), THREE))  # may have index 3, and so needs 4: it is here
+    solo.step(solo.rejects(4, (3, 1), THREE))  # may have index 3, and so needs 4, still in the log
     for _ in range(solo.config.election_ticks_min):
         solo.step(solo.beats(TWO))
         solo.tick()
@@ -182,7 +182,7 @@ def test_no_snapshot_goes_to_who_was_not_heard_lately() -> None:
     assert len(only(SnapshotRequest, solo.step(solo.beats(THREE)), THREE)) == 1
 
 
-def test_a_follower_in_step_that_is_overtaken_by_compaction_gets_a_snapshot() -> None:
+def test_a_replicating_follower_that_is_overtaken_by_compaction_gets_a_snapshot() -> None:
     solo = Solo(config=RaftConfig(inflight_messages_max=1))
     solo.lead(caught_up=(TWO, THREE))
     for _ in range(3):
@@ -197,9 +197,7 @@ def test_a_follower_in_step_that_is_overtaken_by_compaction_gets_a_snapshot() ->
     ]
 
 
-def test_a_snapshot_that_is_overtaken_by_compaction_is_followed_by_another_and_not_by_a_gap() -> (
-    None
-):
+def test_a_snapshot_overtaken_by_compaction_is_followed_by_another() -> None:
     solo = sent_snapshot()
     last = solo.raft.propose(b"x")
     solo.settle()
@@ -222,7 +220,7 @@ def test_a_leader_that_steps_down_forgets_its_snapshots() -> None:
 # The follower's side
 
 
-def test_a_new_follower_installs_what_it_is_sent() -> None:
+def test_a_new_follower_installs_a_snapshot() -> None:
     solo = Solo(group=Configuration())
     solo.raft.step(snapshot(10, 3, term=4))
     bundle = solo.take()
@@ -259,8 +257,8 @@ def test_a_snapshot_that_does_not_match_replaces_the_whole_log(
     assert solo.storage.first_index() == index + 1
 
 
-def test_a_snapshot_that_ends_at_an_entry_that_is_here_keeps_what_follows() -> None:
-    """Else acknowledged entries behind it would be gone: they may be committed already (5.3)."""
+def test_a_snapshot_that_matches_a_local_entry_keeps_the_log() -> None:
+    """Otherwise later entries would be lost, which it acknowledged and may be committed (5.3)."""
     solo = Solo(terms=[1, 1, 2, 2, 2], term=2, commit=1, applied=1)
     sent = solo.step(snapshot(3, 2, term=2))
     assert sent == [AppendResponse(ME, TWO, Term(2), True, Index(3))]
@@ -270,7 +268,9 @@ def test_a_snapshot_that_ends_at_an_entry_that_is_here_keeps_what_follows() -> N
 
 
 @pytest.mark.parametrize("index", [2, 4])
-def test_a_snapshot_of_no_more_than_is_committed_is_answered_and_not_installed(index: int) -> None:
+def test_a_snapshot_at_or_below_the_commit_index_is_acknowledged_but_not_installed(
+    index: int,
+) -> None:
     """It came late, or twice: its sender has to learn that the follower has it."""
     solo = Solo(terms=[1, 1, 1, 1, 1], commit=4, applied=1)
     sent = solo.step(snapshot(index, 1, term=2))
@@ -289,16 +289,16 @@ def test_the_same_snapshot_twice_is_installed_once() -> None:
     assert [m.index for m in only(AppendResponse, sent)] == [10]
 
 
-def test_a_snapshot_of_an_older_term_is_not_installed_and_its_sender_told() -> None:
+def test_a_snapshot_from_a_stale_leader_is_rejected_with_the_current_term() -> None:
     solo = Solo(term=5)
     sent = solo.step(snapshot(10, 3, term=4))
     assert sent == [HeartbeatResponse(ME, TWO, Term(5))]
     assert solo.raft.last_index == 0
 
 
-def test_a_state_of_a_later_term_than_its_message_is_not_taken() -> None:
-    """The sender lost its leadership while it streamed, and attached what it applied since. Who
-    took it could be elected in a term of which it holds entries already. Found by simulation."""
+def test_a_snapshot_with_a_later_term_than_its_message_is_ignored() -> None:
+    """The sender lost its leadership while streaming, and included entries that it applied since.
+    The receiver could be elected in a term of which it already has entries. Found by simulation."""
     solo = Solo(terms=[1], term=4)
     sent = solo.step(snapshot(10, 5, term=4))
     assert only(AppendResponse, sent) == []
@@ -312,7 +312,7 @@ def test_a_snapshot_makes_its_sender_the_leader() -> None:
     assert (solo.raft.role, solo.raft.term, solo.raft.leader) == (Role.FOLLOWER, 4, TWO)
 
 
-def test_nothing_is_acknowledged_before_it_is_installed() -> None:
+def test_nothing_is_acknowledged_before_the_snapshot_is_installed() -> None:
     solo = Solo(term=4)
     solo.step(solo.heartbeat(term=4))
     solo.raft.step(snapshot(10, 3, term=4))
@@ -335,7 +335,7 @@ def test_entries_that_come_while_a_snapshot_is_installed_follow_it() -> None:
     assert [e.index for e in two.entries] == [11, 12]
     assert (solo.raft.commit, two.committed) == (12, ())
     solo.raft.on_persisted(one.number)
-    assert not solo.raft.has_ready, "applied are entries that are persisted"
+    assert not solo.raft.has_ready, "only persisted entries are applied"
     solo.raft.on_persisted(two.number)
     assert [e.index for e in solo.take().committed] == [11, 12]
 
@@ -387,7 +387,7 @@ def test_a_newer_snapshot_that_ends_in_what_followed_the_older_is_not_installed(
     assert [e.index for e in solo.take().committed] == [11, 12]
 
 
-def test_an_old_disk_completion_confirms_nothing_of_what_a_snapshot_replaced() -> None:
+def test_a_stale_disk_completion_does_not_confirm_entries_that_a_snapshot_replaced() -> None:
     """Async append ABA with a snapshot between."""
     solo = Solo(term=1)
     solo.step(solo.heartbeat(term=1))
@@ -403,8 +403,8 @@ def test_an_old_disk_completion_confirms_nothing_of_what_a_snapshot_replaced() -
     assert terms_of(solo.take().committed) == [2]
 
 
-def test_what_was_still_to_be_applied_is_covered_by_the_snapshot() -> None:
-    """The host drops it; if it has applied it all the same, that changes nothing."""
+def test_a_snapshot_supersedes_committed_entries_that_are_not_yet_applied() -> None:
+    """The host drops those entries. If it applies them anyway, that changes nothing."""
     solo = Solo(terms=[1, 1, 1], term=4, commit=1)
     solo.raft.step(solo.append(term=4, prev=(2, 1), commit=2))
     one = solo.take()
@@ -418,8 +418,8 @@ def test_what_was_still_to_be_applied_is_covered_by_the_snapshot() -> None:
     assert solo.raft.applied == 10
 
 
-def test_nobody_campaigns_while_a_snapshot_is_installed() -> None:
-    """As a leader it could neither send what it has not, nor a snapshot of what it has."""
+def test_a_replica_does_not_campaign_while_it_installs_a_snapshot() -> None:
+    """As a leader, it could send neither the missing entries nor a snapshot."""
     solo = Solo(term=4)
     solo.raft.step(snapshot(10, 3, term=4))
     bundle = solo.take()
@@ -433,7 +433,7 @@ def test_nobody_campaigns_while_a_snapshot_is_installed() -> None:
     solo.tick_until(Role.PRE_CANDIDATE)
 
 
-def test_votes_are_given_by_the_place_of_the_snapshot() -> None:
+def test_votes_compare_logs_with_the_last_entry_of_the_snapshot() -> None:
     solo = Solo(term=4)
     solo.step(snapshot(10, 3, term=4))
     solo.tick(24)
@@ -447,7 +447,7 @@ def test_votes_are_given_by_the_place_of_the_snapshot() -> None:
     ("prev", "accepted", "hint"),
     [((10, 3), True, None), ((12, 4), False, (10, 3))],
 )
-def test_after_a_snapshot_an_append_is_taken_only_if_it_follows(
+def test_after_a_snapshot_an_append_is_accepted_only_if_it_is_contiguous(
     prev: tuple[int, int], accepted: bool, hint: tuple[int, int] | None
 ) -> None:
     solo = Solo(term=4)
@@ -459,14 +459,14 @@ def test_after_a_snapshot_an_append_is_taken_only_if_it_follows(
         assert solo.raft.last_index == 10
 
 
-def test_an_append_that_contradicts_a_snapshot_is_a_broken_invariant() -> None:
+def test_an_append_that_contradicts_a_snapshot_is_an_invariant_violation() -> None:
     solo = Solo(term=4)
     solo.step(snapshot(10, 3, term=4))
     with pytest.raises(InvariantViolation, match="where term 3 is committed"):
         solo.step(solo.append(term=4, prev=(10, 2), terms=[4]))
 
 
-def test_an_append_from_before_the_snapshot_is_not_taken_for_what_follows_it() -> None:
+def test_entries_of_an_append_that_the_snapshot_covers_are_skipped() -> None:
     solo = Solo(term=4)
     solo.raft.step(snapshot(10, 3, term=4))
     solo.raft.step(solo.append(term=4, prev=(2, 1), terms=[1, 1, 1]))
@@ -491,7 +491,7 @@ def test_a_snapshots_configuration_is_in_force_and_later_ones_follow_it() -> Non
 
 
 def crashed(*bundles: Ready) -> Solo:
-    """A life after `bundles`, and no others, have reached the disk."""
+    """Returns a replica that restarts with exactly `bundles` on its disk."""
     state, applied, group = HardState(), 0, ALL
     log: list[Entry] = []
     first, previous = 1, Term(0)
@@ -548,7 +548,7 @@ def far_behind(size: int = 3) -> Cluster:
     return cluster
 
 
-def test_a_replica_that_was_long_away_catches_up_by_a_snapshot() -> None:
+def test_a_replica_that_is_far_behind_catches_up_by_a_snapshot() -> None:
     cluster = far_behind()
     cluster.start(THREE)
     cluster.propose(1, b"y")
@@ -572,7 +572,7 @@ def test_a_replica_that_joins_a_compacted_group_catches_up_and_becomes_a_voter()
     assert cluster.raft(1).commit == cluster.raft(joined).commit == cluster.raft(1).last_index
 
 
-def test_a_snapshot_that_arrives_after_its_replica_was_destroyed_is_nothing() -> None:
+def test_a_snapshot_for_a_destroyed_replica_is_dropped() -> None:
     cluster = far_behind()
     cluster.faults.snapshot_delay_max = 10_000
     cluster.start(THREE)

@@ -1,4 +1,4 @@
-"""Handing leadership over (dissertation 3.10)."""
+"""Leadership transfer (dissertation 3.10)."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ def leader() -> Solo:
     return solo
 
 
-def test_a_target_that_has_all_is_told_at_once() -> None:
+def test_a_caught_up_target_is_sent_timeout_now_at_once() -> None:
     solo = leader()
     solo.raft.transfer_leadership(TWO)
     assert solo.settle() == [TimeoutNow(ME, TWO, solo.raft.term)]
 
 
-def test_a_target_is_told_once_it_has_all() -> None:
+def test_a_lagging_target_is_sent_timeout_now_once_it_has_caught_up() -> None:
     solo = leader()
     solo.raft.propose(b"x")
     last = solo.raft.propose(b"y")
@@ -35,10 +35,10 @@ def test_a_target_is_told_once_it_has_all() -> None:
     assert only(TimeoutNow, solo.step(solo.accepts(last, THREE))) == []
     assert only(TimeoutNow, solo.step(solo.accepts(last - 1))) == []
     assert only(TimeoutNow, solo.step(solo.accepts(last))) == [TimeoutNow(ME, TWO, solo.raft.term)]
-    assert only(TimeoutNow, solo.step(solo.accepts(last))) == [], "told once"
+    assert only(TimeoutNow, solo.step(solo.accepts(last))) == [], "TimeoutNow is sent once"
 
 
-def test_no_proposals_are_taken_meanwhile_and_reads_are() -> None:
+def test_a_transfer_blocks_proposals_but_not_reads() -> None:
     solo = leader()
     last = solo.raft.last_index
     solo.raft.transfer_leadership(TWO)
@@ -52,7 +52,7 @@ def test_no_proposals_are_taken_meanwhile_and_reads_are() -> None:
     assert all(not bundle.read_states for bundle in solo.bundles)
 
 
-def test_a_transfer_is_given_up_after_an_election_timeout() -> None:
+def test_a_transfer_is_aborted_after_an_election_timeout() -> None:
     solo = leader()
     solo.raft.transfer_leadership(TWO)
     for _ in range(solo.config.election_ticks_min):
@@ -64,7 +64,7 @@ def test_a_transfer_is_given_up_after_an_election_timeout() -> None:
     solo.raft.propose(b"x")
 
 
-def test_a_transfer_to_another_is_refused_meanwhile_and_to_the_same_is_nothing_new() -> None:
+def test_during_a_transfer_another_target_is_refused_and_the_same_is_a_no_op() -> None:
     solo = leader()
     solo.raft.transfer_leadership(TWO)
     solo.settle()
@@ -74,20 +74,20 @@ def test_a_transfer_to_another_is_refused_meanwhile_and_to_the_same_is_nothing_n
         solo.raft.transfer_leadership(THREE)
 
 
-def test_a_transfer_to_oneself_is_done_already() -> None:
+def test_a_transfer_to_the_leader_itself_is_a_no_op() -> None:
     solo = leader()
     solo.raft.transfer_leadership(ME)
     assert solo.raft.status().transfer_to is None
     solo.raft.propose(b"x")
 
 
-def test_a_transfer_to_a_stranger_is_refused() -> None:
+def test_a_transfer_to_a_non_member_is_refused() -> None:
     solo = leader()
     with pytest.raises(ValueError, match="replica 9 is not a voter"):
         solo.raft.transfer_leadership(ReplicaId(9))
 
 
-def test_only_a_leader_hands_over() -> None:
+def test_only_a_leader_transfers_leadership() -> None:
     with pytest.raises(NotLeader):
         Solo().raft.transfer_leadership(TWO)
 
@@ -100,14 +100,14 @@ def test_the_target_campaigns_at_once_without_a_pre_vote() -> None:
     assert [(m.pre_vote, m.handover) for m in only(VoteRequest, sent)] == [(False, True)] * 2
 
 
-def test_a_target_that_does_not_win_asks_as_usual_the_next_time() -> None:
+def test_a_target_that_does_not_win_falls_back_to_a_pre_vote() -> None:
     solo = Solo(terms=[1], term=3)
     solo.step(TimeoutNow(TWO, ME, solo.raft.term))
     sent = solo.tick_until(Role.PRE_CANDIDATE)
     assert [(m.pre_vote, m.handover) for m in only(VoteRequest, sent)] == [(True, False)] * 2
 
 
-def test_a_group_that_is_quiet_hands_over() -> None:
+def test_a_transfer_wakes_a_quiet_group_and_succeeds() -> None:
     cluster = Cluster(3)
     old = cluster.elect(1)
     cluster.run_until(cluster.all_quiet)
@@ -131,7 +131,7 @@ def test_a_target_that_is_cut_off_does_not_stop_the_group() -> None:
     assert cluster.led_by(1)
 
 
-def test_a_leader_that_is_asked_to_step_down_leaves_its_term_to_who_has_most() -> None:
+def test_step_down_sends_timeout_now_to_the_most_up_to_date_follower() -> None:
     solo = leader()
     last = solo.raft.propose(b"x")
     solo.settle()
@@ -142,4 +142,4 @@ def test_a_leader_that_is_asked_to_step_down_leaves_its_term_to_who_has_most() -
     assert solo.raft.role is Role.FOLLOWER
     assert (solo.raft.term, solo.raft.leader) == (term, None)
     solo.raft.step_down()
-    assert solo.settle() == [], "who does not lead has nothing to leave"
+    assert solo.settle() == [], "step_down is a no-op on a follower"

@@ -1,4 +1,4 @@
-"""What has to wait for something else waits for all of it."""
+"""Votes, the end of joint consensus, and snapshots each wait for their whole precondition."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.raft.solo import ME, THREE, TWO, Solo, change, members, only
 
 @pytest.mark.parametrize("term", [3, 4])
 def test_a_vote_is_sent_only_after_it_is_persisted(term: int) -> None:
-    """In a term that is new as well as in one that is known and in which nobody got it yet
+    """This holds in a new term, and in the current term if the replica has not voted yet
     (dissertation figure 3.1)."""
     solo = Solo(term=3)
     solo.raft.step(solo.vote_request(TWO, term=term))
@@ -25,7 +25,7 @@ def test_a_vote_is_sent_only_after_it_is_persisted(term: int) -> None:
 
 
 def test_joint_consensus_is_left_only_when_it_is_committed() -> None:
-    """Not with what was under way before it (dissertation 4.3)."""
+    """Committing an earlier entry is not enough (dissertation 4.3)."""
     group = members((1, 2, 3), (), (4,))
     solo = Solo(group=group)
     solo.lead(caught_up=group.peers_of(ME))
@@ -39,8 +39,8 @@ def test_joint_consensus_is_left_only_when_it_is_committed() -> None:
     assert solo.raft.configuration == members((1, 2, 4))
 
 
-def test_a_snapshot_waits_until_its_receiver_is_heard_again() -> None:
-    """THREE is silent since its window was nearly full; meanwhile what comes next was compacted."""
+def test_a_snapshot_waits_until_its_receiver_responds_again() -> None:
+    """THREE went silent with a nearly full window, and its next entries were compacted since."""
     solo = Solo(config=RaftConfig(inflight_bytes_max=10, append_bytes_max=10))
     solo.lead(caught_up=(TWO, THREE))
     for data in (b"6 long", b"6 more", b"and so"):

@@ -25,7 +25,7 @@ def words_of(request: tuple[Any, ...]) -> list[bytes]:
 class Commands:
     """`await redis("SET key", value)` returns the reply as the command made it.
 
-    An error is returned as its text after a "-". A command that would wait raises Blocked.
+    An error is returned as its text after a "-". A command that would wait raises CommandBlocked.
     """
 
     def __init__(self, table: CommandTable = COMMAND_TABLE, client: Any = None) -> None:

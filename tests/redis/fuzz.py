@@ -1,7 +1,7 @@
 """Damaged requests for the parser: `python -m tests.redis.fuzz --seconds 60`.
 
 The parser may only return requests or raise ProtocolError, and the result must not depend on how
-the bytes are cut into pieces. Valid requests must come out as they went in.
+the bytes are cut into pieces. Valid requests must round-trip.
 """
 
 from __future__ import annotations

@@ -28,7 +28,9 @@ async def filled(redis: Commands) -> Commands:
         pytest.param(b"a*" * 100 + b"b", [], [b"a" * 4000], id="no backtracking"),
     ],
 )
-def test_patterns(pattern: bytes, matching: list[bytes], others: list[bytes]) -> None:
+def test_glob_patterns_match_the_right_keys(
+    pattern: bytes, matching: list[bytes], others: list[bytes]
+) -> None:
     assert list(filter(compile_glob(pattern), matching + others)) == matching
 
 

@@ -69,7 +69,9 @@ def gateway(*flags: str) -> Iterator[tuple[subprocess.Popen[str], int]]:
         yield process, next(e["port"] for e in events if e["event"] == "the gateway serves")
 
 
-def test_a_gateway_with_tls_and_users_serves_and_reports(command: Command, tmp_path: Path) -> None:
+def test_a_gateway_with_tls_enforces_permissions_and_serves_metrics(
+    command: Command, tmp_path: Path
+) -> None:
     (tmp_path / "own").mkdir()
     own, (metrics_port,) = Certs(tmp_path / "own").files("n1"), free_ports(HOST, 1)
     with LocalCluster(nodes=1, partitions=2, secure=True) as cluster:
@@ -111,7 +113,7 @@ def test_a_gateway_with_tls_and_users_serves_and_reports(command: Command, tmp_p
             assert any("need no password" in line for line in start)
 
 
-def test_a_stop_ends_blocked_commands_and_exits_with_0(cluster: LocalCluster) -> None:
+def test_sigterm_ends_blocked_commands_and_exits_with_0(cluster: LocalCluster) -> None:
     flags = (f"--endpoints={cluster.endpoints}", f"--listen={HOST}:0", "--prefix=redis-stop/")
     with gateway(*flags) as (process, port), connected(port) as waiter, connected(port) as other:
         assert waiter("PING\r\nBLPOP jobs 0") == "+PONG"
@@ -121,7 +123,7 @@ def test_a_stop_ends_blocked_commands_and_exits_with_0(cluster: LocalCluster) ->
         assert (waiter.next(), process.wait(120)) == ("*-1", 0)
 
 
-def test_a_public_address_needs_users(at_cluster: Command) -> None:
+def test_listening_on_a_public_address_requires_authentication(at_cluster: Command) -> None:
     flags = ["redis", "--listen=0.0.0.0:0", "--timeout=60"]
     ended = subprocess.run(
         [sys.executable, "-m", "kvstore", *flags], capture_output=True, timeout=120, check=False
@@ -132,7 +134,7 @@ def test_a_public_address_needs_users(at_cluster: Command) -> None:
 
 
 @pytest.mark.parametrize("flag", ["--listen=6380", "--metrics-listen=9121", "--connections-max=0"])
-def test_a_senseless_flag_is_refused(command: Command, flag: str) -> None:
+def test_an_invalid_flag_is_refused(command: Command, flag: str) -> None:
     assert flag.partition("=")[0] in one_sentence(command("redis", flag))
 
 

@@ -1,11 +1,11 @@
-"""Chunks that nobody sent, for the reader of states: from one seed, as many as wanted.
+"""Fuzzes the snapshot receiver with any number of inputs, all generated from one seed.
 
     python -m tests.replica.fuzz --count 1000000 --seed 1
 
-An input is a round of random bytes or of damaged ones, or a chunk of a stream with something wrong
-in it: its data, its place, its checksum, what it says of the whole. Nothing may be raised but what
-the peer service expects, nothing written but below the generation that is to come, no more kept
-than one record, and a state that counts as whole must be one that was sent.
+An input is a round of random or corrupted bytes, or a snapshot chunk with wrong data, sequence
+number, checksum or snapshot hash. The receiver may raise only errors that the peer service expects,
+write only under the prefix of the next generation, and buffer at most one record. A snapshot that
+it accepts as complete must be one that was sent.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ INTRODUCTION = PeerHandshake("c", 1, 2, "n2:7001")
 
 
 class State:
-    """One that a leader may send, in chunks."""
+    """A random snapshot that a leader may send, split into chunks."""
 
     def __init__(self, group: GroupId, random: Random) -> None:
         self.meta = SnapshotMeta(
@@ -74,7 +74,7 @@ class State:
         self.pieces = [stream[at : at + size] for at in range(0, len(stream), size)]
 
     def chunk(self, stream: int, sequence: int, term: Term) -> SnapshotChunk:
-        """As it is sent."""
+        """Returns the intact chunk with the number `sequence`."""
         data = self.pieces[sequence]
         is_last = sequence == len(self.pieces) - 1
         return SnapshotChunk(
@@ -91,7 +91,7 @@ class State:
 
 
 class Fuzzer:
-    """Makes inputs and checks what becomes of them."""
+    """Generates inputs and checks how the receiver handles them."""
 
     def __init__(self, seed: int) -> None:
         self._random = Random(seed)
@@ -167,7 +167,9 @@ class Fuzzer:
         found = {
             key[len(prefix) :]: value for key, value in zip(page.keys, page.values, strict=True)
         }
-        assert any(found == state.records for state in self._states[group]), "it was never sent"
+        assert any(found == state.records for state in self._states[group]), (
+            "the accepted snapshot was never sent"
+        )
         everything = self._engine.scan(b"", None, limit=1 << 20, bytes_max=1 << 30).keys
         for key in everything:
             assert any(key.startswith(replica_prefix(each, 1)) for each in GROUPS[:-1])
@@ -181,7 +183,7 @@ class Fuzzer:
     # Inputs
 
     def _next_chunk(self, group: GroupId) -> SnapshotChunk:
-        """Of a stream that goes on, begins anew, or is changed on its way."""
+        """Returns the next chunk of the current stream or of a new one, sometimes corrupted."""
         random = self._random
         stream, state, sequence = self._streams[group]
         if sequence >= len(state.pieces) or random.random() < 0.02:

@@ -1,4 +1,4 @@
-"""A partition that takes part in transactions, whose homes the test plays."""
+"""A partition that takes part in transactions. The test plays their primary partitions."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def prepare(name, *steps, ranges=()):
 
 
 def resolve(name, intent=0):
-    """Ends the hold of `name`; with the number of the hold, the transaction has committed."""
+    """Builds the step that releases the intent of `name`. Passing its number commits it."""
     step = Resolve(name.ljust(16), intent, int(intent > 0))
     return OperationKind.RESOLVE, b"any", encode_resolve(step)
 
@@ -57,7 +57,7 @@ class Participant(World):
         self.host = self.members[self.leader].host
         self.replica = self.host.replicas[GROUP]
         self.asked = {}
-        """The holds whose homes the leader asks, by the names of their transactions."""
+        """The intents whose status the leader has requested, by transaction name."""
         self.host.intent_reads.check_status = lambda _replica, intent: self.asked.update(
             {intent.step.id.strip(): intent}
         )
@@ -68,7 +68,7 @@ class Participant(World):
         return answers
 
     def do(self, *steps):
-        """The extras of the results of a command."""
+        """Applies a command and returns the extras of its results."""
         answers = self.send(*steps)
         assert answers.status is Status.OK
         return decode_results(answers.answer.result).extras or [None] * len(steps)
@@ -77,7 +77,7 @@ class Participant(World):
         return decode_step_result(self.do(step)[0])
 
     def is_held(self, write):
-        """Whether `write` is refused because of a hold."""
+        """Whether `write` is rejected because an intent locks its key."""
         (extra,) = self.do(write)
         return extra is not None and decode_change_result(extra).status is ChangeStatus.HELD
 
@@ -92,7 +92,7 @@ class Participant(World):
         return answers
 
     def primary_answers(self, name, *, committed):
-        """Does what the leader does when the home of `name` has answered."""
+        """Acts as the leader does when the primary partition reports the status of `name`."""
         intent = self.asked.pop(name)
         done_at = Index(0)
         if committed:

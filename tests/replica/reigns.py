@@ -1,4 +1,4 @@
-"""Whether leaders of real hosts fall for no reason, in any of their groups."""
+"""Detects needless elections in any Raft group of real hosts."""
 
 from __future__ import annotations
 
@@ -18,20 +18,20 @@ _TIMEOUT_TICKS: Final = 3 * RAFT.election_ticks_max
 
 
 class WorldReigns(Checker):
-    """One of the checkers of a world, that sees each of its ticks, too."""
+    """A checker that records needless elections. The test must report each tick to it."""
 
     def __init__(self) -> None:
         self._groups: dict[GroupId, Reigns] = {}
         self._hanging_ticks: dict[ReplicaId, int] = {}
 
     def on_send(self, node: ObservedNode, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
-        """Whoever is asked to campaign has a reason."""
+        """Excuses the election that follows a leadership transfer."""
         for group, message in messages:
             if isinstance(message, TimeoutNow):
                 self._of(group).disturb()
 
     def see(self, world: World) -> None:
-        """One tick of `world` passed."""
+        """Records the leader of each group after one tick of `world`."""
         for me, member in world.members.items():
             is_hanging = member.worker.is_holding and bool(member.worker.held)
             self._hanging_ticks[me] = self._hanging_ticks.get(me, 0) + 1 if is_hanging else 0
@@ -61,7 +61,7 @@ class WorldReigns(Checker):
 
     @property
     def needless_elections(self) -> list[tuple[GroupId, int, Reign, Reign | None]]:
-        """Ends of reigns that had no reason: of which group, when, whose, and who came next."""
+        """The leader terms that ended without cause, as group, tick, old and new leader."""
         return [
             (group, *end)
             for group, reigns in self._groups.items()

@@ -1,4 +1,4 @@
-"""The door of the host: bounds, expiry, and what those are told who are turned away."""
+"""Admission control on a host: limits, request timeouts, and the reasons given for rejections."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def admission(requests_max: int = 4, bytes_max: int = 100) -> Admission:
     return Admission(ME, contacts, AdmissionLimits(requests_max, bytes_max), RaftConfig())
 
 
-def test_beyond_a_bound_a_batch_is_refused_and_the_bound_is_named() -> None:
+def test_a_batch_over_a_limit_is_rejected_with_a_message_that_names_the_limit() -> None:
     door = admission()
     assert door.admit(ONE, 4, 10) is None
     assert door.admit(OTHER, 1, 10) == "4 requests are under way; the limit is 4"
@@ -38,14 +38,14 @@ def test_beyond_a_bound_a_batch_is_refused_and_the_bound_is_named() -> None:
     assert door.admit(OTHER, 1, 11) == "90 bytes are under way; the limit is 100"
 
 
-def test_a_greedy_connection_gets_half_of_the_room_and_others_find_the_rest() -> None:
+def test_a_greedy_connection_gets_half_of_the_capacity_and_others_get_the_rest() -> None:
     door = admission(requests_max=12, bytes_max=1200)
     assert [door.admit(ONE, 1, 1) is None for _ in range(7)] == [True] * 6 + [False]
     assert [door.admit(OTHER, 1, 1) is None for _ in range(4)] == [True] * 3 + [False]
     assert door.admit(THIRD, 3, 1) is None
 
 
-def test_connections_that_are_all_greedy_get_the_same_and_leave_as_much() -> None:
+def test_greedy_connections_get_equal_shares_and_leave_one_share_free() -> None:
     door = admission(requests_max=12)
     peers = (ONE, OTHER, THIRD)
     taken = dict.fromkeys(peers, 0)
@@ -55,7 +55,7 @@ def test_connections_that_are_all_greedy_get_the_same_and_leave_as_much() -> Non
     assert taken == dict.fromkeys(peers, 3)
 
 
-def test_a_refused_connection_is_told_of_its_share() -> None:
+def test_the_rejection_of_a_greedy_connection_reports_its_share() -> None:
     door = admission(requests_max=4)
     assert door.admit(ONE, 2, 10) is None
     assert door.admit(ONE, 1, 10) == (
@@ -65,14 +65,14 @@ def test_a_refused_connection_is_told_of_its_share() -> None:
     assert door.admit(OTHER, 2, 10) is None
 
 
-def test_bytes_are_shared_as_requests_are() -> None:
+def test_the_byte_limit_is_shared_between_connections_like_the_request_limit() -> None:
     door = admission(requests_max=100, bytes_max=100)
     assert door.admit(ONE, 1, 50) is None
     assert door.admit(ONE, 1, 1) is not None
     assert door.admit(OTHER, 1, 50) is None
 
 
-def test_a_connection_with_nothing_under_way_is_forgotten() -> None:
+def test_a_connection_without_requests_in_flight_is_not_tracked() -> None:
     door = admission()
     for number in range(100):
         assert door.admit(f"[::1]:{number}", 1, 1) is None
@@ -84,13 +84,13 @@ def test_a_connection_with_nothing_under_way_is_forgotten() -> None:
     ("under_way", "all_under_way", "is_greedy"),
     [
         (PARTITION_REQUESTS_MIN - 1, 1000, False),  # too few to matter
-        (500, 500, False),  # as much is left
+        (500, 500, False),  # an equal share remains
         (501, 501, True),
         (250, 750, False),
         (251, 750, True),
     ],
 )
-def test_a_partition_has_no_more_under_way_than_is_left_for_others(
+def test_a_partition_may_have_no_more_requests_in_flight_than_remain_for_others(
     under_way: int, all_under_way: int, is_greedy: bool
 ) -> None:
     door = admission(requests_max=1000)
@@ -98,14 +98,14 @@ def test_a_partition_has_no_more_under_way_than_is_left_for_others(
     assert door.exceeds_share(cast("Replica", SimpleNamespace(requests=under_way))) == is_greedy
 
 
-def test_what_leaves_makes_room() -> None:
+def test_released_requests_free_their_capacity() -> None:
     door = admission()
     for _ in range(100):
         assert door.admit(ONE, 4, 100) is None
         door.release(ONE, 4, 100)
 
 
-def test_a_batch_larger_than_the_bounds_is_let_in_alone() -> None:
+def test_a_batch_larger_than_the_limits_is_admitted_alone() -> None:
     door = admission()
     assert door.admit(ONE, 10, 1000) is None
     assert door.admit(ONE, 1, 1) is not None
@@ -117,7 +117,7 @@ def test_a_batch_larger_than_the_bounds_is_let_in_alone() -> None:
     ("leave_in_a_tick", "under_way", "ticks"),
     [(0, 4000, DRAIN_TICKS_MAX), (100, 4000, 20), (100, 2000, 10), (100, 10, 1), (0, 0, 20)],
 )
-def test_who_is_refused_is_told_when_half_of_what_is_under_way_will_have_left(
+def test_the_retry_hint_is_the_time_to_drain_half_of_the_requests_in_flight(
     leave_in_a_tick: int, under_way: int, ticks: int
 ) -> None:
     door = admission(requests_max=10_000)
@@ -129,7 +129,7 @@ def test_who_is_refused_is_told_when_half_of_what_is_under_way_will_have_left(
     assert door.drains_in_ticks() == ticks
 
 
-def test_a_request_expires_in_its_tick_and_not_before() -> None:
+def test_a_request_times_out_at_its_deadline_and_not_before() -> None:
     door = admission()
     answers = Answers()
     door.expire_in(ReadRequest(answers, 0, [b"key"]), 3)
@@ -140,7 +140,7 @@ def test_a_request_expires_in_its_tick_and_not_before() -> None:
     assert answers.status is Status.UNAVAILABLE
 
 
-def test_a_write_that_was_not_proposed_expires_as_certainly_not_applied() -> None:
+def test_a_write_that_times_out_is_unavailable_unless_it_was_already_proposed() -> None:
     door = admission()
     waiting, proposed = Answers(), Answers()
     door.expire_in(WriteRequest(waiting, 0, b"command"), 1)
@@ -152,7 +152,7 @@ def test_a_write_that_was_not_proposed_expires_as_certainly_not_applied() -> Non
     assert proposed.status is Status.UNKNOWN
 
 
-def test_a_settled_request_is_not_answered_again_and_holds_no_payload() -> None:
+def test_a_settled_request_gets_no_second_response_and_drops_its_payload() -> None:
     door = admission()
     answers = Answers()
     request = WriteRequest(answers, 0, b"command")
@@ -163,7 +163,7 @@ def test_a_settled_request_is_not_answered_again_and_holds_no_payload() -> None:
     assert answers.status is Status.OK
 
 
-def test_an_abandoned_request_is_never_answered() -> None:
+def test_an_abandoned_request_gets_no_response() -> None:
     answers = Answers()
     request = WriteRequest(answers, 0, b"command")
     request.abandon()

@@ -1,4 +1,4 @@
-"""What is committed is applied in order, up to each mark before anything after it."""
+"""Committed entries are applied in order, and a scrub mark is reported before any later entry."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ PARTITION = GroupId(1)
 
 
 class Engine:
-    """Applies, or refuses as long as it is full; says what was done, in order."""
+    """An apply queue on a fake engine that records each apply, and rejects it while full."""
 
     def __init__(self) -> None:
         self.is_full = False
@@ -77,7 +77,9 @@ MARK = encode_mark(at_full_speed=True)
 
 
 @pytest.mark.parametrize("group", [META_GROUP, PARTITION])
-def test_what_follows_a_mark_is_applied_after_it_was_seen(group: GroupId) -> None:
+def test_entries_after_a_scrub_mark_are_applied_only_after_the_mark_is_reported(
+    group: GroupId,
+) -> None:
     engine = Engine()
     engine.replicas[PARTITION].is_awaited = True
     engine.queue.add(group, bundle(4, b"a", MARK, b"b", b"c"))
@@ -91,7 +93,7 @@ def test_what_follows_a_mark_is_applied_after_it_was_seen(group: GroupId) -> Non
 
 
 @pytest.mark.parametrize("group", [META_GROUP, PARTITION])
-def test_what_a_full_engine_refuses_is_applied_in_order_when_there_is_room(group: GroupId) -> None:
+def test_entries_that_a_full_engine_rejected_are_retried_in_order_on_a_tick(group: GroupId) -> None:
     engine = Engine()
     engine.is_full = True
     engine.replicas[PARTITION].is_awaited = True
@@ -103,7 +105,7 @@ def test_what_a_full_engine_refuses_is_applied_in_order_when_there_is_room(group
     assert engine.done == []
     engine.is_full = False
     engine.queue.run()
-    assert engine.done == [], "only a tick tries again"
+    assert engine.done == [], "only a tick retries"
     engine.queue.tick()
     assert engine.queue.refused_ticks == 0
     assert engine.done == [f"{group} applies [1, 2]", f"{group} has 2"]
@@ -117,7 +119,7 @@ def applies(*indexes: int) -> list[str]:
     return [f"1 applies {list(indexes)}", f"1 has {indexes[-1]}"]
 
 
-def test_what_nobody_waits_for_is_left_for_some_ticks_and_goes_in_together() -> None:
+def test_entries_that_nobody_awaits_are_deferred_and_applied_together() -> None:
     engine = Engine()
     for index in (1, 2, 3):
         engine.queue.add(PARTITION, bundle(index, b"a"))
@@ -129,7 +131,7 @@ def test_what_nobody_waits_for_is_left_for_some_ticks_and_goes_in_together() -> 
     assert engine.done == applies(1, 2, 3)
 
 
-def test_of_too_much_that_is_left_the_oldest_is_applied() -> None:
+def test_the_oldest_deferred_entries_are_applied_at_the_byte_limit() -> None:
     engine = Engine()
     for index in range(1, TOO_MANY):
         engine.queue.add(PARTITION, bundle(index, LARGE))
@@ -139,11 +141,11 @@ def test_of_too_much_that_is_left_the_oldest_is_applied() -> None:
     engine.queue.run()
     assert engine.done == applies(1)
     engine.queue.run()
-    assert engine.done == applies(1), "what was applied does not count any more"
+    assert engine.done == applies(1), "applied entries no longer count"
 
 
 @pytest.mark.parametrize("ends", ["without a write", "another write"])
-def test_too_much_is_left_while_one_write_to_the_log_is_under_way(ends: str) -> None:
+def test_deferred_entries_may_exceed_the_byte_limit_for_one_log_write(ends: str) -> None:
     engine = Engine()
     engine.queue.add(PARTITION, bundle(1, *[LARGE] * TOO_MANY))
     engine.queue.run(write_in_flight=7)
@@ -154,7 +156,7 @@ def test_too_much_is_left_while_one_write_to_the_log_is_under_way(ends: str) -> 
     before = len(engine.done)
     engine.queue.add(PARTITION, bundle(TOO_MANY + 1, LARGE))
     engine.queue.run(write_in_flight=9)
-    assert len(engine.done) == before, "it is left anew"
+    assert len(engine.done) == before, "entries are deferred again"
 
 
 def test_bundles_do_not_grow_without_bound_while_the_engine_is_full() -> None:
@@ -169,7 +171,7 @@ def test_bundles_do_not_grow_without_bound_while_the_engine_is_full() -> None:
     assert engine.done == applies(1) + applies(2) + applies(3)
 
 
-def test_what_is_dropped_does_not_count() -> None:
+def test_dropped_entries_do_not_count_toward_the_byte_limit() -> None:
     engine = Engine()
     engine.queue.add(PARTITION, bundle(1, *[LARGE] * TOO_MANY))
     engine.queue.drop(PARTITION)
@@ -179,7 +181,7 @@ def test_what_is_dropped_does_not_count() -> None:
 
 
 @pytest.mark.parametrize("group", [META_GROUP, PARTITION])
-def test_what_somebody_waits_for_is_applied_whatever_the_log_does(group: GroupId) -> None:
+def test_awaited_entries_are_applied_even_while_a_log_write_is_in_flight(group: GroupId) -> None:
     engine = Engine()
     engine.replicas[PARTITION].is_awaited = True
     engine.queue.add(group, bundle(1, b"a"))
@@ -187,7 +189,7 @@ def test_what_somebody_waits_for_is_applied_whatever_the_log_does(group: GroupId
     assert engine.done == [f"{group} applies [1]", f"{group} has 1"]
 
 
-def test_who_wants_to_read_a_partition_has_it_caught_up() -> None:
+def test_catch_up_applies_the_deferred_entries_of_a_partition() -> None:
     engine = Engine()
     engine.queue.add(PARTITION, bundle(1, b"a"))
     engine.queue.catch_up(PARTITION)
@@ -196,7 +198,7 @@ def test_who_wants_to_read_a_partition_has_it_caught_up() -> None:
     assert engine.done == applies(1)
 
 
-def test_nobody_catches_up_past_what_was_refused() -> None:
+def test_catch_up_does_not_retry_entries_that_the_engine_rejected() -> None:
     engine = Engine()
     engine.is_full = True
     engine.replicas[PARTITION].is_awaited = True
@@ -204,4 +206,4 @@ def test_nobody_catches_up_past_what_was_refused() -> None:
     engine.queue.run()
     engine.is_full = False
     engine.queue.catch_up(PARTITION)
-    assert engine.done == [], "only a tick tries again"
+    assert engine.done == [], "only a tick retries"

@@ -1,8 +1,8 @@
-"""What an operation costs, counted and not timed: rounds, messages, syncs, bytes and calls of
-functions, over all three nodes of a cluster. The same on every machine.
+"""The cost of an operation on all three nodes of a cluster: rounds, messages, syncs, bytes and
+function calls. Costs are counted, not timed, so they are the same on every machine.
 
-Where a change makes something dearer, it is to be looked at, and the figure raised only with a
-reason; where it makes it cheaper, the figure is to follow, so that it stays cheap.
+If a change raises a cost, investigate it, and raise the expected figure only for a reason. If it
+lowers a cost, lower the figure too, so that the gain is kept.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class CountingLog:
 
 @dataclass
 class Costs:
-    """Of one batch, which is waited for."""
+    """The cost of one batch that runs to completion before the next one starts."""
 
     rounds: float
     messages: float
@@ -54,7 +54,7 @@ class Costs:
 
 
 def measure(batch: Callable[[World, int], Answers], partitions: int) -> Costs:
-    """What batches cost on average, one after another; the first ones, which warm caches, apart."""
+    """Returns the average cost of sequential batches, after a warm-up that is not counted."""
     world = World(partitions=partitions, seed=5, segment_bytes=1 << 22)
     world.until(world.serves)
     world.tick(3)
@@ -113,7 +113,7 @@ def count_calls(work: Callable[[], None]) -> int:
 
 
 def puts(count: int) -> Callable[[World, int], Answers]:
-    """Batches of so many puts to keys of one partition, over and over."""
+    """Returns a function that sends a batch of `count` puts to one partition."""
 
     def batch(world: World, number: int) -> Answers:
         partition = world.partition_of(b"key")
@@ -128,7 +128,7 @@ def puts(count: int) -> Callable[[World, int], Answers]:
 
 
 def kept(batch: Callable[[World, int], Answers]) -> Callable[[World, int], Answers]:
-    """The same in a partition that keeps its changes for watchers."""
+    """Wraps `batch` so that the partition keeps its history for watchers."""
 
     def first_ordered(world: World, number: int) -> Answers:
         if number == 0:
@@ -156,7 +156,7 @@ def gets(count: int) -> Callable[[World, int], Answers]:
 
 
 def gets_of_all(world: World, _number: int) -> Answers:
-    """A get of each partition, at each of the leaders."""
+    """Sends one get to the leader of each partition."""
     last = Answers()
     for member in world.nodes:
         for group, replica in member.host.replicas.items():
@@ -177,7 +177,7 @@ EXPECTED = {
 
 
 @pytest.mark.parametrize("case", EXPECTED)
-def test_costs_are_what_they_were(case: str) -> None:
+def test_operation_costs_match_the_recorded_baseline(case: str) -> None:
     batch, partitions, expected = EXPECTED[case]
     found = measure(batch, partitions)
     for each in fields(Costs):

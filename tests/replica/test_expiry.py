@@ -1,4 +1,4 @@
-"""Keys end when their time is over, by the clock of the partition and by its log alone."""
+"""Keys expire by the partition's clock, and only through entries of its log."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def agree(world: World) -> bool:
     return len({(s.applied_index, fingerprint(s)) for s in states(world)}) == 1
 
 
-def test_a_key_ends_within_two_ticks_of_its_time(world: World) -> None:
+def test_a_key_expires_within_two_ticks_of_its_ttl(world: World) -> None:
     put(world, [KEY], 20 * TICK_MS)
     world.tick(19)
     assert read(world) == b"value"
@@ -70,7 +70,7 @@ def test_a_key_ends_within_two_ticks_of_its_time(world: World) -> None:
     world.until(lambda: agree(world))
 
 
-def test_a_ttl_that_is_renewed_does_not_end(world: World) -> None:
+def test_a_key_whose_ttl_is_renewed_or_removed_does_not_expire(world: World) -> None:
     for _ in range(5):
         put(world, [KEY], 20 * TICK_MS)
         world.tick(15)
@@ -80,7 +80,7 @@ def test_a_ttl_that_is_renewed_does_not_end(world: World) -> None:
     assert read(world) == b"for ever"
 
 
-def test_it_ends_under_another_leader_too_and_not_early(world: World) -> None:
+def test_a_key_expires_after_a_failover_and_not_early(world: World) -> None:
     behind = CLOCK_BEHIND_MS_MAX // TICK_MS
     put(world, [KEY], 3 * CLOCK_BEHIND_MS_MAX)
     world.tick(behind + 10)
@@ -89,10 +89,10 @@ def test_it_ends_under_another_leader_too_and_not_early(world: World) -> None:
     world.tick(2 * behind - 15)
     assert read(world) == b"value", "time without a leader does not count"
     world.tick(20)
-    assert read(world) is None, "what the first leader had put into the log does"
+    assert read(world) is None, "time that the first leader logged counts"
 
 
-def test_the_clock_is_put_into_the_log_only_where_keys_are_to_end(world: World) -> None:
+def test_the_leader_logs_its_clock_only_while_keys_have_a_ttl(world: World) -> None:
     def entries() -> int:
         return max(state.applied_index for state in states(world))
 
@@ -105,13 +105,13 @@ def test_the_clock_is_put_into_the_log_only_where_keys_are_to_end(world: World) 
     assert entries() == before + 2
 
 
-def test_a_restart_of_all_nodes_stops_the_clock_and_forgets_no_ttl(world: World) -> None:
+def test_a_restart_of_all_nodes_pauses_the_clock_and_loses_no_ttl(world: World) -> None:
     put(world, [KEY], 100 * TICK_MS)
     world.tick(50)
     world.put(b"other", b"")
     for me in list(world.members):
         member = world.crash(me)
-        world.ahead_s[me] = 7 - world.true_s  # another boot, another start of its clock
+        world.ahead_s[me] = 7 - world.true_s  # after a reboot, the clock has a new origin
         world.start(me, member.files, member.engine)
     world.until(world.serves)
     assert read(world) == b"value"
@@ -119,7 +119,7 @@ def test_a_restart_of_all_nodes_stops_the_clock_and_forgets_no_ttl(world: World)
     assert read(world) is None
 
 
-def test_a_clock_that_jumps_ends_keys_early_by_no_more_than_the_jump(world: World) -> None:
+def test_a_clock_jump_expires_keys_early_by_no_more_than_the_jump(world: World) -> None:
     put(world, [KEY], 100 * TICK_MS)
     world.ahead_s[leader(world)] += 40 * TICK_S
     world.tick(58)
@@ -128,7 +128,7 @@ def test_a_clock_that_jumps_ends_keys_early_by_no_more_than_the_jump(world: Worl
     assert read(world) is None
 
 
-def test_what_has_ended_does_not_come_back_with_a_leader_whose_clock_is_behind(
+def test_an_expired_key_does_not_return_under_a_leader_whose_clock_is_behind(
     world: World,
 ) -> None:
     put(world, [KEY], 20 * TICK_MS)
@@ -143,7 +143,7 @@ def test_what_has_ended_does_not_come_back_with_a_leader_whose_clock_is_behind(
     assert min(state.clock_ms for state in states(world)) >= before
 
 
-def test_an_old_leader_ends_nothing(world: World) -> None:
+def test_a_deposed_leader_expires_no_keys(world: World) -> None:
     put(world, [KEY], 20 * TICK_MS)
     old = leader(world)
     world.isolate(old)
@@ -155,7 +155,7 @@ def test_an_old_leader_ends_nothing(world: World) -> None:
     assert read(world) == b"value"
 
 
-def test_many_keys_that_end_at_once_leave_room_for_writes_between_them(world: World) -> None:
+def test_mass_expiry_does_not_block_writes(world: World) -> None:
     count = 5 * EXPIRED_PER_TICK_MAX
     for start in range(0, count, 1000):
         put(world, [b"%06d" % n for n in range(start, min(start + 1000, count))], 50 * TICK_MS)
@@ -173,7 +173,7 @@ def test_many_keys_that_end_at_once_leave_room_for_writes_between_them(world: Wo
     assert read(world, b"w3") == b""
 
 
-def test_partitions_take_turns_at_ending_many_keys() -> None:
+def test_partitions_take_turns_at_mass_expiry() -> None:
     world = World(partitions=4)
     world.until(world.serves)
     by_partition: dict[PartitionId, list[bytes]] = defaultdict(list)

@@ -1,11 +1,11 @@
-"""A sample of what `python -m tests.replica.fuzz` runs at length."""
+"""A short run of the fuzzer that `python -m tests.replica.fuzz` runs at length."""
 
 from __future__ import annotations
 
 from tests.replica.fuzz import Fuzzer
 
 
-def test_a_state_that_counts_as_whole_was_sent_whatever_else_arrives() -> None:
+def test_the_receiver_accepts_only_snapshots_that_were_sent_under_fuzzed_input() -> None:
     fuzzer = Fuzzer(seed=0)
     fuzzer.run(20_000)
     outcomes = fuzzer.outcomes

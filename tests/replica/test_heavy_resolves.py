@@ -1,4 +1,4 @@
-"""Many resolves of large parts are applied over several turns, whichever command names them."""
+"""Many resolves of large transaction parts are spread over turns, even if sent in one command."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def prepared(world):
 
 
 @pytest.mark.parametrize("level", [ELASTIC, LEVEL])
-def test_no_turn_applies_more_than_the_limit(monkeypatch, level):
+def test_no_turn_applies_more_resolves_than_the_weight_limit(monkeypatch, level):
     monkeypatch.setattr(heavy_resolves, "COMPLEX_WEIGHT_MAX", 4)
     monkeypatch.setattr(applier, "ROUND_WORK_BYTES", 4 * KEY_COST_BYTES)
     world = Participant(level)

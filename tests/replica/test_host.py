@@ -1,4 +1,4 @@
-"""The host: rounds over all groups of a node, on a world without clock or sockets."""
+"""The host, which runs rounds over all Raft groups of a node, tested without clock or sockets."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def follower(world: World, key: bytes = KEY) -> ReplicaId:
     return next(me for me in world.members if me != leader(world, key))
 
 
-def test_the_first_start_makes_one_map_for_all_nodes(world: World) -> None:
+def test_bootstrap_gives_all_nodes_the_same_cluster_map(world: World) -> None:
     maps = [member.host.meta.map for member in world.members.values()]
     assert maps[0] is not None
     assert maps.count(maps[0]) == 3
@@ -59,7 +59,7 @@ def test_a_cluster_of_any_size_serves(size: int) -> None:
     assert written.status is Status.OK
 
 
-def test_leaders_come_to_rest_where_the_map_prefers_them(world: World) -> None:
+def test_leadership_settles_on_the_preferred_leaders(world: World) -> None:
     cluster_map = world.first_map()
 
     def balanced() -> bool:
@@ -71,7 +71,7 @@ def test_leaders_come_to_rest_where_the_map_prefers_them(world: World) -> None:
     world.until(balanced)
 
 
-def test_a_write_is_answered_when_a_majority_has_persisted_it(world: World) -> None:
+def test_a_write_is_acknowledged_when_a_majority_has_persisted_it(world: World) -> None:
     for me in world.members:
         if me != leader(world):
             world.members[me].worker.is_holding = True
@@ -98,7 +98,7 @@ def test_the_leader_sends_before_its_own_write_is_synced(world: World) -> None:
     assert written.status is Status.OK
 
 
-def test_writes_that_come_while_the_log_writes_share_the_next_write(world: World) -> None:
+def test_writes_that_arrive_during_a_log_write_share_the_next_sync(world: World) -> None:
     member = world.members[leader(world)]
     member.worker.is_holding = True
     first = world.put(KEY, b"first")
@@ -136,7 +136,7 @@ def test_writes_to_several_groups_travel_in_one_message_per_peer() -> None:
     assert len(rounds) == 2  # one for each of the two peers
 
 
-def test_a_host_says_how_long_its_longest_round_took_since_it_was_last_asked(world: World) -> None:
+def test_a_host_reports_its_longest_round_since_the_last_query(world: World) -> None:
     host = world.members[ONE].host
     times = iter((1.0, 1.25, 5.0, 5.75, 9.0, 9.5))
     host._rounds._shared.monotonic_s = lambda: next(times)
@@ -146,7 +146,7 @@ def test_a_host_says_how_long_its_longest_round_took_since_it_was_last_asked(wor
     assert [host.take_longest_round_s(), host.take_longest_round_s()] == [0.75, 0.0]
 
 
-def test_a_read_sees_every_write_answered_before_it(world: World) -> None:
+def test_a_read_sees_every_write_acknowledged_before_it(world: World) -> None:
     for number in range(20):
         written = world.put(KEY, b"%d" % number)
         world.run()
@@ -164,14 +164,14 @@ def test_a_read_needs_a_majority(world: World) -> None:
     assert read.status in (Status.NOT_LEADER, Status.UNAVAILABLE)
 
 
-def test_a_follower_refuses_and_names_the_leader(world: World) -> None:
+def test_a_follower_rejects_a_write_and_names_the_leader(world: World) -> None:
     refused = world.put(KEY, b"value", at=follower(world))
     assert refused.answer is not None
     assert refused.status is Status.NOT_LEADER
     assert refused.answer.leader == leader(world)
 
 
-def test_a_replica_without_a_leader_says_unavailable(world: World) -> None:
+def test_a_replica_without_a_leader_responds_unavailable(world: World) -> None:
     me = follower(world)
     world.isolate(me)
     world.tick(2 * RAFT.election_ticks_max)
@@ -192,7 +192,9 @@ def test_a_write_without_a_majority_in_reach_is_never_proposed(world: World) -> 
     assert world.members[me].host.replicas[group_of_key(world)].core.last_index == before
 
 
-def test_a_partition_without_a_majority_takes_no_more_room_than_it_leaves(world: World) -> None:
+def test_a_partition_without_a_quorum_uses_at_most_half_of_the_admission_limit(
+    world: World,
+) -> None:
     me = leader(world)
     host = world.members[me].host
     host.admission.limits = AdmissionLimits(requests_max=200)  # type: ignore[misc]
@@ -208,7 +210,7 @@ def test_a_partition_without_a_majority_takes_no_more_room_than_it_leaves(world:
     assert {each.status for each in waiting} == {None}
 
 
-def test_a_write_lost_with_its_leader_is_definite_once_another_entry_stands_there(
+def test_a_deposed_leader_s_write_fails_definitely_once_its_entry_is_overwritten(
     world: World,
 ) -> None:
     me = leader(world)
@@ -224,7 +226,7 @@ def test_a_write_lost_with_its_leader_is_definite_once_another_entry_stands_ther
     assert value_of(read) is None
 
 
-def test_a_write_nobody_settles_ends_as_unknown(world: World) -> None:
+def test_a_write_that_never_commits_times_out_as_unknown(world: World) -> None:
     me = leader(world)
     world.isolate(me)
     written = world.put(KEY, b"open", at=me)
@@ -232,7 +234,7 @@ def test_a_write_nobody_settles_ends_as_unknown(world: World) -> None:
     assert written.status is Status.UNKNOWN
 
 
-def test_what_was_answered_survives_the_crash_of_all_nodes(world: World) -> None:
+def test_acknowledged_writes_survive_the_crash_of_all_nodes(world: World) -> None:
     written = {
         b"%d" % number: world.put(b"%d" % number, b"value %d" % number) for number in range(40)
     }
@@ -241,7 +243,7 @@ def test_what_was_answered_survives_the_crash_of_all_nodes(world: World) -> None
     crashed = {me: world.crash(me) for me in list(world.members)}
     world.soon.clear()
     for me, member in crashed.items():
-        world.start(me, member.files, MemoryEngine())  # all must come from the log
+        world.start(me, member.files, MemoryEngine())  # all data must be replayed
     world.until(world.serves)
     for key in written:
         read = world.get(key)
@@ -291,7 +293,7 @@ def test_replicas_hold_the_same_state_at_the_same_index(world: World) -> None:
         assert len({fingerprint(state) for state in states}) == 1
 
 
-def test_groups_without_work_fall_quiet_and_say_nothing(world: World) -> None:
+def test_idle_groups_become_quiet_and_send_no_messages(world: World) -> None:
     def all_quiet() -> bool:
         return all(
             replica.core.is_quiet
@@ -299,7 +301,7 @@ def test_groups_without_work_fall_quiet_and_say_nothing(world: World) -> None:
             for replica in member.host.replicas.values()
         )
 
-    world.tick(LONG_TICKS)  # leaders have come to rest
+    world.tick(LONG_TICKS)  # leadership has settled
     world.until(all_quiet)
     before = [member.host.messages_sent for member in world.members.values()]
     world.tick(LONG_TICKS)
@@ -319,7 +321,7 @@ def test_a_quiet_group_gets_a_new_leader_when_its_leader_dies(world: World) -> N
     assert written.status is Status.OK
 
 
-def test_a_node_that_comes_back_hears_of_its_quiet_groups_leader_at_once(world: World) -> None:
+def test_a_restarted_node_learns_the_leader_of_a_quiet_group_at_once(world: World) -> None:
     world.tick(LONG_TICKS)
     me = follower(world)
     world.members[me].engine.flush()
@@ -334,7 +336,7 @@ def test_a_node_that_comes_back_hears_of_its_quiet_groups_leader_at_once(world: 
     assert (replica.core.leader, replica.core.term) == (leader(world), term)
 
 
-def test_leaders_go_where_the_map_says_and_stay_there(world: World) -> None:
+def test_leadership_follows_the_preferred_leaders_and_stays_there(world: World) -> None:
     groups = [group_of(info.partition) for info in world.first_map().partitions]
 
     def prefer(wanted: dict[PartitionId, ReplicaId]) -> None:
@@ -370,7 +372,7 @@ def test_draining_hands_all_leadership_over(world: World) -> None:
     assert not any(replica.is_leader for replica in member.host.replicas.values())
 
 
-def test_a_cluster_that_drains_as_a_whole_comes_to_an_end(world: World) -> None:
+def test_draining_all_nodes_at_once_terminates(world: World) -> None:
     for member in world.members.values():
         member.leader_balancer.drain()
     world.until(
@@ -379,7 +381,7 @@ def test_a_cluster_that_drains_as_a_whole_comes_to_an_end(world: World) -> None:
     )
 
 
-def test_a_node_alone_has_nobody_to_hand_over_to() -> None:
+def test_draining_a_single_node_transfers_no_leadership() -> None:
     world = World(size=1)
     world.until(world.serves)
     world.members[ONE].leader_balancer.drain()

@@ -1,5 +1,5 @@
-"""A node that left a group and came back is another member of it: what was said to the earlier one,
-or by it, counts for nothing."""
+"""A node that left a group and rejoined is a new member: messages to or from its earlier member
+epoch are ignored."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ KEY = b"key"
 
 @pytest.fixture
 def world() -> World:
-    """Of three nodes, two of which came by moves. The first one leads."""
+    """A cluster of three nodes, two of which joined by replica moves. The first one leads."""
     world = World(partitions=1, member_epochs=MEMBER_EPOCHS, checkers=all_checkers())
     world.until(lambda: world.serves() and world.connect_to_leader(GROUP) == ONE)
     world.tick(LONG_TICKS)
@@ -55,7 +55,7 @@ def member(me: ReplicaId) -> MemberId:
     return member_of(me, MEMBER_EPOCHS.get(me, 0))
 
 
-def test_members_that_came_by_moves_serve_like_any_others(world: World) -> None:
+def test_members_that_joined_by_moves_serve_like_any_others(world: World) -> None:
     wire = Wire(world)
     written = world.put(KEY, b"value")
     world.until(lambda: written.status is Status.OK)
@@ -73,13 +73,13 @@ def test_members_that_came_by_moves_serve_like_any_others(world: World) -> None:
     assert found.members == (member(ONE), member(TWO), member(THREE))
 
 
-def test_one_of_them_can_lead(world: World) -> None:
+def test_a_member_that_joined_by_a_move_can_lead(world: World) -> None:
     world.members[ONE].host.transfer_leadership(GROUP, THREE)
     world.until(lambda: world.connect_to_leader(GROUP) == THREE)
     world.until(world.serves)
     refused = world.get(KEY, at=TWO)
     assert refused.answer is not None
-    assert refused.answer.leader == THREE, "clients know nodes, not stays"
+    assert refused.answer.leader == THREE, "clients know nodes, not member epochs"
     written = world.put(KEY, b"value")
     world.until(lambda: written.status is Status.OK)
 
@@ -136,7 +136,7 @@ TO_A_FOLLOWER: dict[str, tuple[int, Callable[[World], Say]]] = {
 
 @pytest.mark.parametrize("kind", TO_A_FOLLOWER)
 @pytest.mark.parametrize("member_epoch", [0, 4])
-def test_a_follower_passes_over_what_was_meant_for_an_earlier_stay(
+def test_a_follower_ignores_messages_for_an_earlier_member_epoch(
     world: World, kind: str, member_epoch: int
 ) -> None:
     wire = Wire(world)
@@ -156,12 +156,12 @@ def test_a_follower_passes_over_what_was_meant_for_an_earlier_stay(
 
 @pytest.fixture
 def cut_off(world: World) -> World:
-    """The leader has a write and a read under way that nobody has heard of."""
+    """The cluster with its leader isolated, so that its writes and reads reach no peer."""
     world.isolate(ONE)
     return world
 
 
-def test_an_acknowledgement_of_an_earlier_stay_commits_nothing(cut_off: World) -> None:
+def test_an_acknowledgement_from_an_earlier_member_epoch_commits_nothing(cut_off: World) -> None:
     world = cut_off
     written = world.put(KEY, b"value", at=ONE)
     world.run()
@@ -178,7 +178,7 @@ def test_an_acknowledgement_of_an_earlier_stay_commits_nothing(cut_off: World) -
     world.until(lambda: written.status is Status.OK)
 
 
-def test_an_earlier_stay_confirms_no_leadership(cut_off: World) -> None:
+def test_an_earlier_member_epoch_cannot_confirm_leadership(cut_off: World) -> None:
     world = cut_off
     read = world.get(KEY, at=ONE)
     world.run()
@@ -195,8 +195,8 @@ def test_an_earlier_stay_confirms_no_leadership(cut_off: World) -> None:
     assert read.status is None
 
 
-def test_a_vote_of_an_earlier_stay_elects_nobody(world: World) -> None:
-    """It was given on account of a log that is lost."""
+def test_a_vote_from_an_earlier_member_epoch_elects_nobody(world: World) -> None:
+    """The vote was granted on the basis of a log that no longer exists."""
     world.crash(ONE)
     world.cut |= {(TWO, THREE), (THREE, TWO)}
     host = world.members[THREE].host
@@ -215,7 +215,9 @@ def test_a_vote_of_an_earlier_stay_elects_nobody(world: World) -> None:
     assert world.connect_to_leader(GROUP) is None
 
 
-def test_what_an_earlier_stay_says_of_a_scrub_or_asks_for_is_not_heard(world: World) -> None:
+def test_a_scrub_hash_or_read_index_request_from_an_earlier_member_epoch_has_no_effect(
+    world: World,
+) -> None:
     host = world.members[ONE].host
     core = host.replicas[GROUP].core
     host.scrubber.rounds.request(GROUP)

@@ -55,7 +55,7 @@ class Cluster(World):
 
 
 @pytest.mark.parametrize("level", [ELASTIC, VERSIONED_RULES])
-def test_a_large_result_goes_after_its_client_was_idle_if_all_nodes_know_how(
+def test_the_large_result_of_an_idle_client_is_dropped_if_the_feature_level_allows(
     level: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Cluster, "level", level)
@@ -75,7 +75,7 @@ def test_a_large_result_goes_after_its_client_was_idle_if_all_nodes_know_how(
     }
 
 
-def test_replicas_reach_the_same_bytes_however_they_cut_their_rounds() -> None:
+def test_dropping_results_gives_the_same_state_however_the_log_is_split_into_rounds() -> None:
     kinds = bytes([OperationKind.DROP_RESULTS])
     drop = with_rules(encode_command(kinds, [b""], [(3).to_bytes(8, "little")]))
     commands = [swap(client, 1, LARGE) for client in (1, 2, 3, 4)] + [drop, swap(2, 2, b"")]

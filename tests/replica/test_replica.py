@@ -1,6 +1,5 @@
-"""Requests that wait in a replica: each is answered, none too early, and only what is certain is
-called so.
-"""
+"""Requests that wait in a replica: each gets a response, none too early, and a definite status only
+if the outcome is certain."""
 
 from __future__ import annotations
 
@@ -16,7 +15,7 @@ from tests.replica.world import RAFT, Answers, World
 KEY = b"key"
 
 
-def test_an_open_write_ends_an_election_timeout_after_leadership_is_lost() -> None:
+def test_a_pending_write_becomes_unknown_an_election_timeout_after_leadership_is_lost() -> None:
     world = World()
     world.until(world.serves)
     group = group_of(world.partition_of(KEY))
@@ -31,7 +30,7 @@ def test_an_open_write_ends_an_election_timeout_after_leadership_is_lost() -> No
 
 
 class Leader:
-    """A replica of three that leads, and proposes what it is given."""
+    """The leader of a group of three, which proposes the writes that the test submits."""
 
     def __init__(self) -> None:
         self.solo = Solo()
@@ -54,8 +53,8 @@ class Leader:
         self.replica.on_ready(self.solo.bundles[-1])
 
 
-def test_a_write_whose_place_goes_to_another_proposal_may_still_be_applied() -> None:
-    """Its entry is no longer in this log; who has it may win the next election and commit it."""
+def test_a_write_whose_index_is_reused_by_another_proposal_is_unknown() -> None:
+    """Its entry has left this log, but a peer that has it may win an election and commit it."""
     leader = Leader()
     under_a_first_entry, under_a_proposal = leader.write(), leader.write()
     leader.step(leader.solo.append(term=2, terms=[2], sender=TWO))
@@ -74,21 +73,21 @@ def test_a_write_whose_place_goes_to_another_proposal_may_still_be_applied() -> 
 KEY = b"key"
 
 
-def test_reads_asked_for_in_two_rounds_at_once_are_all_answered() -> None:
+def test_concurrent_reads_from_two_rounds_both_succeed() -> None:
     world = World()
     world.until(world.serves)
     leader = world.connect_to_leader(group_of(world.partition_of(KEY)))
     assert leader is not None
     first = world.get(KEY)
     world.soon.popleft()()
-    assert world.soon, "the first is under way"
+    assert world.soon, "the first read is in flight"
     second = world.get(KEY)
     world.run()
     assert (first.status, second.status) == (Status.OK, Status.OK)
 
 
 class Alone:
-    """The only replica of its group, whose bundles are taken by hand."""
+    """The only replica of its group. The test fetches each `Ready` by hand."""
 
     def __init__(self) -> None:
         self.solo = Solo(size=1)
@@ -101,7 +100,7 @@ class Alone:
         return ready
 
 
-def test_a_confirmed_read_waits_until_what_was_committed_before_it_is_applied() -> None:
+def test_a_confirmed_read_waits_until_its_read_index_is_applied() -> None:
     alone = Alone()
     raft, replica = alone.solo.raft, alone.replica
     written = raft.propose(b"x")

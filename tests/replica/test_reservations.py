@@ -1,4 +1,4 @@
-"""Transactions that keep holding a key cannot keep it from being written, or from expiring."""
+"""Transactions that keep locking a key cannot starve its writers or keep it from expiring."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def world():
 @pytest.mark.parametrize("first", [get(K), put(K, b"1")], ids=["reader", "writer"])
 @pytest.mark.parametrize("later", [get(K), put(K, b"1")], ids=["reader", "writer"])
 @pytest.mark.parametrize("write", [put(K, b"2"), increment(K, 1)], ids=["put", "increment"])
-def test_prepares_yield_until_a_refused_write_has_had_its_turn(world, first, later, write):
+def test_prepares_yield_until_a_blocked_write_has_had_its_turn(world, first, later, write):
     world.step(prepare(b"first", first))
     assert world.is_held(write)
     world.step(resolve(b"first"))
@@ -69,7 +69,7 @@ def test_transactions_that_write_into_their_range_do_not_yield_to_each_other(wor
     assert world.step(one).status is DONE
 
 
-def test_the_rest_of_a_command_goes_on_and_all_replicas_agree(world):
+def test_other_steps_of_a_command_are_applied_when_a_prepare_yields(world):
     world.step(prepare(b"first", get(K)))
     assert world.is_held(put(K, b"1"))
     extras = world.do(
@@ -82,7 +82,7 @@ def test_the_rest_of_a_command_goes_on_and_all_replicas_agree(world):
         assert (b"b" in state.intents, K in state.intents, state.revision) == (True, False, 1)
 
 
-def test_a_write_that_does_not_come_again_loses_its_reservation(world):
+def test_a_write_that_is_not_retried_loses_its_reservation(world):
     world.step(prepare(b"first", get(K)))
     assert world.is_held(put(K, b"1"))
     world.tick(math.ceil(RESERVED_S / TICK_S) + 1)
@@ -111,7 +111,7 @@ def test_a_write_right_behind_the_last_resolve_does_not_revive_an_expired_key(wo
     assert value_of(found) is None
 
 
-def test_a_former_holder_of_a_lock_cannot_keep_the_present_one_waiting(world):
+def test_a_former_lock_holder_cannot_starve_the_current_one(world):
     def fenced(key, token):
         return change(key, Action.PUT, b"v", fence=Fence(b"lock", token))
 
@@ -123,7 +123,7 @@ def test_a_former_holder_of_a_lock_cannot_keep_the_present_one_waiting(world):
     assert not world.is_held(fenced(K, 2))
 
 
-def test_while_older_nodes_may_run_the_log_has_what_the_client_sent():
+def test_reservations_do_not_rewrite_commands_while_older_nodes_may_run():
     world = Participant(ELASTIC)
     world.step(prepare(b"first", get(K)))
     assert world.is_held(put(K, b"1"))

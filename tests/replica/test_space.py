@@ -1,4 +1,4 @@
-"""When a node is short of space, step by step."""
+"""How `SpaceMonitor` classifies a node's free disk space, and the reasons that it gives."""
 
 from __future__ import annotations
 
@@ -24,16 +24,18 @@ ENOUGH, SHORT, NONE = Space.ENOUGH, Space.SHORT, Space.NONE
         [(1249, True, None, ENOUGH), (1249, True, "the log", NONE), (1249, True, None, SHORT)],
     ],
 )
-def test_space_as_it_goes_and_comes(steps: list[tuple[int, bool, str | None, Space]]) -> None:
+def test_the_space_status_follows_free_bytes_and_refusals_with_hysteresis(
+    steps: list[tuple[int, bool, str | None, Space]],
+) -> None:
     watch = SpaceMonitor(RESERVE, WHERE)
-    assert watch.space is ENOUGH, "nothing is known yet"
+    assert watch.space is ENOUGH, "nothing has been measured yet"
     for free_bytes, log_has_room, refused_by, space in steps:
         watch.record_measurement(free_bytes, log_has_space=log_has_room)
         watch.record_refusal(refused_by)
         assert watch.space is space
 
 
-def test_the_reason_names_what_is_missing() -> None:
+def test_the_reason_names_the_resource_that_is_short_of_space() -> None:
     watch = SpaceMonitor(RESERVE, WHERE)
     watch.record_measurement(10, log_has_space=True)
     assert "10 bytes are free, and the reserve is 1000" in watch.reason
@@ -45,7 +47,7 @@ def test_the_reason_names_what_is_missing() -> None:
     assert "the engine has no room" in watch.reason
 
 
-def test_what_is_short_may_be_something_else_than_space() -> None:
+def test_a_shortage_of_open_files_is_not_reported_as_a_full_disk() -> None:
     watch = SpaceMonitor(RESERVE, WHERE)
     watch.record_refusal("the commit log", "too many open files")
     assert watch.space is NONE
@@ -55,7 +57,7 @@ def test_what_is_short_may_be_something_else_than_space() -> None:
     assert watch.space is ENOUGH
 
 
-def test_without_a_reserve_only_a_refusal_counts() -> None:
+def test_without_a_reserve_only_a_refused_write_counts_as_a_shortage() -> None:
     watch = SpaceMonitor(0, WHERE)
     watch.record_measurement(0, log_has_space=True)
     assert watch.space is ENOUGH

@@ -1,4 +1,5 @@
-"""A node follows so many requests and entries, and tells of an entry only when it has that one."""
+"""A node traces a bounded number of requests and entries, and reports the log write of an entry
+only when it has persisted that very entry."""
 
 from __future__ import annotations
 
@@ -28,7 +29,7 @@ class OpenSpan:
 
 
 class Spans:
-    """Notes which spans have ended."""
+    """A fake span sink that records which spans have ended."""
 
     def __init__(self) -> None:
         self.told: list[str] = []
@@ -62,7 +63,9 @@ def persisted(index: int, term: int) -> list[PendingReady]:
     return [PendingReady(GROUP, 1, (), (), [None, (entry,)])]
 
 
-def test_a_follower_tells_when_its_disk_has_the_entry(traces: RequestTracer, spans: Spans) -> None:
+def test_a_follower_reports_a_span_once_it_has_persisted_the_traced_entry(
+    traces: RequestTracer, spans: Spans
+) -> None:
     traces.on_traced_entry(GROUP, TracedEntry(MemberId(1), MemberId(2), Index(7), Term(2), UNDER))
     traces.on_persisted(persisted(index=6, term=2))
     assert spans.told == []
@@ -71,7 +74,7 @@ def test_a_follower_tells_when_its_disk_has_the_entry(traces: RequestTracer, spa
     assert spans.told == ["log write 1.0-2.0"]
 
 
-def test_the_entry_of_another_leader_in_its_place_is_not_it(
+def test_an_entry_of_another_term_at_the_traced_index_reports_no_span(
     traces: RequestTracer, spans: Spans
 ) -> None:
     traces.on_traced_entry(GROUP, TracedEntry(MemberId(1), MemberId(2), Index(7), Term(2), UNDER))
@@ -79,7 +82,7 @@ def test_the_entry_of_another_leader_in_its_place_is_not_it(
     assert spans.told == []
 
 
-def test_what_is_beyond_the_bound_is_dropped_and_counted(
+def test_traces_over_the_limit_are_dropped_and_counted(
     traces: RequestTracer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "OPEN_MAX", 2)
@@ -103,7 +106,7 @@ def test_what_is_beyond_the_bound_is_dropped_and_counted(
         (None, "write ABANDONED"),
     ],
 )
-def test_a_span_says_how_its_request_ended(
+def test_a_span_records_the_status_of_its_request(
     traces: RequestTracer, spans: Spans, answer: SectionResult | None, told: str
 ) -> None:
     traced = traces.begin(UNDER, "write", GROUP, request(), 0.0)

@@ -74,7 +74,7 @@ def test_every_node_applies_one_heavy_command_per_turn_and_keeps_up(world: World
         assert are_apart(rounds[host])
 
 
-def test_a_read_behind_postponed_commands_is_answered_without_a_tick(world: World) -> None:
+def test_a_read_behind_postponed_commands_is_served_without_a_tick(world: World) -> None:
     keys = keys_of(world)
     puts = [world.put(key, HEAVY, LEADER) for key in keys]
     while not any(put.status for put in puts):
@@ -84,7 +84,7 @@ def test_a_read_behind_postponed_commands_is_answered_without_a_tick(world: Worl
     assert [get.status for get in gets] == [Status.OK] * len(keys)
 
 
-def test_one_heavy_read_is_answered_per_turn(world: World) -> None:
+def test_one_heavy_read_is_served_per_turn(world: World) -> None:
     keys, value = keys_of(world), bytes(TURN_READ_BYTES_MAX)
     for key in keys:
         world.put(key, value, LEADER)

@@ -1,4 +1,4 @@
-"""A world whose only partition keeps its history, and calls for events that remember the answer."""
+"""A cluster whose only partition keeps its history, and watch calls that record their response."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ class Watched(World):
         return state is not None and state.history.since is not None
 
     def order(self, order: RetentionCommand) -> None:
-        """Does as the leader when it decides on the history."""
+        """Writes a retention command, as the leader does when it manages the history."""
         self.do(bytes((OperationKind.HISTORY,)), [b""], [encode_retention(order)])
 
     def do(self, kinds: bytes, keys: list[bytes], values: list[bytes]) -> None:
-        """Writes, in one log entry, until that is acknowledged: leaders may move."""
+        """Writes one log entry, and retries until it is acknowledged, since leadership may move."""
         command = encode_command(kinds, keys, values)
         for _ in range(20):
             answers = self.write(self.group, command, self.leader)
@@ -48,7 +48,7 @@ class Watched(World):
         raise AssertionError("no write is taken")
 
     def put(self, *keys: bytes) -> None:  # type: ignore[override]  # what these tests need
-        """Puts so many keys at once."""
+        """Puts all `keys` in one command."""
         self.do(bytes([PUT] * len(keys)), list(keys), [b"of " + key for key in keys])
 
     @property
@@ -74,12 +74,12 @@ class Watched(World):
         wait_ticks: int = LONG_TICKS,
         keys_only: bool = False,
     ) -> Call:
-        """Asks for what happens from now on, or after a revision."""
+        """Starts a long poll for the events after the revision `after`, by default from now on."""
         return Call(self, after, ranges, at or self.leader, wait_ticks, keys_only=keys_only)
 
 
 class Call:
-    """One that remembers its answer."""
+    """A long poll for events that records its response."""
 
     def __init__(
         self,
@@ -102,7 +102,7 @@ class Call:
 
     @property
     def is_answered(self) -> bool:
-        assert self.answers <= 1, "answered twice"
+        assert self.answers <= 1, "the call got two responses"
         return self.answers == 1
 
     @property
@@ -113,5 +113,5 @@ class Call:
 
     @property
     def keys(self) -> list[bytes]:
-        """Of all events that it got."""
+        """The keys of all events in the response."""
         return [key for data in self.found.events for key in decode_events(data).keys]

@@ -1,7 +1,7 @@
-"""Several hosts in one thread, without clock or sockets: what is called soon runs when told.
+"""Several hosts in one thread, without clock or sockets. The test runs the scheduled callbacks.
 
 The real host, log pipeline, commit log and applier; the network is a queue, the disk is in memory,
-and a log write completes when the world says so. Deterministic.
+and the test decides when a log write completes. Deterministic.
 """
 
 from __future__ import annotations
@@ -75,13 +75,13 @@ LONG_TICKS = 200
 
 
 class Answers:
-    """A reply that remembers."""
+    """Records the response to one request."""
 
     def __init__(self) -> None:
         self.answer: SectionResult | None = None
 
     def settle(self, slot: int, result: SectionResult) -> None:
-        assert self.answer is None, "answered twice"
+        assert self.answer is None, "the request got two responses"
         self.answer = result
 
     @property
@@ -90,7 +90,7 @@ class Answers:
 
 
 class HeldWorker:
-    """Runs a job when the world lets it, and tells of its end in a later turn."""
+    """A worker that runs its jobs in a later turn, or holds them until the test releases them."""
 
     def __init__(self, world: World, on_persisted: Callable[[], None]) -> None:
         self._environment = world
@@ -122,7 +122,7 @@ class HeldWorker:
 
 @dataclass(frozen=True, slots=True)
 class MovedLocalMember(LocalMember):
-    """Of a node in a world whose groups begin with members that came by a move."""
+    """A `LocalMember` for groups that start with members that joined by a replica move."""
 
     member_epochs: Mapping[ReplicaId, int]
 
@@ -143,7 +143,7 @@ class MovedLocalMember(LocalMember):
 
 @dataclass
 class Link:
-    """A Transport that queues, and loses what goes to nodes that are down or cut off."""
+    """A Transport that queues messages, and drops those for nodes that are down or cut off."""
 
     world: World
     sender: ReplicaId
@@ -156,7 +156,7 @@ class Link:
 
 
 class Member:
-    """One node's life between a start and a crash."""
+    """One node, from a start to the next crash."""
 
     def __init__(
         self, world: World, me: ReplicaId, files: MemoryFileSystem, engine: MemoryEngine
@@ -238,7 +238,7 @@ class Member:
         )
 
     def is_damaged(self, _group: GroupId) -> bool:
-        """Never on purpose, where checkers watch."""
+        """Returns False: tests with checkers never corrupt a replica on purpose."""
         return False
 
     def _call_soon(self, round_: Callable[[], None]) -> None:
@@ -280,10 +280,10 @@ class World:
     history: HistoryLimits = field(default_factory=HistoryLimits)
     disk_reserve_bytes: int = 1 << 12
     member_epochs: Mapping[ReplicaId, int] = field(default_factory=dict)
-    """Of nodes that came to all partitions by a move, which are of level 1 then. The first node is
-    preferred as leader."""
+    """The member epochs of nodes that joined all partitions by a move. If there are any, the
+    cluster is at feature level 1. The first node is the preferred leader."""
     balancers_rest: bool = False
-    """Leadership stays where it is."""
+    """Whether the leader balancers are paused, so that leadership stays where it is."""
     soon: deque[Callable[[], None]] = field(default_factory=deque)
     cut: set[tuple[ReplicaId, ReplicaId]] = field(default_factory=set)
 
@@ -291,7 +291,7 @@ class World:
         self.random = Random(self.seed)
         self.members_ids = [ReplicaId(number) for number in range(1, self.size + 1)]
         self.ahead_s = {me: 1000.0 * me for me in self.members_ids}
-        """Of the true time: the clock of each machine."""
+        """The offset of each machine's clock from the true time."""
         self.members: dict[ReplicaId, Member] = {}
         self.true_s = 0.0
         for me in self.members_ids:
@@ -322,7 +322,7 @@ class World:
     # Running
 
     def run(self) -> None:
-        """Until nothing is left to do but wait."""
+        """Runs the scheduled callbacks until none is left."""
         for _ in range(100_000):
             if not self.soon:
                 return
@@ -335,12 +335,12 @@ class World:
             self.run()
 
     def now_s(self) -> float:
-        """The true time, at each look a little later."""
+        """Returns the true time, which advances a little with each call."""
         self.true_s += 1e-6
         return self.true_s
 
     def clock_of(self, me: ReplicaId) -> Callable[[], float]:
-        """A node's own clock: it runs like the true time, and began at another one."""
+        """Returns a node's own clock, which runs at the true rate from a different origin."""
         return lambda: self.now_s() + self.ahead_s[me]
 
     def tick_without_running(self) -> None:
@@ -368,8 +368,8 @@ class World:
     # Faults
 
     def crash(self, me: ReplicaId, random: Random | None = None) -> Member:
-        """Power off: what was not synced is gone, or a part of it that `random` draws; of the
-        engine there is what was flushed."""
+        """Simulates a power loss. Unsynced data is lost, or only a part of it that `random`
+        chooses. The engine keeps only what was flushed."""
         for checker in self.checkers:
             checker.on_crash(self.members[me])
         member = self.members.pop(me)
@@ -391,11 +391,11 @@ class World:
     def heal(self) -> None:
         self.cut.clear()
 
-    # Looking
+    # Inspection
 
     @property
     def nodes(self) -> list[Member]:
-        """Those that run: what checkers take for a cluster."""
+        """The running nodes, which checkers treat as the cluster."""
         return list(self.members.values())
 
     def connect_to_leader(self, group: GroupId) -> ReplicaId | None:
@@ -415,7 +415,7 @@ class World:
     def problems(self) -> list[BaseException]:
         return [m.problem for m in self.members.values() if m.problem is not None]
 
-    # Operating
+    # Client operations
 
     def partition_of(self, key: bytes) -> PartitionId:
         return partition_of_hash(key_hash(key), self.partitions)
@@ -456,7 +456,7 @@ class World:
 
 
 class Wire:
-    """Hears all that the nodes of a world say to each other, and loses what it is told to."""
+    """Records all messages between the nodes of a world, and drops those that the test selects."""
 
     def __init__(self, world: World) -> None:
         self.heard: list[PeerMessage] = []

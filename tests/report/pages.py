@@ -1,4 +1,4 @@
-"""A report as a reader sees it: texts, tables and drawings, without golden bytes."""
+"""Parses an HTML report into texts, tables and drawings, so that tests need no golden files."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _VOID = {"meta"}
 
 @dataclass
 class Page:
-    """What stands in a page."""
+    """The parsed contents of a report."""
 
     source: str
     text_of: dict[str, str] = field(default_factory=dict)
@@ -21,24 +21,24 @@ class Page:
     rows_of: dict[str, list[list[str]]] = field(default_factory=dict)
     """The table rows of each section, by the section's id."""
     attributes: list[tuple[str, str, str]] = field(default_factory=list)
-    """(tag, name, value) of all."""
+    """The (tag, name, value) of every attribute."""
     headings: list[str] = field(default_factory=list)
 
     @property
     def chart(self) -> ET.Element:
-        """The run over time."""
+        """The SVG chart of the run over time."""
         (found,) = re.findall(r'<svg class="chart".*?</svg>', self.source, re.DOTALL)
         return ET.fromstring(found)
 
     @property
     def timelines(self) -> list[ET.Element]:
-        """The counterexamples."""
+        """The SVG timelines of the counterexamples."""
         drawings = re.findall(r"<svg xmlns.*?</svg>", self.source, re.DOTALL)
         return [ET.fromstring(drawing) for drawing in drawings]
 
 
 class _Reader(HTMLParser):
-    """Fails where tags do not fit."""
+    """Fills a `Page`, and fails on mismatched tags."""
 
     def __init__(self, page: Page) -> None:
         super().__init__()
@@ -85,7 +85,7 @@ class _Reader(HTMLParser):
 
 
 def read_page(directory: Path) -> Page:
-    """The report in `directory`; fails where it is not well-formed."""
+    """Parses the report in `directory`, and fails if it is not well-formed."""
     page = Page((directory / "report.html").read_text(encoding="utf-8"))
     reader = _Reader(page)
     reader.feed(page.source)

@@ -1,4 +1,4 @@
-"""Directories as chaos runs leave them, made up: a cluster that behaves, and its faults."""
+"""Synthetic output directories of chaos runs: a correct cluster, and its faults."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ NODES = ("n1", "n2", "n3")
 
 @dataclass
 class MadeUpRun:
-    """What is to be written into a directory."""
+    """The contents of a synthetic run, to be written to a directory."""
 
     seconds: int = 60
     clients: int = 8
     history: History = field(default_factory=History)
     events: list[dict[str, object]] = field(default_factory=list)
     info: dict[str, object] = field(default_factory=dict)
-    """In place of what run.json would say."""
+    """Overrides for fields of run.json."""
     faults: int = 0
 
     def write(self, directory: Path) -> Path:
-        """Writes it; gives the directory."""
+        """Writes the files of the run, and returns the directory."""
         directory.mkdir(parents=True, exist_ok=True)
         (directory / "run.json").write_text(json.dumps(self.run_json() | self.info))
         lines = [json.dumps(event) + "\n" for event in self.events]
@@ -68,7 +68,7 @@ class MadeUpRun:
         after_end_ms: float | None = None,
         detail: str = "",
     ) -> int:
-        """One more fault; its id."""
+        """Adds a fault, and returns its id."""
         self.faults += 1
         number = self.faults
         begin_ns = at(begin_s)
@@ -91,20 +91,19 @@ class MadeUpRun:
         return number
 
     def say(self, event: str, second: float, **more: object) -> None:
-        """Any other event."""
+        """Adds an event other than a fault."""
         self.events.append({"at_ns": at(second), "event": event, **more})
 
 
 def at(second: float) -> int:
-    """That second of the run, on its clock."""
+    """Converts a second of the run to a timestamp on the run's clock."""
     return BEGIN + int(second * S)
 
 
 def stormy_run(
     seed: int = 1, *, seconds: int = 60, clients: int = 8, pause_ms: float = 20
 ) -> MadeUpRun:
-    """Good histories of registers and counters, under kills and pauses with all that belongs to
-    them."""
+    """Returns a run with valid register and counter histories, faults, and their events."""
     random = Random(seed)
     run = MadeUpRun(seconds, clients)
     outages = _storm(random, run)
@@ -204,7 +203,7 @@ def _operation(
 
 
 def lose_a_write(run: MadeUpRun) -> Operation:
-    """Makes the last register read after a write an old one; that read."""
+    """Makes the last read of one register return an old value, and returns that read."""
     of_key = [e for e in run.history.operations if e.key == b"register/3" and e.is_ok]
     first = next(each for each in of_key if each.op is OpKind.PUT)
     read = [each for each in of_key if each.op is OpKind.GET][-1]

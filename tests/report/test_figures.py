@@ -1,4 +1,4 @@
-"""Figures of a run, against ones counted by hand."""
+"""The statistics of a run, compared with known values."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def get(end_s: float, took_ms: float) -> Operation:
     return Operation(1, OpKind.GET, b"k", end_ns - int(took_ms * MS), OpOutcome.OK, end_ns)
 
 
-def test_each_second_has_its_figures() -> None:
+def test_each_second_has_its_own_counts_and_latencies() -> None:
     operations = [
         *(get(0.5, ms) for ms in range(1, 101)),
         Operation(1, OpKind.PUT, b"k", at(0.9), OpOutcome.OK, at(1.2), input=b"1"),
@@ -52,7 +52,7 @@ def test_each_second_has_its_figures() -> None:
     assert (latency.p50_ms, latency.p99_ms, latency.max_ms) == (51.0, 100.0, 300.0)
 
 
-def test_reads_that_were_answered_are_counted_by_level_the_most_frequent_first() -> None:
+def test_successful_reads_are_counted_by_level_the_most_frequent_first() -> None:
     asked = [get(1, 1) for _ in range(6)]
     for each, level in zip(asked, ("stale", "session", "session", "linearizable"), strict=False):
         each.receipt = RecordedReceipt(1, level=level)
@@ -71,13 +71,13 @@ def test_a_second_without_operations_has_no_latency() -> None:
     assert (latency.p50_ms, latency.max_ms) == (None, None)
 
 
-def test_the_rate_of_a_short_last_second_is_of_what_there_was_of_it() -> None:
+def test_the_rate_of_a_partial_last_second_uses_its_actual_length() -> None:
     series, _latency = series_of(run_of(1.5), [get(1.2, 1), get(1.4, 1)], RunEvents())
     assert [bucket.ok_per_s for bucket in series.buckets] == [0.0, 4.0]
 
 
 @pytest.mark.parametrize("seconds", [0, 1, 899, 900, 901, 1800, 86_400])
-def test_there_are_never_more_points_than_a_chart_may_have(seconds: int) -> None:
+def test_the_number_of_buckets_is_bounded(seconds: int) -> None:
     series, _latency = series_of(run_of(seconds), [get(seconds, 1), get(-5, 1)], RunEvents())
     assert 1 <= len(series.buckets) <= BUCKETS_MAX
     assert len(series.buckets) * series.width_s >= seconds
@@ -98,7 +98,7 @@ def fault(kind: str, begin_ms: float | None, end_ms: float | None) -> RecordedFa
     return RecordedFault(1, kind, (), "", BEGIN, None, begin_ms, end_ms)
 
 
-def test_recovery_is_told_for_each_kind_and_for_all() -> None:
+def test_recovery_is_summarized_per_fault_kind_and_overall() -> None:
     faults = [fault("pause", 700.0, 50.0), fault("kill", 900.0, None), fault("kill", None, None)]
     kill, pause, everything = recoveries_of(faults)
     assert (kill.kind, kill.faults, kill.recovered, kill.begin_p50_ms) == ("kill", 2, 1, 900.0)
@@ -121,7 +121,7 @@ def test_changes_of_leaders_are_added_up() -> None:
     assert leader_changes(RunEvents(leaders=[LeadersEvent(1, {}, 2), LeadersEvent(2, {}, 3)])) == 5
 
 
-def test_scales_have_round_tops_and_values_their_place() -> None:
+def test_scales_have_round_maxima_and_map_values_to_positions() -> None:
     assert [round_up(value) for value in (0, 0.3, 1, 1.1, 2.2, 612, 99_000)] == [
         *(1.0, 0.5, 1.0, 2.0, 2.5, 1000.0, 100_000.0)
     ]
@@ -139,7 +139,7 @@ def test_a_time_axis_has_a_handful_of_labels(length_s: float) -> None:
     assert all(0 <= tick <= length_s for tick in ticks)
 
 
-def test_numbers_and_times_are_short() -> None:
+def test_numbers_and_times_are_formatted_compactly() -> None:
     assert [format_compact(value) for value in (0.5, 12, 999, 1500, 2.5e6)] == [
         *("0.5", "12", "999", "1.5k", "2.5M")
     ]

@@ -1,4 +1,4 @@
-"""The report of a chaos run: what it says, that it is whole, safe and bounded."""
+"""The report of a chaos run: its contents, and that it is self-contained, safe and bounded."""
 
 from __future__ import annotations
 
@@ -43,19 +43,19 @@ def verdict(directory: Path) -> dict[str, Any]:
 
 
 def titles(page: Page, class_: str) -> list[str]:
-    """What the elements of a class in the chart say when they are pointed at."""
+    """Returns the tooltips of the chart's elements of a class."""
     found = [each for each in page.chart.iter() if each.get("class") == class_]
     return [each.findtext("title") or "" for each in found]
 
 
-def test_the_verdict_stands_at_the_top(good: Path, bad: Path) -> None:
+def test_the_verdict_is_the_first_heading(good: Path, bad: Path) -> None:
     assert read_page(good).headings[0] == "Every promise was kept"
     assert ("h1", "data-verdict", "fine") in read_page(good).attributes
     assert read_page(bad).headings[0] == "A promise was broken"
     assert ("header", "class", "violation") in read_page(bad).attributes
 
 
-def test_a_page_needs_nothing_else(good: Path, bad: Path) -> None:
+def test_a_page_is_self_contained(good: Path, bad: Path) -> None:
     for directory in (good, bad):
         page = read_page(directory)
         names = {name for _tag, name, _value in page.attributes}
@@ -66,7 +66,7 @@ def test_a_page_needs_nothing_else(good: Path, bad: Path) -> None:
         assert len(page.source) < 300_000
 
 
-def test_faults_are_drawn_when_they_were(bad: Path) -> None:
+def test_each_fault_is_drawn_with_its_start_time(bad: Path) -> None:
     page = read_page(bad)
     begins = [
         event
@@ -81,7 +81,7 @@ def test_faults_are_drawn_when_they_were(bad: Path) -> None:
         assert any(title.startswith(words) for title in told)
 
 
-def test_bars_have_the_place_of_their_seconds(tmp_path: Path) -> None:
+def test_fault_bars_are_positioned_by_time(tmp_path: Path) -> None:
     run = MadeUpRun(seconds=100)
     run.fault("kill", 25, 50)
     run.fault("kill", 75, None)
@@ -127,7 +127,7 @@ def test_a_good_run_has_no_counterexample(good: Path) -> None:
     assert page.timelines == []
 
 
-def test_recovery_is_told_in_election_timeouts(tmp_path: Path) -> None:
+def test_recovery_time_is_reported_in_election_timeouts(tmp_path: Path) -> None:
     run = MadeUpRun(seconds=60)
     run.fault("kill", 1, 5, after_begin_ms=750, after_end_ms=50)
     run.fault("kill", 10, 15, ["n1", "n2"], after_begin_ms=1500, detail="both")
@@ -156,7 +156,7 @@ def test_errors_are_counted_by_kind(tmp_path: Path) -> None:
     assert verdict(tmp_path)["errors"] == {"Unavailable": 7, "OutcomeUnknown": 1}
 
 
-def test_seed_and_command_are_there_to_run_it_again(tmp_path: Path) -> None:
+def test_the_report_gives_the_seed_and_command_to_reproduce_the_run(tmp_path: Path) -> None:
     command = ["kvstore", "chaos", "--seed", "17", "--note", "it's <b>"]
     write_report(MadeUpRun(info={"command": command}).write(tmp_path))
     page = read_page(tmp_path)
@@ -164,13 +164,13 @@ def test_seed_and_command_are_there_to_run_it_again(tmp_path: Path) -> None:
     assert ["seed", "17"] in page.rows_of["repeat"]
 
 
-def test_each_promise_is_told(bad: Path) -> None:
+def test_each_guarantee_is_listed_with_its_verdict(bad: Path) -> None:
     rows = read_page(bad).rows_of["promises"]
     told = {row[0].split(":")[0]: row[1] for row in rows[1:]}
     assert told == {"registers": "violation", "counters": "fine"}
 
 
-def test_scripts_are_told_the_same(good: Path, bad: Path) -> None:
+def test_verdict_json_has_the_same_results_as_the_page(good: Path, bad: Path) -> None:
     record = verdict(good)
     assert (record["format"], record["verdict"], record["violations"]) == (1, "fine", 0)
     assert record["run"]["seed"] == 17
@@ -189,7 +189,7 @@ def test_a_run_that_was_interrupted_says_so(tmp_path: Path, good: Path) -> None:
     assert "interrupted;" not in read_page(good).source
 
 
-def test_a_run_in_which_nothing_was_asked_is_undecided(tmp_path: Path) -> None:
+def test_a_run_without_operations_is_undecided(tmp_path: Path) -> None:
     directory = MadeUpRun(seconds=0).write(tmp_path)
     (directory / "events.jsonl").unlink()
     assert write_report(directory).verdict is Verdict.UNDECIDED
@@ -198,7 +198,7 @@ def test_a_run_in_which_nothing_was_asked_is_undecided(tmp_path: Path) -> None:
     assert "there is no operation in it" in page.text_of["open"]
 
 
-def test_what_time_did_not_suffice_for_is_undecided(good: Path, tmp_path: Path) -> None:
+def test_the_verdict_is_undecided_if_the_judge_runs_out_of_time(good: Path, tmp_path: Path) -> None:
     for name in ("run.json", "history.jsonl", "events.jsonl"):
         (tmp_path / name).write_bytes((good / name).read_bytes())
     judgement = write_report(tmp_path, SearchLimits(should_stop=lambda: True))
@@ -217,7 +217,7 @@ def test_the_total_of_the_banks_comes_from_the_run(tmp_path: Path) -> None:
     assert write_report(tmp_path, bank_total=9).verdict is Verdict.FINE
 
 
-def test_what_comes_from_outside_is_escaped(tmp_path: Path) -> None:
+def test_untrusted_text_is_escaped(tmp_path: Path) -> None:
     nasty = "<img src=x onerror=alert(1)>\"'&\x00\ud800"
     run = MadeUpRun(
         info={
@@ -244,7 +244,7 @@ def test_what_comes_from_outside_is_escaped(tmp_path: Path) -> None:
     assert len(page.timelines) == 1
 
 
-def test_a_page_is_bounded_whatever_the_run_was(tmp_path: Path) -> None:
+def test_the_size_of_a_report_is_bounded_for_any_run(tmp_path: Path) -> None:
     random = Random(1)
     run = MadeUpRun(seconds=3 * 3600, info={"command": ["x" * 100_000]})
     nodes = [f"node-{number}-{'x' * 200}" for number in range(200)]
@@ -270,7 +270,7 @@ def test_a_page_is_bounded_whatever_the_run_was(tmp_path: Path) -> None:
     assert (tmp_path / "verdict.json").stat().st_size < 2_000_000
 
 
-def test_a_report_is_replaced_whole(good: Path) -> None:
+def test_rewriting_a_report_gives_the_same_page_and_leaves_no_extra_files(good: Path) -> None:
     before = (good / "report.html").read_text()
     assert write_report(good).verdict is Verdict.FINE
     assert (good / "report.html").read_text() == before
@@ -290,8 +290,10 @@ def test_a_history_that_cannot_be_read_leaves_the_old_report(bad: Path, tmp_path
 
 
 def killed(run: MadeUpRun, directory: Path, cut: int) -> Path:
-    """What is left of `run` where it was killed: run.json is from its beginning, and of the other
-    files the last `cut` bytes are missing."""
+    """Writes `run` as if it had been killed.
+
+    run.json is the one from its start, and the other files lack their last `cut` bytes.
+    """
     run.info |= {"ended_ns": BEGIN + 1, "interrupted": True}
     run.write(directory)
     for name in ("history.jsonl", "events.jsonl"):
@@ -300,7 +302,9 @@ def killed(run: MadeUpRun, directory: Path, cut: int) -> Path:
     return directory
 
 
-def test_a_run_that_was_killed_is_judged_by_what_is_whole_and_says_so(tmp_path: Path) -> None:
+def test_a_killed_run_is_judged_by_its_complete_lines_and_the_report_says_so(
+    tmp_path: Path,
+) -> None:
     run = stormy_run(seconds=20, clients=4)
     judgement = write_report(killed(run, tmp_path, cut=12))
     assert judgement.verdict is Verdict.FINE
@@ -311,7 +315,7 @@ def test_a_run_that_was_killed_is_judged_by_what_is_whole_and_says_so(tmp_path: 
     assert "is torn, and was left out" in (tmp_path / "report.html").read_text()
 
 
-def test_a_run_that_was_killed_between_two_lines_is_missing_its_end_as_well(
+def test_a_run_killed_between_two_lines_also_counts_as_truncated(
     tmp_path: Path,
 ) -> None:
     run = stormy_run(seconds=20, clients=4)
@@ -325,7 +329,7 @@ def test_a_run_that_was_killed_between_two_lines_is_missing_its_end_as_well(
     assert "killed before it finished" in judgement.notes[0]
 
 
-def test_events_are_torn_at_their_end_only(tmp_path: Path) -> None:
+def test_a_torn_event_line_before_the_last_is_an_error(tmp_path: Path) -> None:
     killed(stormy_run(seconds=20, clients=4), tmp_path, cut=0)
     events = tmp_path / "events.jsonl"
     events.write_text('{"at_ns":\n' + events.read_text())

@@ -1,4 +1,4 @@
-"""What a run leaves: read, and refused by name."""
+"""Reading run.json and events.jsonl, with errors that name the invalid field."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.report.runs import BEGIN, NODES, MadeUpRun, at
 BEGINS = {"at_ns": 5, "event": "fault-begins", "fault": "kill", "targets": ["n1"], "id": 1}
 
 
-def test_a_run_says_what_it_was(tmp_path: Path) -> None:
+def test_the_fields_of_a_run_are_read(tmp_path: Path) -> None:
     run = read_run(MadeUpRun(seconds=30).write(tmp_path))
     assert run.command[:2] == ("kvstore", "chaos")
     assert (run.seed, run.nodes, run.interrupted) == (17, NODES, False)
@@ -32,7 +32,7 @@ def test_a_run_says_what_it_was(tmp_path: Path) -> None:
     assert run.bank_total is None
 
 
-def test_it_may_tell_what_the_banks_hold_and_more_that_is_not_known(tmp_path: Path) -> None:
+def test_the_bank_total_is_read_and_unknown_fields_are_ignored(tmp_path: Path) -> None:
     made_up = MadeUpRun(info={"bank_total": 100, "colour": "blue"})
     assert read_run(made_up.write(tmp_path)).bank_total == 100
 
@@ -53,7 +53,7 @@ def test_it_may_tell_what_the_banks_hold_and_more_that_is_not_known(tmp_path: Pa
         ({"target": ["x" * 100]}, 'target is ["xxx'),
     ],
 )
-def test_what_is_wrong_with_a_run_is_named(
+def test_an_invalid_field_of_a_run_is_named_in_the_error(
     tmp_path: Path, change: dict[str, object], sentence: str
 ) -> None:
     MadeUpRun(info=change).write(tmp_path)
@@ -71,7 +71,7 @@ def test_a_field_that_is_missing_is_named(tmp_path: Path, name: str) -> None:
 
 
 @pytest.mark.parametrize("content", ["", "[]", "{", "[" * 100_000, '{"a":"' + "x" * (1 << 20)])
-def test_what_is_no_object_is_refused(tmp_path: Path, content: str) -> None:
+def test_a_run_file_that_is_not_a_json_object_is_rejected(tmp_path: Path, content: str) -> None:
     (tmp_path / "run.json").write_text(content)
     with pytest.raises(ConfigurationError, match=r"run\.json: "):
         read_run(tmp_path)
@@ -86,7 +86,7 @@ def events(*records: dict[str, object]) -> list[str]:
     return [json.dumps(record) for record in records]
 
 
-def test_the_events_of_a_fault_are_put_together() -> None:
+def test_the_events_of_a_fault_are_combined() -> None:
     found = parse_events(
         events(
             {**BEGINS, "at_ns": 9, "id": 2, "fault": "pause", "targets": [], "detail": "why"},
@@ -122,7 +122,7 @@ def test_the_other_events_are_sorted_by_time() -> None:
     assert found.leaders == [LeadersEvent(6, {"n1": 5}, 2)]
 
 
-def test_changes_of_leaders_that_are_not_told_are_drawn_from_the_numbers() -> None:
+def test_missing_leader_changes_are_derived_from_leader_counts() -> None:
     found = parse_events(
         events(
             {"at_ns": 1, "event": "leaders", "leaders": {"n1": 5, "n2": 5}},
@@ -151,12 +151,14 @@ def test_changes_of_leaders_that_are_not_told_are_drawn_from_the_numbers() -> No
         ({**BEGINS, "targets": None}, "targets is null, not a list of strings"),
     ],
 )
-def test_what_is_wrong_with_an_event_is_named(record: dict[str, object], sentence: str) -> None:
+def test_an_invalid_field_of_an_event_is_named_in_the_error(
+    record: dict[str, object], sentence: str
+) -> None:
     with pytest.raises(ConfigurationError, match=f"^e, line 1: {re.escape(sentence)}"):
         parse_events(events(record), "e")
 
 
-def test_an_answer_that_breaks_a_promise_by_itself_turns_the_verdict(tmp_path: Path) -> None:
+def test_a_violation_event_makes_the_verdict_a_violation(tmp_path: Path) -> None:
     directory = MadeUpRun(seconds=5).write(tmp_path)
     told = {"at_ns": at(1), "event": "violation", "promise": "locks end", "detail": "why"}
     with (directory / "events.jsonl").open("a") as file:
@@ -167,10 +169,10 @@ def test_an_answer_that_breaks_a_promise_by_itself_turns_the_verdict(tmp_path: P
     assert "locks end: why" in (directory / "report.html").read_text()
 
 
-def test_two_faults_have_not_the_same_id() -> None:
+def test_a_duplicate_fault_id_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match="line 2: id is 1, which another fault has"):
         parse_events(events(dict(BEGINS), dict(BEGINS)), "e")
 
 
-def test_a_run_without_events_had_none(tmp_path: Path) -> None:
+def test_a_missing_events_file_means_no_faults(tmp_path: Path) -> None:
     assert read_events(tmp_path).faults == []

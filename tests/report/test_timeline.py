@@ -1,4 +1,4 @@
-"""Counterexamples as drawings: well-formed, with every operation in its place."""
+"""SVG timelines of counterexamples: well-formed, with every operation in the right position."""
 
 from __future__ import annotations
 
@@ -50,12 +50,12 @@ def test_each_client_has_a_row_and_each_operation_a_bar() -> None:
     assert 'get → "1"' in words(read)
 
 
-def test_bars_stand_in_the_order_of_time() -> None:
+def test_bars_are_ordered_by_time() -> None:
     first, read, second = drawn(put(1, 0, 2), put(2, 1, 3, b"2"), get(1, 4, 500_000))
     assert bar(first)[0] < bar(second)[0] < bar(first)[1] < bar(second)[1] < bar(read)[0]
 
 
-def test_moments_far_apart_and_close_together_can_both_be_told() -> None:
+def test_very_short_and_very_distant_operations_are_both_visible() -> None:
     close = replace(put(1, 0, 1), invoked_ns=0, returned_ns=1)
     far = get(1, 3_600_000, 3_600_001)
     bars = [bar(group) for group in drawn(close, far)]
@@ -63,7 +63,7 @@ def test_moments_far_apart_and_close_together_can_both_be_told() -> None:
     assert bars[1][1] < 1200
 
 
-def test_what_was_never_answered_is_open_and_fades() -> None:
+def test_an_operation_without_a_response_is_an_open_fading_bar() -> None:
     read, lost = drawn(put(2, 0, None), get(1, 1, 2))
     (rect,) = lost.findall(f"{SVG}rect")
     assert "url(#timeline-write)" in (rect.get("style") or "")
@@ -72,7 +72,7 @@ def test_what_was_never_answered_is_open_and_fades() -> None:
     assert "never answered" in words(lost)
 
 
-def test_what_was_answered_later_counts_as_unknown_and_the_wrong_answer_is_marked() -> None:
+def test_a_response_after_the_cutoff_is_shown_as_unknown_and_the_wrong_one_is_marked() -> None:
     late, wrong = drawn(put(1, 0, 9), get(2, 1, 5), until_ns=5 * MS)
     assert "→ ?" in words(late)
     assert "kv-wrong" in ET.tostring(wrong).decode()
@@ -87,12 +87,12 @@ def test_labels_in_a_row_do_not_overlap() -> None:
         assert bar(group)[0] + 6.0 * len(label.text or "") < bar(following)[0]
 
 
-def test_a_client_that_does_two_things_at_once_has_two_rows() -> None:
+def test_concurrent_operations_of_one_client_get_separate_rows() -> None:
     first, second = drawn(put(1, 0, 5), put(1, 1, 3))
     assert bar(first)[2] != bar(second)[2]
 
 
-def test_what_comes_from_outside_is_escaped() -> None:
+def test_untrusted_text_is_escaped() -> None:
     nasty = b'</text><script>alert("1")</script>\x00\xff\xef\xbf\xbf&'
     svg = timeline_svg([put(1, 0, 1, nasty)], "<b>&", until_ns=None)
     assert "<script" not in svg
@@ -101,7 +101,7 @@ def test_what_comes_from_outside_is_escaped() -> None:
     assert root.get("aria-label") == "<b>&"
 
 
-def test_it_is_bounded() -> None:
+def test_the_size_of_a_timeline_is_bounded() -> None:
     operations = [put(at % 7, at, at + 1, b"x" * 10_000) for at in range(1000)]
     svg = timeline_svg(operations, "many")
     assert svg.count('class="kv-operation"') == OPERATIONS_MAX
@@ -109,17 +109,17 @@ def test_it_is_bounded() -> None:
     assert len(svg) < 100_000
 
 
-def test_nothing_can_be_drawn_too() -> None:
+def test_an_empty_timeline_can_be_drawn() -> None:
     assert drawn() == []
 
 
-def test_it_is_readable_in_light_and_in_dark() -> None:
+def test_a_timeline_has_a_dark_theme_and_no_external_references() -> None:
     svg = timeline_svg([put(1, 0, 1)], "t")
     assert "prefers-color-scheme:dark" in svg
     assert "http" not in svg.replace("http://www.w3.org/2000/svg", "")
 
 
-def test_several_drawings_on_one_page_do_not_share_names() -> None:
+def test_several_drawings_on_one_page_do_not_share_ids() -> None:
     one, other = (timeline_svg([put(1, 0, None)], "t", name=name) for name in ("a", "b"))
     assert 'id="a-write"' in one
     assert "a-write" not in other
@@ -128,6 +128,6 @@ def test_several_drawings_on_one_page_do_not_share_names() -> None:
 @pytest.mark.parametrize(
     ("text", "safe"), [("<&>\"'", "&lt;&amp;&gt;&quot;&#x27;"), ("\x00\ud800", "\ufffd\ufffd")]
 )
-def test_text_becomes_markup(text: str, safe: str) -> None:
+def test_text_and_attributes_are_escaped_for_markup(text: str, safe: str) -> None:
     assert escaped(text) == safe
     assert tag("t", a_b_=text, none=None, half=1.04) == f'<t a-b="{safe}" half="1"/>'

@@ -7,11 +7,11 @@ from tests.support.certs import Certs
 
 @pytest.fixture(scope="session")
 def certs(tmp_path_factory: pytest.TempPathFactory) -> Certs:
-    """Of the cluster. Tests that change files make folders of their own."""
+    """The cluster's certificates. Tests that change files create their own."""
     return Certs(tmp_path_factory.mktemp("certs"))
 
 
 @pytest.fixture(scope="session")
 def strangers(tmp_path_factory: pytest.TempPathFactory) -> Certs:
-    """The same names, signed by another CA."""
+    """Certificates for the same names, signed by another CA."""
     return Certs(tmp_path_factory.mktemp("strangers"))

@@ -41,7 +41,7 @@ def test_a_user_may_do_what_any_of_its_roles_allows(access: Access) -> None:
     assert rights.is_admin
 
 
-def test_an_admin_sees_no_keys_by_that_alone() -> None:
+def test_the_admin_role_alone_grants_no_access_to_keys() -> None:
     rights = Access(1, [ADMIN], [User("root", ("admin",))]).rights_of("root")
     assert rights.is_admin
     assert not rights.reads.has(b"x")
@@ -56,7 +56,7 @@ def test_without_a_role_or_without_a_user_nothing_is_allowed(access: Access) -> 
     assert access.rights_of("nobody") is NO_RIGHTS
 
 
-def test_a_token_names_its_user_until_it_is_revoked(access: Access) -> None:
+def test_a_token_identifies_its_user_until_it_is_revoked(access: Access) -> None:
     first, second = new_token(), new_token()
     for token in (first, second):
         kept = hash_token(token)
@@ -72,7 +72,7 @@ def test_a_token_names_its_user_until_it_is_revoked(access: Access) -> None:
     assert access.user_of(second) is None
 
 
-def test_a_new_token_may_end_all_others(access: Access) -> None:
+def test_a_new_token_may_revoke_all_others(access: Access) -> None:
     first, second = new_token(), new_token()
     kept, later = hash_token(first), hash_token(second)
     assert kept is not None
@@ -83,7 +83,7 @@ def test_a_new_token_may_end_all_others(access: Access) -> None:
     assert access.user_of(second) == "alice"
 
 
-def test_a_token_with_a_right_id_and_a_wrong_secret_is_nobodys(access: Access) -> None:
+def test_a_token_with_a_valid_id_and_a_wrong_secret_matches_no_user(access: Access) -> None:
     token = new_token()
     kept = hash_token(token)
     assert kept is not None
@@ -95,7 +95,7 @@ def test_a_token_with_a_right_id_and_a_wrong_secret_is_nobodys(access: Access) -
         assert access.user_of(nonsense) is None
 
 
-def test_what_is_kept_of_a_token_does_not_have_its_secret() -> None:
+def test_a_stored_token_does_not_reveal_its_secret() -> None:
     token = new_token()
     kept = hash_token(token)
     assert kept is not None
@@ -104,7 +104,7 @@ def test_what_is_kept_of_a_token_does_not_have_its_secret() -> None:
     assert kept.hash.hex() not in repr(user)
 
 
-def test_a_change_counts_only_if_nothing_else_has_changed_before(access: Access) -> None:
+def test_a_change_based_on_an_older_epoch_is_ignored(access: Access) -> None:
     late = rules.grant(access, "bob", "app")
     assert late is not None
     access = changed(access, rules.remove_user(access, "bob"))
@@ -112,7 +112,7 @@ def test_a_change_counts_only_if_nothing_else_has_changed_before(access: Access)
     assert "bob" not in access.users
 
 
-def test_what_is_so_already_changes_nothing(access: Access) -> None:
+def test_a_request_that_is_already_satisfied_yields_no_change(access: Access) -> None:
     assert rules.add_user(access, "alice") is None
     assert rules.remove_user(access, "carol") is None
     assert rules.grant(access, "alice", "app") is None
@@ -122,15 +122,15 @@ def test_what_is_so_already_changes_nothing(access: Access) -> None:
     assert rules.revoke_tokens(access, "alice") is None
 
 
-def test_a_role_that_is_removed_is_nobodys_any_more(access: Access) -> None:
+def test_a_removed_role_is_revoked_from_all_users(access: Access) -> None:
     access = changed(access, rules.remove_role(access, "app"))
     assert access.users["alice"].roles == ("admin",)
-    # One of the same name that is made later is not theirs either.
+    # A later role of the same name is not granted to them either.
     access = changed(access, rules.set_role(access, APP))
     assert not access.rights_of("alice").reads.has(b"app/x")
 
 
-def test_a_role_that_is_changed_allows_something_else_from_then_on(access: Access) -> None:
+def test_changing_a_role_changes_the_rights_of_its_users(access: Access) -> None:
     assert access.rights_of("alice").writes.has(b"app/x")
     access = changed(access, rules.set_role(access, Role("app", read=(b"web/",))))
     assert not access.rights_of("alice").writes.has(b"app/x")
@@ -150,11 +150,11 @@ def test_refusals_say_what_is_wrong(access: Access) -> None:
         User("alice", tokens=tuple(each for each in kept if each is not None))
 
 
-def test_there_are_no_more_users_than_the_limit() -> None:
+def test_the_number_of_users_is_limited() -> None:
     full = Access(1, users=[User(f"u{number}") for number in range(rules.USERS_MAX)])
     with pytest.raises(InvalidArgument, match="1001 users; the limit is 1000"):
         rules.add_user(full, "one-more")
-    # And where somebody proposes it all the same, all nodes refuse it alike.
+    # If the change is proposed anyway, every node rejects it.
     change = AccessChange(1, users={"one-more": User("one-more")})
     assert full.with_change(change) is full
 

@@ -36,13 +36,13 @@ def test_users_and_roles_have_one_encoding() -> None:
     assert decode_access(ACCESS_BYTES) == ACCESS
 
 
-def test_a_change_comes_back_as_it_was_written() -> None:
+def test_an_access_change_round_trips() -> None:
     data = encode_access_change(CHANGE)
     assert is_access_change(data)
     assert decode_access_change(data) == CHANGE
 
 
-def test_other_commands_of_the_meta_group_are_no_changes_of_users() -> None:
+def test_other_meta_commands_are_not_access_changes() -> None:
     assert not is_access_change(b'{"addresses":[],"format":1,"kind":"record_addresses"}')
     assert not is_access_change(b"")
 
@@ -64,7 +64,7 @@ def test_other_commands_of_the_meta_group_are_no_changes_of_users() -> None:
         (("users", 0, "tokens", 0, "hash"), "xx", r"tokens\[0\]\.hash must be 32 bytes"),
     ],
 )
-def test_what_does_not_follow_the_format_is_refused_by_name(
+def test_a_malformed_field_is_refused_by_name(
     path: tuple[Any, ...], value: object, problem: str
 ) -> None:
     fields = json.loads(ACCESS_BYTES)

@@ -1,4 +1,4 @@
-"""`kvstore certs create`: what it writes, and that others than kvstore take it."""
+"""`kvstore certs create`: what it writes, and that other TLS implementations accept it."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ def test_only_the_owner_reads_keys_whatever_the_umask(tmp_path: Path) -> None:
     }
 
 
-def test_openssl_takes_them_by_its_strictest_rules(certs: Certs) -> None:
+def test_openssl_accepts_the_certificates_in_strict_mode(certs: Certs) -> None:
     for name, purpose in (("n1", "sslserver"), ("n1", "sslclient"), ("ada", "sslclient")):
         words = ["openssl", "verify", "-x509_strict", "-purpose", purpose]
         files = ["-CAfile", str(certs.folder / "ca.pem"), str(certs.folder / f"{name}.pem")]
         subprocess.run([*words, *files], check=True, capture_output=True)
 
 
-async def test_python_takes_them_by_the_rules_of_its_newest_releases(certs: Certs) -> None:
+async def test_python_accepts_the_certificates_with_strict_verification(certs: Certs) -> None:
     context = ssl.create_default_context(cafile=str(certs.folder / "ca.pem"))
     context.verify_flags |= ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
     async with Door(tls=certs.of("n1")) as door:
@@ -51,7 +51,7 @@ async def test_python_takes_them_by_the_rules_of_its_newest_releases(certs: Cert
             writer.close()
 
 
-def test_a_user_is_no_server(certs: Certs) -> None:
+def test_a_user_certificate_is_not_valid_for_a_server(certs: Certs) -> None:
     words = ["openssl", "verify", "-purpose", "sslserver", "-CAfile", certs.folder / "ca.pem"]
     found = subprocess.run([*words, certs.folder / "ada.pem"], capture_output=True, check=False)
     assert found.returncode != 0
@@ -59,7 +59,7 @@ def test_a_user_is_no_server(certs: Certs) -> None:
     assert read_node_name(certs.folder / "n1.pem") == "n1"
 
 
-def test_the_ca_stays_and_signs_new_ones(tmp_path: Path) -> None:
+def test_an_existing_ca_is_kept_and_signs_new_certificates(tmp_path: Path) -> None:
     assert create_certificates(tmp_path, ["n1"])
     ca, first = (tmp_path / "ca.pem").read_bytes(), (tmp_path / "n1.pem").read_bytes()
     assert not create_certificates(
@@ -94,7 +94,7 @@ def test_a_ca_without_its_key_signs_nothing(tmp_path: Path) -> None:
         (("--nodes", "n1", "--hosts", "10.0.0.1:7001"), "without port"),
     ],
 )
-def test_wrong_names_make_no_files(
+def test_invalid_names_create_no_files(
     command: Command, tmp_path: Path, words: tuple[str, ...], said: str
 ) -> None:
     finished = command("certs", "create", str(tmp_path / "certs"), *words)
@@ -103,7 +103,7 @@ def test_wrong_names_make_no_files(
     assert not (tmp_path / "certs").exists()
 
 
-def test_the_command_says_what_it_has_made(command: Command, tmp_path: Path) -> None:
+def test_certs_create_reports_what_it_has_created(command: Command, tmp_path: Path) -> None:
     finished = command("certs", "create", str(tmp_path), "--nodes", "n1,n2", "--users", "ada")
     assert finished.code == 0
     assert f"made certificates and keys of n1, n2, ada in {tmp_path}" in finished.err

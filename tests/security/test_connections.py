@@ -1,4 +1,4 @@
-"""Encrypted connections: who is taken, who is not, and that each is told what to do."""
+"""TLS connections: which are accepted, and that each rejection explains what to do."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tests.support.certs import Certs
 
 
 class Port(Door):
-    """A node's port that also tells callers who they are."""
+    """A node's server that also records the identity of each caller."""
 
     def __init__(self, tls: TlsCredentials | None) -> None:
         self.callers: list[Caller] = []
@@ -44,7 +44,7 @@ class Port(Door):
 
 
 async def met(port: Port, tls: TlsCredentials | None) -> Caller:
-    """Whom the node takes a caller for that speaks the library's way."""
+    """Calls with kvstore's own client, and returns the caller's identity as the node sees it."""
     dialer = port.dialer(tls)
     try:
         link = await link_of(dialer)
@@ -55,7 +55,7 @@ async def met(port: Port, tls: TlsCredentials | None) -> Caller:
 
 
 async def problem_of(port: Port, tls: TlsCredentials | None) -> str:
-    """Why such a caller is not taken."""
+    """Returns why kvstore's own client fails to connect with these credentials."""
     dialer = port.dialer(tls)
     try:
         assert not await dialer.connected(20)
@@ -65,7 +65,7 @@ async def problem_of(port: Port, tls: TlsCredentials | None) -> str:
 
 
 def foreign(port: Port, files: Tls | None) -> grpc.aio.Channel:
-    """A client of gRPC's own library."""
+    """Returns a grpcio channel to `port`."""
     if files is None:
         return grpc.aio.insecure_channel(port.address, options=OPTIONS)
     key, cert = (each and Path(each).read_bytes() for each in (files.key, files.cert))
@@ -91,7 +91,7 @@ async def refusal_of(port: Port, files: Tls | None) -> str:
 
 @pytest.fixture
 async def secure(certs: Certs) -> AsyncIterator[Port]:
-    """The port of n1, for encrypted connections only."""
+    """The server of n1, which requires TLS."""
     async with Port(certs.of("n1")) as port:
         yield port
 
@@ -105,7 +105,7 @@ async def plain() -> AsyncIterator[Port]:
 @pytest.mark.parametrize(
     ("name", "user", "node"), [(None, None, None), ("ada", "ada", None), ("n2", None, "n2")]
 )
-async def test_a_caller_is_known_by_its_certificate(
+async def test_a_caller_is_identified_by_its_certificate(
     secure: Port, certs: Certs, name: str | None, user: str | None, node: str | None
 ) -> None:
     for caller in (await met(secure, certs.of(name)), await asked(secure, certs.files(name))):
@@ -113,7 +113,7 @@ async def test_a_caller_is_known_by_its_certificate(
         assert caller.peer.startswith("[127.0.0.1]:")
 
 
-async def test_a_caller_without_tls_is_told_what_to_give(secure: Port) -> None:
+async def test_a_caller_without_tls_is_told_which_flag_to_pass(secure: Port) -> None:
     advice = "this node takes encrypted connections only: give --tls-ca"
     assert advice in await problem_of(secure, None)
     assert await refusal_of(secure, None)
@@ -126,13 +126,13 @@ async def test_a_caller_with_tls_is_told_that_the_node_has_none(plain: Port, cer
     assert await refusal_of(plain, certs.files())
 
 
-async def test_a_node_of_another_ca_is_not_taken(secure: Port, strangers: Certs) -> None:
+async def test_a_node_of_another_ca_is_rejected(secure: Port, strangers: Certs) -> None:
     said = await problem_of(secure, strangers.of())
     assert "the certificate of the node was not signed by a CA in the file of --tls-ca" in said
     assert await refusal_of(secure, strangers.files())
 
 
-async def test_a_user_of_another_ca_is_not_taken(
+async def test_a_user_of_another_ca_is_rejected(
     secure: Port, certs: Certs, strangers: Certs
 ) -> None:
     mixed = Tls(certs.files().ca, *(strangers.folder / f"ada.{each}" for each in ("pem", "key")))
@@ -141,7 +141,7 @@ async def test_a_user_of_another_ca_is_not_taken(
     assert await refusal_of(secure, mixed)
 
 
-async def test_expired_certificates_are_named(tmp_path: Path) -> None:
+async def test_an_expired_certificate_is_reported_as_expired(tmp_path: Path) -> None:
     own = Certs(tmp_path)
     own.make_expired(nodes=["n1"], users=["ada"])
     async with Port(own.of("n1")) as port:
@@ -155,7 +155,7 @@ async def test_expired_certificates_are_named(tmp_path: Path) -> None:
         assert await refusal_of(port, own.files("ada"))
 
 
-async def test_a_server_of_the_same_ca_that_is_no_node_is_not_taken(
+async def test_a_server_of_the_same_ca_that_is_not_a_node_is_rejected(
     certs: Certs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(certificates, "NODE_URI_PREFIX", "https://example.org/")
@@ -163,10 +163,10 @@ async def test_a_server_of_the_same_ca_that_is_no_node_is_not_taken(
     async with Port(certs.of("web")) as port:
         said = await problem_of(port, certs.of())
         assert "the certificate there is not a node's: it lacks a name of the form" in said
-        assert (await asked(port, certs.files("ada"))).user == "ada"  # others go by host names
+        assert (await asked(port, certs.files("ada"))).user == "ada"  # grpcio checks host names
 
 
-async def test_a_user_does_not_pass_for_a_node(certs: Certs) -> None:
+async def test_a_user_certificate_cannot_impersonate_a_node(certs: Certs) -> None:
     async with Port(certs.of("ada")) as port:
         said = await problem_of(port, certs.of())
         assert "the certificate there is not a node's: it lacks a name of the form" in said
@@ -187,7 +187,7 @@ async def test_only_nodes_take_part_in_consensus(
     assert bool(secure.callers) is may
 
 
-async def test_an_optional_port_takes_both(certs: Certs) -> None:
+async def test_optional_tls_accepts_plaintext_and_encrypted_connections(certs: Certs) -> None:
     async with Port(certs.of("n1", is_optional=True)) as port:
         assert (await met(port, None)).is_encrypted is False
         assert (await met(port, certs.of("n2"))).node == "n2"
@@ -195,7 +195,7 @@ async def test_an_optional_port_takes_both(certs: Certs) -> None:
         assert (await asked(port, certs.files("ada"))).user == "ada"
 
 
-async def test_an_optional_port_tells_whom_it_would_cut_off(certs: Certs) -> None:
+async def test_optional_tls_warns_of_plaintext_connections(certs: Certs) -> None:
     async with Port(certs.of("n1", is_optional=True)) as port:
         plain, encrypted = port.dialer(), port.dialer(certs.of("ada"))
         await link_of(plain)
@@ -207,7 +207,7 @@ async def test_an_optional_port_tells_whom_it_would_cut_off(certs: Certs) -> Non
         await encrypted.close()
 
 
-async def test_callers_that_are_turned_away_are_logged_once(
+async def test_rejected_callers_are_logged_once(
     secure: Port, certs: Certs, strangers: Certs
 ) -> None:
     mixed = Tls(certs.files().ca, *(strangers.folder / f"ada.{each}" for each in ("pem", "key")))
@@ -218,7 +218,7 @@ async def test_callers_that_are_turned_away_are_logged_once(
     assert "the certificate of the caller was not signed by a CA in" in logs[0]["reason"]
 
 
-async def test_whoever_may_do_without_tls_does_only_if_the_node_does(
+async def test_a_caller_with_optional_tls_uses_plaintext_only_if_the_node_has_no_tls(
     plain: Port, secure: Port, certs: Certs, strangers: Certs
 ) -> None:
     assert (await met(plain, certs.of("n2", is_optional=True))).is_encrypted is False
@@ -233,9 +233,7 @@ def speaking(certs: Certs, version: ssl.TLSVersion) -> Iterator[ssl.SSLContext]:
     yield context
 
 
-async def test_tls_1_2_is_a_setting_and_what_is_older_is_refused(
-    secure: Port, certs: Certs
-) -> None:
+async def test_tls_1_2_is_opt_in_and_older_versions_are_refused(secure: Port, certs: Certs) -> None:
     async def speak(port: Port, version: ssl.TLSVersion) -> str | None:
         with speaking(certs, version) as context:
             _reader, writer = await asyncio.open_connection("127.0.0.1", port.port, ssl=context)
@@ -261,7 +259,9 @@ async def test_large_messages_arrive_whole(secure: Port, certs: Certs) -> None:
     await dialer.close()
 
 
-async def test_a_reader_that_rests_holds_up_only_its_writer(secure: Port, certs: Certs) -> None:
+async def test_a_response_stream_over_tls_is_not_sent_far_ahead_of_its_reader(
+    secure: Port, certs: Certs
+) -> None:
     dialer = secure.dialer(certs.of())
     link = await link_of(dialer)
     endless = link.read_stream(path("Endless"), b"", bytes)
@@ -282,7 +282,7 @@ async def test_garbage_ends_a_connection_and_nothing_else(secure: Port, certs: C
     assert (await met(secure, certs.of("ada"))).user == "ada"
 
 
-async def test_a_busy_node_tells_peers_from_clients_before_their_handshakes(
+async def test_a_busy_node_distinguishes_peers_from_clients_before_their_handshakes(
     secure, certs, monkeypatch
 ):
     monkeypatch.setattr(handshakes, "WAIT_S_MAX", 60)
@@ -296,7 +296,7 @@ async def test_a_busy_node_tells_peers_from_clients_before_their_handshakes(
         link.disconnect("the test is over")
 
 
-async def test_a_handshake_that_does_not_go_on_is_cut_off(secure: Port, certs: Certs) -> None:
+async def test_a_stalled_tls_handshake_times_out(secure: Port, certs: Certs) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(serving, "_HANDSHAKE_TIMEOUT_S", 0.05)
         patch.setattr(listener, "_TIMEOUT_S", 0.05)
@@ -309,8 +309,8 @@ async def test_a_handshake_that_does_not_go_on_is_cut_off(secure: Port, certs: C
     assert (await met(secure, certs.of())).is_encrypted
 
 
-async def test_a_new_ca_takes_over_step_by_step(tmp_path: Path) -> None:
-    """As docs/security.md says for a key that has leaked."""
+async def test_the_ca_can_be_rotated_step_by_step(tmp_path: Path) -> None:
+    """Follows the procedure in docs/security.md for a leaked key."""
     old, new = Certs(tmp_path / "old"), Certs(tmp_path / "new")
     both = old.read("ca.pem") + new.read("ca.pem")
     names = [f"{name}.{kind}" for name in ("n1", "ada") for kind in ("key", "pem")]
@@ -331,7 +331,7 @@ async def test_a_new_ca_takes_over_step_by_step(tmp_path: Path) -> None:
         assert "was not signed by a CA" in await problem_of(port, leaked.of("ada"))
 
 
-async def test_new_files_count_from_the_next_connection(tmp_path: Path) -> None:
+async def test_changed_certificate_files_apply_from_the_next_connection(tmp_path: Path) -> None:
     own = Certs(tmp_path)
     credentials, caller = own.of("n1"), own.of("ada")
     async with Port(credentials) as port:
@@ -349,7 +349,7 @@ async def test_new_files_count_from_the_next_connection(tmp_path: Path) -> None:
         await staying.close()
 
 
-async def test_a_caller_reads_its_files_again_too(tmp_path: Path) -> None:
+async def test_a_client_reloads_its_certificate_files_too(tmp_path: Path) -> None:
     own = Certs(tmp_path)
     own.make_expired(users=["ada"])
     caller = own.of("ada")
@@ -372,7 +372,7 @@ async def test_a_caller_reads_its_files_again_too(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_files_that_cannot_be_used_are_named(
+def test_the_error_for_an_unusable_tls_file_gives_the_reason(
     certs: Certs, tmp_path: Path, files: tuple[str, ...], said: str
 ) -> None:
     if "locked.key" in files:
@@ -387,13 +387,13 @@ def test_files_that_cannot_be_used_are_named(
         TlsCredentials(Tls(*(certs.folder / name for name in files)))
 
 
-def test_no_repr_shows_more_than_the_names_of_files(certs: Certs) -> None:
+def test_no_repr_shows_the_private_key(certs: Certs) -> None:
     key = certs.read("ada.key").decode().splitlines()[1]
     for shown in (certs.files("ada"), certs.of("ada"), vars(certs.of("ada"))):
         assert key not in repr(shown)
 
 
-async def test_a_caller_that_says_nothing_does_not_hold_up_the_end(certs: Certs) -> None:
+async def test_a_silent_connection_does_not_delay_shutdown(certs: Certs) -> None:
     async with asyncio.timeout(4):
         async with Port(certs.of("n1")) as port:
             _reader, writer = await visit(port)
@@ -404,7 +404,7 @@ async def test_a_caller_that_says_nothing_does_not_hold_up_the_end(certs: Certs)
 async def test_a_python_that_cannot_name_x25519_offers_another_single_group(
     secure: Port, certs: Certs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As that of Debian 12. With all groups, a handshake takes three times as long."""
+    """Debian 12's Python is one. Offering all groups makes a handshake three times as slow."""
     choose, chosen = ssl.SSLContext.set_ecdh_curve, []
 
     def choose_by_old_names(context: ssl.SSLContext, name: str) -> None:

@@ -1,4 +1,4 @@
-"""Programs that are none of ours connect with the same files."""
+"""Third-party programs connect with the same certificate files."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ call.end(Buffer.alloc(5))
 
 
 async def said_by(*words: object) -> str:
-    """What a program prints; it gets no input."""
+    """Runs a program without input and returns its output. Skips the test if it is missing."""
     if shutil.which(str(words[0])) is None:
         pytest.skip(f"there is no {words[0]} here")
     line = map(str, words)

@@ -1,4 +1,4 @@
-"""What clients show: a token, from a string or a file."""
+"""Client credentials: a token, from a string or a file."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kvstore.security import login
 from kvstore.security.login import new_token, with_token
 
 
-def test_a_token_is_shown_as_any_grpc_client_can_show_it() -> None:
+def test_a_token_is_sent_as_a_standard_bearer_header() -> None:
     token = new_token()
     assert with_token(token).headers == (("authorization", f"Bearer {token}"),)
 
@@ -37,7 +37,7 @@ def test_a_token_in_a_file_is_read_again_when_the_file_changes(
 
 @pytest.mark.parametrize("encoding", ["ascii", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("ending", ["", "\n", "\r\n"])
-def test_a_token_is_read_as_shells_of_all_systems_write_it(
+def test_a_token_file_may_have_any_common_encoding_and_line_ending(
     tmp_path: Path, encoding: str, ending: str
 ) -> None:
     file, token = tmp_path / "token", new_token()
@@ -45,7 +45,7 @@ def test_a_token_is_read_as_shells_of_all_systems_write_it(
     assert with_token(file).headers == with_token(token).headers
 
 
-def test_no_error_and_no_repr_tells_what_was_given(tmp_path: Path) -> None:
+def test_no_error_and_no_repr_reveals_a_token(tmp_path: Path) -> None:
     with pytest.raises(InvalidArgument) as caught:
         with_token("hunter2")
     assert "hunter2" not in str(caught.value)

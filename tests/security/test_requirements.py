@@ -1,4 +1,4 @@
-"""What a node inherits where its settings say nothing about TLS or users."""
+"""The TLS and auth requirements that a node inherits when its settings leave them out."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_a_new_cluster_requires_only_what_it_is_given() -> None:
     assert effective_requirements(WITH_CERTIFICATES, NOTHING, {"a:1": ENCRYPTED}) == ENCRYPTED
 
 
-def test_the_last_start_or_one_peer_is_enough_to_require_users() -> None:
+def test_the_last_start_or_one_peer_is_enough_to_require_auth() -> None:
     assert effective_requirements(WITH_CERTIFICATES, USERS, {"a:1": ENCRYPTED}) == USERS
     assert (
         effective_requirements(WITH_CERTIFICATES, ENCRYPTED, {"a:1": ENCRYPTED, "b:1": USERS})
@@ -45,7 +45,7 @@ def test_a_node_without_certificates_is_refused_where_tls_is_required(
 
 
 @pytest.mark.parametrize("tls", ["optional", "off"])
-def test_giving_up_tls_does_not_give_up_users_in_passing(tls: str) -> None:
+def test_weakening_tls_does_not_silently_turn_auth_off(tls: str) -> None:
     with pytest.raises(ConfigurationError, match="add --auth off"):
         effective_requirements(SecurityRequirements(tls), USERS, {})
     assert effective_requirements(SecurityRequirements(tls), ENCRYPTED, {}) == SecurityRequirements(
@@ -53,7 +53,7 @@ def test_giving_up_tls_does_not_give_up_users_in_passing(tls: str) -> None:
     )
 
 
-def test_another_cluster_at_a_stale_address_does_not_stop_a_plain_one() -> None:
+def test_another_cluster_at_a_stale_address_does_not_stop_a_plaintext_cluster() -> None:
     assert effective_requirements(NOTHING, PLAIN, {"a:1": PLAIN, "b:1": REFUSES_PLAIN}) == PLAIN
 
 

@@ -1,4 +1,4 @@
-"""Wrong tokens are answered later and later."""
+"""Responses to wrong tokens are delayed with exponential backoff."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from kvstore.security import slowdown
 from kvstore.security.slowdown import DELAY_S_MAX, RESET_AFTER_S, WrongTokenCounter, delay_s
 
 
-def test_each_wrong_token_in_a_row_takes_twice_as_long_up_to_a_limit() -> None:
+def test_each_consecutive_wrong_token_doubles_the_delay_up_to_a_limit() -> None:
     delays = [delay_s(count) for count in range(1, 100)]
     assert delays[:3] == [0.25, 0.5, 1.0]
     assert max(delays) == delays[-1] == DELAY_S_MAX
 
 
-def test_addresses_are_counted_apart() -> None:
+def test_wrong_tokens_are_counted_per_address() -> None:
     counts = WrongTokenCounter()
     assert [counts.record("a", 0), counts.record("a", 1), counts.record("b", 1)] == [
         1,
@@ -21,14 +21,14 @@ def test_addresses_are_counted_apart() -> None:
     ]
 
 
-def test_after_a_while_it_begins_anew() -> None:
+def test_the_count_of_wrong_tokens_resets_after_a_quiet_period() -> None:
     counts = WrongTokenCounter()
     counts.record("a", 0)
     assert counts.record("a", RESET_AFTER_S) == 2
     assert counts.record("a", 2 * RESET_AFTER_S + 1) == 1
 
 
-def test_many_addresses_take_a_bounded_room() -> None:
+def test_the_number_of_tracked_addresses_is_bounded() -> None:
     counts = WrongTokenCounter()
     for number in range(slowdown.ADDRESSES_MAX + 10):
         counts.record(str(number), 0)

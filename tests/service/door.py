@@ -1,4 +1,4 @@
-"""A node's port with a service of raw bytes behind it, and visitors of all kinds."""
+"""A node's server with a test service of raw bytes, and helpers to connect to it."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ async def visit(door: Door) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 async def ends(reader: asyncio.StreamReader) -> bytes:
-    """What is said until the connection ends."""
+    """Returns all bytes received until the connection closes."""
     said = b""
     async with asyncio.timeout(30):
         try:

@@ -1,4 +1,4 @@
-"""The leader of the meta group, replica 1, as services see it."""
+"""A fake leader of the meta group (replica 1), for tests of the admin services."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class MetaLeader:
         self.proposed: list[MetaCommand] = []
         self.is_leader = True
         self.was_deposed = False
-        """Another node leads by now, and this one has yet to hear of it."""
+        """Whether another node has become the leader without this one knowing."""
         self.applied = self.last_index = 7
         self.is_changing_members = False
         self.configuration = Configuration(frozenset())
@@ -50,7 +50,7 @@ class MetaLeader:
 
     @property
     def core(self) -> MetaLeader:
-        """Of its replica."""
+        """Stands in for the Raft core of its replica."""
         return self
 
     def _read(self, _group: GroupId, request: ReadRequest, _ticks: int) -> None:
@@ -70,7 +70,7 @@ class MetaLeader:
 
 
 async def asked(answer: Any, request: Any) -> Any:
-    """What `answer` gives for `request`, or how the call ended."""
+    """Calls the handler `method` with `request`. Returns its response, or the error as text."""
     try:
         return await with_error_status(answer)(request, object())
     except CallFailed as end:

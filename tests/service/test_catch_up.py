@@ -20,7 +20,8 @@ WITH_ME, WITHOUT_ME = [1, 2, 4], [1, 2, 3]
 def reason(
     *, applied: int = 9, meta_applied: int = 5, is_coming: bool = False, **leader: Any
 ) -> str:
-    """The node holds one partition, committed up to 9, and is a learner of the meta group."""
+    """Returns the lag reason of a node that is a learner of the meta group and holds one partition,
+    committed up to index 9."""
 
     def follower(index: int) -> SimpleNamespace:
         return SimpleNamespace(is_leader=False, core=SimpleNamespace(applied=index))
@@ -42,7 +43,7 @@ def test_a_voter_that_has_applied_the_commit_index_has_caught_up() -> None:
     assert reason(voter_ids=WITH_ME) == ""
 
 
-def test_one_missing_entry_counts() -> None:
+def test_a_node_that_lacks_one_entry_has_not_caught_up() -> None:
     assert reason(voter_ids=WITH_ME, applied=8) == "partition 0 is catching up"
     assert reason(voter_ids=WITH_ME, meta_applied=4) == "the meta group is catching up"
 
@@ -54,7 +55,7 @@ def test_a_node_that_replaces_lost_data_needs_its_vote_back(leader: dict[str, An
     assert reason(**leader) == "partition 0 has not made this node a voter yet"
 
 
-def test_a_silent_leader_proves_nothing() -> None:
+def test_a_node_has_not_caught_up_while_a_leader_does_not_respond() -> None:
     assert reason() == "the leader of partition 0 does not respond"
 
 

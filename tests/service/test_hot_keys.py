@@ -1,4 +1,4 @@
-"""Hot keys are found among very many, in bounded memory and by looking at few operations."""
+"""Hot keys are found among very many keys, in bounded memory, by sampling few operations."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ PER_CALL = 50
 SECONDS = 60
 
 
-def test_the_ten_hottest_of_a_million_keys() -> None:
-    """Each node sees its own keys, and looks at one operation of 64."""
+def test_the_ten_hottest_of_a_million_keys_are_found() -> None:
+    """Each node sees only its own keys, and samples one operation in 64."""
     draw = Zipfian(KEYS, Random(1))
     loads = [LoadTracker() for _ in range(NODES)]
     asked: list[list[bytes]] = [[] for _ in loads]
@@ -59,10 +59,10 @@ def test_memory_is_bounded_however_many_keys_there_are() -> None:
         keys.add(key, counter_indexes(key), 1)
     size, _peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
-    assert size < 64 << 10, "beside the cells, which are there from the beginning"
+    assert size < 64 << 10, "not counting the preallocated counters"
 
 
-def test_a_weight_is_never_too_low_and_only_the_heaviest_are_named() -> None:
+def test_the_sketch_never_underestimates_and_tracks_only_the_heaviest_keys() -> None:
     keys = HotKeySketch()
     true: dict[bytes, int] = {}
     random = Random(1)

@@ -1,4 +1,4 @@
-"""A node takes notes of the calls that it answers."""
+"""A node records the load of the calls that it serves."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_each_write_counts_for_its_partition_its_key_and_the_latencies() -> None
         ),
     ],
 )
-def test_reads_of_all_levels_count_with_what_they_found(
+def test_reads_of_all_consistency_levels_count_with_their_result_sizes(
     kind: int, body: bytes, result: bytes
 ) -> None:
     load = LoadTracker()
@@ -69,7 +69,7 @@ def test_reads_of_all_levels_count_with_what_they_found(
     assert sizes == {b"a": 5.0, b"bb": 2.0, b"ccc": 3.0}
 
 
-def test_what_was_not_done_counts_by_its_reason_alone() -> None:
+def test_a_refused_request_counts_only_as_a_refusal() -> None:
     load = LoadTracker()
     request = call(pb.SECTION_KIND_WRITE, puts(KEYS))
     load.record_batch(request, [SectionResult(Status.OVERLOADED)], NOW_S, NOW_S)
@@ -80,7 +80,7 @@ def test_what_was_not_done_counts_by_its_reason_alone() -> None:
     assert not any(load.writes)
 
 
-def test_rates_and_hot_keys_are_of_late() -> None:
+def test_rates_and_hot_keys_cover_only_the_recent_window() -> None:
     load = LoadTracker()
     request, answers = call(pb.SECTION_KIND_WRITE, puts([b"old"])), done(encode_results([1]))
     load.record_batch(request, answers, NOW_S, NOW_S)

@@ -1,4 +1,4 @@
-"""The node's port: who comes is served alike; health, reflection, its address and its end."""
+"""The node's server: health, reflection, timeouts, bad input, shutdown and listen addresses."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def health_of(channel: grpc.aio.Channel) -> Any:
 
 
 @pytest.mark.parametrize("service", SERVICES)
-async def test_health_is_known_of_every_service(door: Door, service: str) -> None:
+async def test_health_is_reported_for_every_service(door: Door, service: str) -> None:
     ask = health_pb2.HealthCheckRequest(service=service)
     async with door.channel() as channel:
         assert (await health_of(channel).Check(ask, timeout=60)).status == NOT_SERVING
@@ -52,7 +52,7 @@ async def test_health_is_known_of_every_service(door: Door, service: str) -> Non
         assert (await health_of(channel).Check(ask, timeout=60)).status == SERVING
 
 
-async def test_health_of_a_service_that_is_not_there_is_not_found(door: Door) -> None:
+async def test_health_of_an_unknown_service_is_not_found(door: Door) -> None:
     ask = health_pb2.HealthCheckRequest(service="kvstore.v1.Nothing")
     async with door.channel() as channel:
         with pytest.raises(grpc.aio.AioRpcError, match="there is no service") as caught:
@@ -63,7 +63,7 @@ async def test_health_of_a_service_that_is_not_there_is_not_found(door: Door) ->
         watching.cancel()
 
 
-async def test_who_watches_hears_of_changes_after_another_has_left(door: Door) -> None:
+async def test_a_health_watcher_gets_updates_after_another_has_cancelled(door: Door) -> None:
     async with door.channel() as channel:
         ask = health_pb2.HealthCheckRequest()
         leaving, staying = (health_of(channel).Watch(ask, timeout=60) for _ in range(2))
@@ -75,7 +75,7 @@ async def test_who_watches_hears_of_changes_after_another_has_left(door: Door) -
         staying.cancel()
 
 
-async def test_reflection_tells_what_there_is_and_takes_no_threads(door: Door) -> None:
+async def test_reflection_lists_the_services_and_uses_no_threads(door: Door) -> None:
     ask = reflection_pb2.ServerReflectionRequest(list_services="")
     before = set(threading.enumerate())
     async with door.channel() as channel:
@@ -91,7 +91,7 @@ async def test_reflection_tells_what_there_is_and_takes_no_threads(door: Door) -
     assert not [each for each in set(threading.enumerate()) - before if "Executor" in each.name]
 
 
-async def test_reflection_ends_when_nothing_more_is_asked(door: Door) -> None:
+async def test_reflection_ends_with_its_request_stream(door: Door) -> None:
     ask = reflection_pb2.ServerReflectionRequest(file_containing_symbol="kvstore.v1.KV")
     async with door.channel() as channel:
         stub = reflection_pb2_grpc.ServerReflectionStub(channel)
@@ -99,10 +99,10 @@ async def test_reflection_ends_when_nothing_more_is_asked(door: Door) -> None:
     assert [each.HasField("file_descriptor_response") for each in answers] == [True, True]
 
 
-# --- patience
+# --- keep-alives and timeouts
 
 
-async def test_a_client_may_ask_often_whether_the_node_is_there(door: Door) -> None:
+async def test_frequent_pings_do_not_cause_a_goaway(door: Door) -> None:
     reader, writer = await visit(door)
     writer.write(OPENING)
     heard = b""
@@ -117,18 +117,18 @@ async def test_a_client_may_ask_often_whether_the_node_is_there(door: Door) -> N
     writer.close()
 
 
-async def test_a_client_that_vanished_does_not_stay(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_that_ignores_pings_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     assert server._IDLE_S + server._PING_TIMEOUT_S == 80
     monkeypatch.setattr(server, "_IDLE_S", 0.1)
     monkeypatch.setattr(server, "_PING_TIMEOUT_S", 0.1)
     async with Door() as door:
         reader, writer = await visit(door)
-        writer.write(OPENING)  # and no answer to a ping
+        writer.write(OPENING)  # and never reply to a ping
         assert FrameType.PING in [kind for kind, *_ in frames_of(await ends(reader))]
         writer.close()
 
 
-async def test_a_visitor_that_says_nothing_is_sent_away(
+async def test_an_incomplete_http2_handshake_times_out(
     door: Door, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(serving, "_HANDSHAKE_TIMEOUT_S", 0.05)
@@ -140,7 +140,7 @@ async def test_a_visitor_that_says_nothing_is_sent_away(
     await until(lambda: not door.server.links)
 
 
-async def test_who_has_said_what_it_takes_may_rest(
+async def test_the_handshake_timeout_does_not_apply_after_the_settings(
     door: Door, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(serving, "_HANDSHAKE_TIMEOUT_S", 0.05)
@@ -151,10 +151,10 @@ async def test_who_has_said_what_it_takes_may_rest(
     await dialer.close()
 
 
-# --- those who mean no good, or nothing
+# --- slow, malformed and aborted connections
 
 
-async def test_a_visitor_may_say_its_first_bytes_one_by_one(door: Door) -> None:
+async def test_the_preface_may_arrive_byte_by_byte(door: Door) -> None:
     reader, writer = await visit(door)
     for at in range(len(OPENING)):
         writer.write(OPENING[at : at + 1])
@@ -193,7 +193,9 @@ async def test_a_visitor_may_say_its_first_bytes_one_by_one(door: Door) -> None:
         "bad headers",
     ],
 )
-async def test_what_nobody_here_speaks_ends(door: Door, said: bytes) -> None:
+async def test_an_unknown_protocol_ends_the_connection_with_a_goaway(
+    door: Door, said: bytes
+) -> None:
     reader, writer = await visit(door)
     writer.write(said)
     kinds = [kind for kind, *_ in frames_of(await ends(reader))]
@@ -202,7 +204,7 @@ async def test_what_nobody_here_speaks_ends(door: Door, said: bytes) -> None:
     await until(lambda: not door.server.links)
 
 
-async def test_visitors_that_leave_at_once_leave_nothing(door: Door) -> None:
+async def test_connections_that_are_aborted_at_once_leak_nothing(door: Door) -> None:
     for _ in range(20):
         _reader, writer = await visit(door)
         writer.write(OPENING)
@@ -233,7 +235,7 @@ async def test_large_requests_of_a_greedy_client_are_refused_and_another_is_serv
         assert await (await link_of(modest)).unary(path("Echo"), large, 60, bytes) == large
         door.service.go.set()
         outcomes = await asyncio.gather(*calls, return_exceptions=True)
-        assert outcomes.count(large) == 4, "half of the room"
+        assert outcomes.count(large) == 4, "half of the quota"
         for each in outcomes:
             if isinstance(each, CallFailed):
                 assert classify_error(each, "n1").verdict is RetryVerdict.OVERLOADED
@@ -246,7 +248,7 @@ async def test_large_requests_of_a_greedy_client_are_refused_and_another_is_serv
         await modest.close()
 
 
-# --- its end
+# --- shutdown
 
 
 async def test_stopping_lets_calls_finish_and_ends_all_connections() -> None:
@@ -273,17 +275,17 @@ async def test_stopping_lets_calls_finish_and_ends_all_connections() -> None:
         await dialer.close()
 
 
-async def test_a_port_is_free_again_after_the_end() -> None:
+async def test_the_port_is_released_when_the_server_stops() -> None:
     door = Door()
     async with door:
         pass
     bind(door.address).close()
 
 
-# --- its address
+# --- listen addresses
 
 
-def test_a_port_in_use_and_an_address_that_is_none_are_configuration() -> None:
+def test_a_port_in_use_or_an_invalid_address_is_a_configuration_error() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         for listen in (
@@ -326,7 +328,7 @@ async def test_addresses_of_ipv6_are_served(host: str) -> None:
                 assert await channel.unary_unary(path("Echo"))(b"6", timeout=60) == b"6"
 
 
-def test_small_messages_do_not_wait_for_others() -> None:
+def test_accepted_sockets_have_tcp_nodelay() -> None:
     with bind("127.0.0.1:0") as listening, socket.create_connection(listening.getsockname()):
         accepted, _ = listening.accept()
         with accepted:

@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 WITHIN_S = 60.0
 Holds = Callable[[str, Any], bool]
-"""Whether a request to the node of that name has to wait."""
+"""Decides whether to hold back a request to the named node."""
 
 
 def key_in(partition: int, prefix: str = "key/") -> str:
@@ -110,7 +110,7 @@ class Program(SimulatedMachine):
         return self._driver.result(self.start(job))
 
     def start_until(self, job: Coroutine[Any, Any, T], holds: Holds) -> asyncio.Task[T]:
-        """Runs `job` up to the first request that `holds` keeps back."""
+        """Runs `job` up to the first request that `holds` says to hold back."""
         self.holds = holds
         task = self.start(job)
         self._driver.until(lambda: self.held)

@@ -1,4 +1,4 @@
-"""`kvstore simulate`: what it prints, and how it ends."""
+"""`kvstore simulate`: its output and its exit codes."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from kvstore.replica.proposer import Proposer
 from tests.conftest import Command
 
 TWO_SEEDS = ("--profile", "calm", "--from", "9", "--seeds", "2")
-"""Short ones."""
+"""Two seeds with short runs."""
 
 
-def test_a_clean_run_says_what_was_checked(command: Command) -> None:
+def test_a_clean_run_reports_what_was_checked(command: Command) -> None:
     finished = command("simulate", *TWO_SEEDS)
     text = finished.out.decode()
     assert finished.code == 0
@@ -27,7 +27,7 @@ def test_a_clean_run_says_what_was_checked(command: Command) -> None:
     assert "faults injected: none" in text
 
 
-def test_seeds_are_run_in_several_processes(command: Command) -> None:
+def test_results_do_not_depend_on_the_number_of_processes(command: Command) -> None:
     one, two = (
         json.loads(command("--output", "json", "simulate", *TWO_SEEDS, "--jobs", jobs).out)
         for jobs in ("1", "2")
@@ -36,7 +36,7 @@ def test_seeds_are_run_in_several_processes(command: Command) -> None:
         assert one[name] == two[name]
 
 
-def test_a_broken_promise_is_shown_with_the_command_that_shows_it_again(
+def test_a_violation_is_printed_with_the_command_that_reproduces_it(
     command: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Proposer, "propose", lambda _proposer: None)
@@ -57,7 +57,7 @@ def test_a_trace_is_written(command: Command, tmp_path: Path) -> None:
         assert json.loads(next(file)) == {"time_s": 0.0, "event": "start", "fields": ["n1"]}
 
 
-def test_ctrl_c_ends_all_processes_and_says_what_was_done() -> None:
+def test_ctrl_c_stops_all_processes_and_prints_a_summary() -> None:
     line = (sys.executable, "-m", "kvstore", "simulate", "--seeds", "100000", "--jobs", "2")
     with subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         deadline_s = time.monotonic() + 60
@@ -80,5 +80,5 @@ def _children(pid: int) -> list[int]:
 
 
 def _interrupt(pid: int) -> None:
-    """As the terminal does to all of its foreground processes."""
+    """Sends SIGINT, as a terminal does to all of its foreground processes."""
     subprocess.run(("kill", f"-{signal.SIGINT.value}", str(pid)), check=False)

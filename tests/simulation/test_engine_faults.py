@@ -1,4 +1,4 @@
-"""Engines that refuse writes for a while, and crashes between a flush and the news of it."""
+"""Engines that stall writes, and crashes between a flush and its completion callback."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kvstore.replica.rounds import Rounds
 
 ALONE, AMONG_THREE = 14, 17
 READING_ALONE = (31, 97, 99)
-"""Clients of a single node wait for reads when its engine takes entries again."""
+"""Seeds in which reads are waiting on a single node when its engine accepts entries again."""
 
 
 def run_with(kind: str, seed: int, *, busy: bool) -> SeedReport:
@@ -34,19 +34,19 @@ def run_with(kind: str, seed: int, *, busy: bool) -> SeedReport:
         ("crash after flush", AMONG_THREE, True),
     ],
 )
-def test_no_promise_is_broken(kind: str, seed: int, busy: bool) -> None:
+def test_engine_faults_violate_no_invariant(kind: str, seed: int, busy: bool) -> None:
     report = run_with(kind, seed, busy=busy)
     assert report.failure is None, report.failure.detail
     assert report.faults[kind] > 0
 
 
-def test_reads_that_nobody_serves_after_a_stall_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reads_left_unserved_after_a_stall_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Rounds, "_schedule_ready_reads", lambda _rounds: None)
     found = {run_with("stalled engine", seed, busy=False).failure for seed in READING_ALONE}
     assert "reads are served" in {failure.invariant for failure in found if failure is not None}
 
 
-def test_a_process_may_end_when_its_engine_is_flushed_and_nobody_was_told() -> None:
+def test_a_process_may_crash_between_a_flush_and_its_callback() -> None:
     kernel = Kernel(1, RunTrace())
     loop = ProcessLoop(kernel, "p")
     seen: list[str] = []

@@ -1,4 +1,4 @@
-"""Guests of a simulation find mistakes that are planted into the client library that they use."""
+"""Guests (simulated clients that run the workloads) find bugs planted in the client library."""
 
 from __future__ import annotations
 
@@ -78,10 +78,10 @@ def sessions_do_not_say_what_they_have_seen(patch: pytest.MonkeyPatch) -> None:
         (sessions_do_not_say_what_they_have_seen, "network", 2, "levels of reads"),
     ],
 )
-def test_a_mistake_is_found(
+def test_a_bug_planted_in_the_client_library_is_found(
     plant: Plant, profile: str, seed: int, invariant: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`seed` finds it now. Where the load has changed since, one of those that follow does."""
+    """`seed` finds the bug today. If the workload changes, one of the next seeds should."""
     plant(monkeypatch)
     failures = (run_task(Task(each, profile)).failure for each in range(seed, seed + 20))
     found = next((failure for failure in failures if failure is not None), None)

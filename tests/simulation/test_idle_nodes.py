@@ -27,7 +27,7 @@ NOTICE_S = 1.0
 
 
 class Scene:
-    """Twelve nodes: five vote, three others hold the only partition, and four have no task."""
+    """Twelve nodes: five meta voters, three replicas of the only partition, and four spares."""
 
     def __init__(self, idle: IdleCluster) -> None:
         self.idle, self.stage = idle, Stage(idle.cluster)
@@ -89,7 +89,7 @@ def test_the_cost_of_a_node_without_partitions_does_not_grow_with_the_cluster() 
     assert large.lines <= 1.05 * small.lines
 
 
-def test_nobody_is_suspected_before_or_after_the_end_of_an_upgrade() -> None:
+def test_no_node_is_suspected_before_or_after_the_end_of_an_upgrade() -> None:
     with idle_cluster(8, ELASTIC, partitions=1) as idle:
         *upgraded, last = nodes = idle.cluster.nodes
 
@@ -114,7 +114,9 @@ def test_nobody_is_suspected_before_or_after_the_end_of_an_upgrade() -> None:
         assert peers_while_nobody_is_suspected() == VOTERS
 
 
-def test_the_voters_notice_a_dead_node_that_holds_nothing_and_remember_it(scene: Scene) -> None:
+def test_the_voters_detect_a_dead_spare_node_and_a_new_meta_leader_remembers_it(
+    scene: Scene,
+) -> None:
     dead, leader = scene.spare[0], scene.idle.meta_leader
     dead.crash()
     scene.idle.wait(NOTICE_S)
@@ -200,7 +202,7 @@ def test_a_node_returns_at_a_new_address_after_all_its_neighbors_are_gone(scene:
 
 
 def test_a_copy_of_a_node_reaches_no_peer_that_would_accept_it(scene: Scene) -> None:
-    """Only its neighbors hear the original, and so know that another process has these data."""
+    """Only its neighbors have contact with the original, so only they can detect the copy."""
     original, *distant = scene.spare
     original.engine.flush()
     copy = scene.idle.cluster.copy_node(original, is_clone=True)

@@ -1,4 +1,4 @@
-"""What a run takes down beside its history: when keys may end, and what receipts tell."""
+"""The checks beside the history of a run: when keys may expire, and how fresh reads must be."""
 
 from __future__ import annotations
 
@@ -49,18 +49,18 @@ def is_right(
     return judge(history).verdict is Verdict.FINE
 
 
-def test_a_key_may_end_once_its_ttl_is_over_and_not_before() -> None:
+def test_a_key_may_expire_after_its_ttl_and_not_before() -> None:
     assert is_right(put(0, b"a"), get(5, b"a"), get(11, None))
     assert is_right(put(0, b"a"), get(20, b"a"), get(22, None))
     assert not is_right(put(0, b"a"), get(7, None))
 
 
-def test_a_key_that_has_ended_comes_back_with_a_new_write_alone() -> None:
+def test_only_a_new_write_brings_an_expired_key_back() -> None:
     assert is_right(put(0, b"a"), get(11, None), put(13, b"b"), get(15, b"b"))
     assert not is_right(put(0, b"a"), get(11, None), get(13, b"a"))
 
 
-def test_a_fast_clock_and_one_that_goes_ahead_end_a_key_early_by_as_much() -> None:
+def test_a_fast_clock_or_a_clock_jump_allows_a_correspondingly_early_expiry() -> None:
     assert is_right(put(0, b"a"), get(8, None), fastest=1.25)
     assert not is_right(put(0, b"a"), get(6, None), fastest=1.25)
     assert is_right(put(0, b"a"), get(7, None), jumps=[(5 * S, 3.0)])
@@ -68,13 +68,13 @@ def test_a_fast_clock_and_one_that_goes_ahead_end_a_key_early_by_as_much() -> No
     assert not is_right(put(6, b"a"), get(10, None), jumps=[(5 * S, 30.0)])
 
 
-def test_a_key_lives_as_long_as_its_last_ttl_says() -> None:
+def test_the_latest_ttl_of_a_key_decides_when_it_may_expire() -> None:
     assert not is_right(put(0, b"a"), touch(5, b"a"), get(12, None))
     assert is_right(put(0, b"a"), touch(5, b"a"), get(15, None))
     assert is_right(put(0, b"a"), touch(5, b"a", 1), get(7, None))
 
 
-def test_a_touch_that_may_have_been_done_shortens_a_ttl_and_lengthens_none() -> None:
+def test_a_touch_of_unknown_outcome_may_shorten_a_ttl_but_not_extend_it() -> None:
     assert is_right(put(0, b"a"), touch_without_answer(2, b"a", 1), get(4, None))
     assert is_right(put(0, b"a"), touch_without_answer(2, b"a", 99), get(11, None))
 
@@ -93,19 +93,21 @@ def levels() -> FreshnessChecker:
 
 
 @pytest.mark.parametrize(("index", "age_s"), [(7, 0.0), (5, 1.0), (5, 0.9), (0, 2.0)])
-def test_a_stale_read_may_be_as_old_as_it_says(
+def test_a_stale_read_may_be_as_old_as_its_receipt_reports(
     levels: FreshnessChecker, index: int, age_s: float
 ) -> None:
     levels.on_read(1, receipt(index, Consistency.STALE, age_s), 3 * S)
 
 
 @pytest.mark.parametrize(("index", "age_s"), [(5, 0.0), (5, 0.7), (4, 1.5)])
-def test_one_that_is_older_is_found(levels: FreshnessChecker, index: int, age_s: float) -> None:
+def test_a_stale_read_older_than_its_receipt_reports_is_a_violation(
+    levels: FreshnessChecker, index: int, age_s: float
+) -> None:
     with pytest.raises(Violation, match="as it said, there had been"):
         levels.on_read(1, receipt(index, Consistency.STALE, age_s), 3 * S)
 
 
-def test_a_session_read_may_not_go_back(levels: FreshnessChecker) -> None:
+def test_a_session_read_behind_its_session_is_a_violation(levels: FreshnessChecker) -> None:
     levels.on_read(2, receipt(5, Consistency.SESSION), 3 * S)
     with pytest.raises(Violation, match="its session had seen 7"):
         levels.on_read(1, receipt(5, Consistency.SESSION), 3 * S)

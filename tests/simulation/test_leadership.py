@@ -1,4 +1,4 @@
-"""Which falls of leaders count as needless."""
+"""Which losses of leadership the simulator reports as unnecessary."""
 
 from __future__ import annotations
 
@@ -19,8 +19,11 @@ def run_with(kind: str, seed: int) -> SeedReport:
 
 @pytest.fixture
 def requests_in_place_of_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Leaders that are asked all the time send no heartbeats, whatever becomes of their requests;
-    and they propose what their followers have no room for."""
+    """Plants two bugs in leaders.
+
+    Under steady load they send no heartbeats, whatever becomes of their append requests. They also
+    propose entries for which their followers have no disk space.
+    """
 
     def speaks_steadily(replication: Replication) -> bool:
         peers = list(replication.progress.values())
@@ -34,18 +37,18 @@ def requests_in_place_of_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("requests_in_place_of_heartbeats")
-def test_a_leader_that_falls_as_its_followers_disks_are_full_is_found() -> None:
+def test_losing_leadership_because_follower_disks_are_full_is_found() -> None:
     failure = run_with("full followers", 17).failure
     assert failure is not None
     assert failure.invariant == "leaders stay"
 
 
-def test_leaders_stay_while_their_followers_disks_are_full() -> None:
+def test_leaders_keep_their_leadership_while_follower_disks_are_full() -> None:
     report = run_with("full followers", 17)
     assert report.failure is None, report.failure.detail
     assert report.faults["full followers"] > 0
 
 
-def test_leaders_may_fall_with_a_reason() -> None:
+def test_killing_a_leader_is_not_reported_as_an_unnecessary_leader_change() -> None:
     report = run_with("kill leader", 1)
     assert report.failure is None, report.failure.detail

@@ -1,6 +1,6 @@
-"""Reads by lease while the leader is cut off from the others, but not from a client.
+"""Lease reads while the leader is cut off from the other nodes, but not from a client.
 
-They see all that was acknowledged before, as long as clocks keep to what `--lease-reads` says.
+They see every acknowledged write as long as clock drift stays within the `--lease-reads` bound.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ KEY = "key"
 
 
 class Counter(SimulatedMachine):
-    """Writes numbers to a key, and notes when each was acknowledged."""
+    """Writes increasing numbers to a key, and records when each was acknowledged."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         super().__init__(cluster.kernel, "writer")
@@ -41,7 +41,7 @@ class Counter(SimulatedMachine):
 
 
 class Reader(SimulatedMachine):
-    """Reads the key, and notes how many reads missed what the writer knew when they began."""
+    """Reads the key, and counts the reads that miss a write acknowledged before they began."""
 
     def __init__(self, writer: Counter) -> None:
         super().__init__(writer.kernel, "reader")
@@ -64,7 +64,7 @@ class Reader(SimulatedMachine):
 
 
 def started(seed: int, rates: dict[str, float]) -> SimulatedCluster:
-    """A cluster of one partition that has a leader, with clocks of these rates."""
+    """Returns a cluster of one partition with an elected leader and these clock rates."""
     cluster = a_cluster(Kernel(seed, RunTrace()), rates, partitions=1, lease_reads=1000)
     for node in cluster.machines.values():
         node.start()
@@ -73,7 +73,7 @@ def started(seed: int, rates: dict[str, float]) -> SimulatedCluster:
 
 
 def stale_reads(cluster: SimulatedCluster) -> int:
-    """How many reads were stale while the leader was cut off from all but the reader."""
+    """Returns how many reads are stale while the leader is cut off from all but the reader."""
     kernel = cluster.kernel
     writer = Counter(cluster)
     reader = Reader(writer)
@@ -91,11 +91,11 @@ def stale_reads(cluster: SimulatedCluster) -> int:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_clocks_that_keep_to_it(seed: int) -> None:
+def test_lease_reads_are_never_stale_if_clock_drift_is_within_the_bound(seed: int) -> None:
     assert stale_reads(started(seed, {"n1": 1.001, "n2": 0.999})) == 0
 
 
-def test_clocks_that_do_not() -> None:
+def test_lease_reads_can_be_stale_if_clock_drift_exceeds_the_bound() -> None:
     (leader,) = started(1, {}).leader_names()
     rates = dict.fromkeys(("n1", "n2", "n3"), 2.0)
     assert stale_reads(started(1, rates | {leader: 0.5})) > 0

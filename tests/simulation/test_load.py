@@ -1,4 +1,4 @@
-"""How much clients ask in a run."""
+"""The request rate of simulated clients."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ def operations_per_s(shape: RunConfig) -> float:
     return shape.load.clients * shape.load.workers / shape.load.think_s_mean
 
 
-def test_busy_clients_ask_60_to_250_times_a_second_of_one_or_two_partitions() -> None:
+def test_busy_clients_send_60_to_250_requests_a_second_to_one_or_two_partitions() -> None:
     for shape in shapes(PROFILES["busy"]):
         assert 60 <= operations_per_s(shape) <= 250
         assert shape.any_settings.partitions <= 2
 
 
-def test_some_seeds_of_everything_are_busy_and_none_of_the_profiles_for_one_kind_of_fault() -> None:
+def test_only_the_busy_profile_and_some_seeds_of_everything_have_busy_clients() -> None:
     share = {
         name: sum(operations_per_s(shape) >= 60 for shape in shapes(profile)) / SEEDS
         for name, profile in PROFILES.items()
@@ -39,8 +39,8 @@ def test_some_seeds_of_everything_are_busy_and_none_of_the_profiles_for_one_kind
     assert set(share.values()) == {0.0}
 
 
-def test_busy_clients_are_answered_as_often_as_they_ask() -> None:
+def test_busy_clients_complete_over_30_operations_a_second() -> None:
     profile = replace(PROFILES["calm"], busy_share=1.0)
     report = run_seed(16, profile, all_checkers)
     assert report.failure is None
-    assert report.operations["ok"] / report.virtual_s > 30, "its end, without load, counts too"
+    assert report.operations["ok"] / report.virtual_s > 30, "the idle end counts too"

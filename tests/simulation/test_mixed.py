@@ -1,4 +1,4 @@
-"""The mixed workload in simulation: all features meet, and faults where they meet are found."""
+"""The mixed workload in simulation: all features overlap, and bugs between them are found."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ from kvstore.storage.state.intents import Intents
 
 WITHOUT_FAULTS = replace(PROFILES["mixed"], fault_kinds=(), drifting_clocks=False)
 SEEDS_MAX = 60
-"""Each test ends with the first seed that shows what it looks for."""
+"""Each test stops at the first seed that shows the behavior it looks for."""
 
 Fits = Callable[[RunConfig], bool]
 
 
 def is_small(shape: RunConfig) -> bool:
-    """One node costs least, and is enough for partitions to get in each other's way."""
+    """One node is cheapest, and is enough for partitions to interfere with each other."""
     return shape.nodes == 1 and shape.any_settings.partitions > 2
 
 
@@ -51,7 +51,7 @@ def is_lopsided(shape: RunConfig) -> bool:
 
 
 def reports(profile: FaultProfile, fits: Fits = is_small) -> Iterator[SeedReport]:
-    """Runs the seeds whose shape fits. The checkers of Raft stay off, which is quicker."""
+    """Runs the seeds whose configuration `fits`, without the Raft checkers, for speed."""
     seeds = (
         seed for seed in count() if fits(SimulationRun(seed, profile, RunTrace(None), ()).config)
     )
@@ -61,7 +61,7 @@ def reports(profile: FaultProfile, fits: Fits = is_small) -> Iterator[SeedReport
 def first_failure(
     monkeypatch: pytest.MonkeyPatch, *features: Feature, fits: Fits = is_small
 ) -> str:
-    """The first failure of the mixed workload in phases with only these features."""
+    """Returns the first failure of the mixed workload if it uses only these features."""
     monkeypatch.setattr(
         workload, "FEATURE_ACTIONS", {each: workload.FEATURE_ACTIONS[each] for each in features}
     )
@@ -75,11 +75,11 @@ def first_failure_of(runs: Iterator[SeedReport]) -> str:
     raise AssertionError("nothing was found")
 
 
-def test_every_feature_has_a_use() -> None:
+def test_every_feature_has_a_workload_action() -> None:
     assert workload.FEATURE_ACTIONS.keys() == set(Feature)
 
 
-def test_every_pair_of_features_meets_on_one_key() -> None:
+def test_every_pair_of_features_overlaps_on_one_key() -> None:
     met: Counter[str] = Counter()
     for report in reports(WITHOUT_FAULTS):
         assert (report.failure, report.undecided) == (None, 0), f"seed {report.seed}"
@@ -90,7 +90,7 @@ def test_every_pair_of_features_meets_on_one_key() -> None:
 
 
 @pytest.mark.parametrize("profile", ["mixed", "progress"])
-def test_promises_are_kept_and_a_seed_repeats_exactly(profile: str) -> None:
+def test_a_mixed_seed_violates_no_invariant_and_is_deterministic(profile: str) -> None:
     first, second = (run_task(Task(3, profile)) for _ in range(2))
     assert first.failure is None
     assert first.meetings
@@ -114,7 +114,7 @@ def test_an_upgrade_goes_through_all_feature_levels(monkeypatch: pytest.MonkeyPa
     pytest.fail("no seed went through all levels")
 
 
-# Faults that release 0.2.0 had, planted again
+# Bugs that release 0.2.0 had, planted again
 
 
 def test_fenced_transactions_that_stop_nodes_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -133,7 +133,7 @@ def test_fenced_transactions_that_stop_nodes_are_found(monkeypatch: pytest.Monke
     assert "cannot be done" in found
 
 
-def test_a_former_holder_that_passes_a_transaction_is_found(
+def test_a_former_lock_holder_that_writes_after_a_fenced_transaction_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Intents, "has_other_token", lambda *_: False)
@@ -154,7 +154,7 @@ def test_a_commit_inside_run_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     commit = AsyncTransaction.commit
 
     def at_any_time(transaction: AsyncTransaction[bytes], **how: bool) -> Awaitable[None]:
-        if transaction._turn is not None:  # in `run`, which takes a second commit for a refusal
+        if transaction._turn is not None:  # in `run`, which treats a second commit as a refusal
             transaction._require_open()
             transaction._may_commit = True
         return commit(transaction, **how)

@@ -1,4 +1,4 @@
-"""The simulator finds what it is there to find: mistakes planted into the parts that it runs."""
+"""The simulator finds bugs that are planted in the components that it runs."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.replica.world import World
 
 
 def failure_of(profile: str, *seeds: int) -> RunFailure:
-    """What the first of `seeds` that fails has found."""
+    """Returns the failure of the first of `seeds` that fails."""
     for seed in seeds:
         failure = run_task(Task(seed, profile)).failure
         if failure is not None:
@@ -41,7 +41,9 @@ def test_a_disk_that_does_not_sync_is_found(monkeypatch: pytest.MonkeyPatch) -> 
     assert failure_of("crashes", 0, 1, 2)
 
 
-def test_reads_that_nobody_confirmed_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reads_served_without_confirming_leadership_are_found(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def read(host: Host, group: GroupId, request: ReadRequest, _expires_in_ticks: int) -> None:
         replica = host.replicas.get(group)
         if replica is None or not replica.is_leader:
@@ -54,7 +56,7 @@ def test_reads_that_nobody_confirmed_are_found(monkeypatch: pytest.MonkeyPatch) 
     assert failure_of("pauses", *range(12, 32)).invariant in ("what clients saw", "levels of reads")
 
 
-def test_a_write_that_is_answered_by_what_took_its_place_is_found(
+def test_acknowledging_a_write_whose_log_entry_was_overwritten_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def settle_applied(replica: Replica, entry: Entry, result: bytes) -> None:
@@ -69,8 +71,11 @@ def test_a_write_that_is_answered_by_what_took_its_place_is_found(
 
 
 def answer_of_a_deposed_leader() -> None:
-    """A leader that is cut off takes a write; another leader's takes its place in the log. Checks
-    what its caller is told, as whole clusters are checked."""
+    """Checks the response to a write that a deposed leader accepted.
+
+    The leader is isolated, and a write of the new leader overwrites its log entry. The response
+    goes through the same checkers as in a simulated cluster.
+    """
     checkers = all_checkers()
     world = World(partitions=1, checkers=checkers)
     world.until(world.serves)
@@ -90,18 +95,18 @@ def answer_of_a_deposed_leader() -> None:
             checker.on_done(b"key", b"lost")
 
 
-def test_replicas_that_differ_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_diverged_replicas_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(states, "fingerprint", lambda state: fingerprint(state) ^ id(state))
     assert failure_of("calm", 3).invariant == "state machine safety"
 
 
-def test_operations_that_are_never_done_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_operations_that_never_complete_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """A leader that proposes nothing looks alive to its followers."""
     monkeypatch.setattr(Proposer, "propose", lambda _proposer: None)
     assert failure_of("calm", 3).invariant == "liveness"
 
 
-def test_an_error_that_nobody_handles_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unhandled_error_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     def tick(_host: Host) -> None:
         raise RuntimeError("planted")
 
@@ -113,7 +118,7 @@ def test_an_error_that_nobody_handles_is_found(monkeypatch: pytest.MonkeyPatch) 
 
 @pytest.fixture
 def damaged_follower(monkeypatch: pytest.MonkeyPatch) -> None:
-    """When all is well again, a value of a follower changes in silence."""
+    """Silently corrupts a value on a follower after all faults have healed."""
     incarnations = SimulationRun._check_liveness
 
     def then_damaged(run: SimulationRun, healthy: list[str]) -> None:
@@ -125,7 +130,7 @@ def damaged_follower(monkeypatch: pytest.MonkeyPatch) -> None:
                     node.damage = SilentDamage.inflict(node.engine, group, Random(1))
             if node.damage is not None:
                 return
-        raise AssertionError("nobody follows with data")
+        raise AssertionError("no follower has data")
 
     monkeypatch.setattr(SimulationRun, "_check_liveness", then_damaged)
 
@@ -146,7 +151,7 @@ def test_a_scrub_that_blames_the_majority_is_found(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.usefixtures("damaged_follower")
-def test_damage_that_no_scrub_finds_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_corruption_that_scrubs_miss_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         scrub_rounds,
         "compare_hashes",
@@ -156,5 +161,5 @@ def test_damage_that_no_scrub_finds_is_found(monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.usefixtures("damaged_follower")
-def test_damage_that_is_named_breaks_no_promise() -> None:
+def test_corruption_that_a_scrub_reports_violates_no_invariant() -> None:
     assert run_task(Task(3, "calm")).failure is None

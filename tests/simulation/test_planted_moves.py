@@ -1,4 +1,4 @@
-"""The simulator finds mistakes in how nodes come and go."""
+"""The simulator finds bugs planted in the moves of replicas as nodes join and leave."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from kvstore.proof.simulation import run
 from tests.simulation.test_planted_faults import failure_of
 
 
-def test_data_that_are_deleted_while_the_group_needs_them_are_found(
+def test_deleting_data_that_the_group_still_needs_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The end of a move is told before the group has followed."""
+    """The bug reports a move as finished before the group's configuration matches the map."""
     monkeypatch.setattr(moves, "_group_matches_map", lambda _replica, _info: True)
     assert failure_of("elastic", *range(3, 8)).invariant == "let go before deleted"
 
 
-def test_a_drain_that_never_ends_and_does_not_say_why_is_found(
+def test_a_drain_that_stalls_without_reporting_a_reason_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def nothing(*_arguments: object) -> tuple[Move, ...]:

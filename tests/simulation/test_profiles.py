@@ -18,13 +18,13 @@ SEEDS = [
 
 
 @pytest.mark.parametrize(("profile", "seed"), SEEDS)
-def test_no_promise_is_broken(profile: str, seed: int) -> None:
+def test_a_seed_of_each_profile_violates_no_invariant(profile: str, seed: int) -> None:
     report = clean(Task(seed, profile))
     assert report.operations["ok"] > 0
 
 
-def test_a_calm_run_refuses_nothing_once_the_cluster_has_begun() -> None:
+def test_a_run_without_faults_rejects_no_operation_after_startup() -> None:
     report = clean(Task(3, "calm"))
     assert report.faults == {}
-    # Callers that lose patience do not know; the first ones may come before there are leaders.
+    # A timeout counts as unknown. Only the first calls may fail, before leaders are elected.
     assert report.operations.get("fail", 0) <= 3

@@ -1,4 +1,4 @@
-"""The simulator itself: a seed is the same run everywhere, and leaves nothing behind."""
+"""The simulator itself: a seed is deterministic across processes, and a run leaks nothing."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from kvstore.proof.simulation.run import run_seed
 from tools.same_traces import HASH_SEEDS, compare, start
 
 
-def test_the_remains_of_a_run_are_given_back_after_the_next_one() -> None:
-    """In compiled code, something may hold them until the next run is under way."""
+def test_the_objects_of_a_run_are_freed_after_the_next_run() -> None:
+    """In compiled code, they may stay referenced until the next run has started."""
 
     class Remains:
         def __init__(self) -> None:
@@ -38,7 +38,7 @@ def test_the_remains_of_a_run_are_given_back_after_the_next_one() -> None:
     assert [each() for each in made] == [None, held[0]]
 
 
-def test_a_seed_is_the_same_run_in_another_process_with_other_hashes() -> None:
+def test_a_seed_gives_the_same_trace_under_a_different_python_hash_seed() -> None:
     seeds = range(720, 721)  # in this one, transactions take turns, and users get tokens
     children = [start(sys.executable, each, "everything", seeds) for each in HASH_SEEDS]
     outputs = [child.communicate()[0] for child in children]
@@ -51,7 +51,9 @@ def test_a_seed_is_the_same_run_in_another_process_with_other_hashes() -> None:
     ("other", "expected"),
     [("a 1", 0), ("b 1", 1), ("a 2", 1), ("", 1)],
 )
-def test_runs_that_differ_or_end_early_are_not_the_same(other: str, expected: int) -> None:
+def test_the_trace_comparison_fails_for_runs_that_differ_or_end_early(
+    other: str, expected: int
+) -> None:
     children = [
         subprocess.Popen((sys.executable, "-c", f"print({each!r})"), stdout=PIPE, text=True)
         for each in ("a 1", other)
@@ -61,7 +63,7 @@ def test_runs_that_differ_or_end_early_are_not_the_same(other: str, expected: in
         child.communicate()
 
 
-def test_a_trace_file_has_all_events_and_changes_nothing(tmp_path: Path) -> None:
+def test_a_trace_file_has_all_events_and_does_not_change_the_run(tmp_path: Path) -> None:
     task = Task(0, "network")
     path = tmp_path / "events.jsonl"
     traced = run_traced(task, path)
@@ -74,7 +76,7 @@ def test_a_trace_file_has_all_events_and_changes_nothing(tmp_path: Path) -> None
     assert times == sorted(times)
 
 
-def test_every_kind_of_fault_is_in_a_profile_and_every_profile_knows_its_kinds() -> None:
+def test_profiles_use_every_fault_kind_and_no_unknown_one() -> None:
     used = {kind for each in PROFILES.values() for kind in (*each.fault_kinds, *each.elastic_kinds)}
     assert used == set(FAULT_KINDS)
     faults = {

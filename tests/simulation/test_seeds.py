@@ -18,6 +18,6 @@ def clean(task: Task) -> SeedReport:
 
 
 @pytest.mark.parametrize(("profile", "seed"), SEEDS)
-def test_no_promise_is_broken(profile: str, seed: int) -> None:
+def test_a_quick_seed_violates_no_invariant(profile: str, seed: int) -> None:
     report = clean(Task(seed, profile))
     assert report.operations["ok"] > 0

@@ -1,7 +1,6 @@
-"""A node joins and is drained, and no client waits for it, whoever leads meanwhile.
+"""A node joins and is drained without stalling any client, whichever node leads meanwhile.
 
-Simulated processors cost nothing. So what is measured here is only how long one node waits for
-others.
+Simulated processors are free, so this measures only how long nodes wait for each other.
 """
 
 from __future__ import annotations
@@ -34,8 +33,10 @@ MOVED_S_MAX = 30.0
 def a_cluster(
     kernel: Kernel, rates: Mapping[str, float] | None = None, **more: object
 ) -> SimulatedCluster:
-    """Three nodes with default settings but for `more`, whose logs soon turn over, so that whole
-    states move. `rates`: of their clocks."""
+    """Returns three nodes with default settings, overridden by `more`, and these clock `rates`.
+
+    Their logs are compacted early, so that moves need snapshots.
+    """
     names = node_names(3)
     fields: dict[str, object] = {
         name: field.default for name, field in NodeSettings.model_fields.items()
@@ -62,7 +63,7 @@ def a_cluster(
 
 
 class Writer(SimulatedMachine):
-    """Writes to each partition, again and again, and notes how long that takes."""
+    """Writes to each partition in a loop, and records the latency of each write."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         super().__init__(cluster.kernel, "writer")
@@ -104,7 +105,7 @@ def run_until_it_holds(cluster: SimulatedCluster, node: SimulatedNode, partition
 
 
 @pytest.mark.parametrize("seed", [1, 3])
-def test_nobody_waits_while_a_node_joins_and_is_drained(seed: int) -> None:
+def test_writes_do_not_stall_while_a_node_joins_and_is_drained(seed: int) -> None:
     kernel = Kernel(seed, RunTrace())
     cluster = a_cluster(kernel)
     for node in cluster.machines.values():

@@ -1,4 +1,4 @@
-"""Snapshots that are cut in mid-transfer are resumed, and no promise is broken."""
+"""Interrupted snapshot transfers are resumed, and no invariant is violated."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.simulation.test_seeds import clean
 
 
 @pytest.mark.chaos
-def test_each_kind_of_cut_is_followed_by_a_resumed_snapshot() -> None:
+def test_a_snapshot_transfer_resumes_after_each_kind_of_interruption() -> None:
     counts: Counter[str] = Counter()
     for seed in range(30):
         counts.update(clean(Task(seed, "transfers")).faults)

@@ -1,4 +1,4 @@
-"""Transactions over partitions in simulations: mistakes that need a cluster to be seen."""
+"""Cross-partition transactions in simulation: bugs that only show in a cluster."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ FOUND_BY = ("transactions read one moment", "what clients saw")
 
 
 def reads_do_not_ask_the_primary(patch: pytest.MonkeyPatch) -> None:
-    """A committed transaction is not seen where its part is still to be done."""
+    """A committed transaction is invisible in partitions where its intent is unresolved."""
     patch.setattr(IntentReads, "defer_if_blocked", lambda *_: False)
 
 
@@ -39,7 +39,7 @@ def an_aborted_transaction_commits(patch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def busy_with_transactions(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Guests do nothing else."""
+    """Limits the simulated clients to transactional workloads and watches."""
     chosen = {name: guest.WORKLOADS[name] for name in ("lists", "transfers", "watch")}
     monkeypatch.setattr(guest, "WORKLOADS", chosen)
     monkeypatch.setattr(guest, "_WORKLOADS_MAX", 2)
@@ -50,8 +50,10 @@ def busy_with_transactions(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("plant", "seed"), [(reads_do_not_ask_the_primary, 13), (an_aborted_transaction_commits, 127)]
 )
-def test_a_mistake_is_found(plant: Plant, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`seed` finds it now. Where the load has changed since, one of those that follow does."""
+def test_a_bug_planted_in_cross_partition_transactions_is_found(
+    plant: Plant, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`seed` finds the bug today. If the workload changes, one of the next seeds should."""
     plant(monkeypatch)
     failures = (run_task(Task(each, "everything")).failure for each in range(seed, seed + 20))
     found = next((failure for failure in failures if failure is not None), None)

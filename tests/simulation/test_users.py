@@ -1,4 +1,4 @@
-"""Users whose rights change in a simulation find mistakes that are planted into the nodes."""
+"""Simulated users whose permissions change find bugs planted in the nodes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Plant = Callable[[pytest.MonkeyPatch], None]
 
 
 def a_connection_keeps_the_rights_of_its_beginning(patch: pytest.MonkeyPatch) -> None:
-    """etcd#7789 and others: what was found out at the first call holds for all later ones."""
+    """etcd#7789 and others: the permissions at a connection's first call apply to later calls."""
     look_up = AuthInterceptor._caller_context_of
 
     def caller_context_of(keeper: AuthInterceptor, context: Context) -> CallerContext:
@@ -28,7 +28,7 @@ def a_connection_keeps_the_rights_of_its_beginning(patch: pytest.MonkeyPatch) ->
 
 
 def a_revoked_token_still_counts(patch: pytest.MonkeyPatch) -> None:
-    """Nodes remember whose it was."""
+    """Nodes keep mapping a revoked token to its user."""
     user_of, known = Access.user_of, dict[str, str]()
 
     def remembered(access: Access, token: str) -> str | None:
@@ -47,10 +47,10 @@ def a_revoked_token_still_counts(patch: pytest.MonkeyPatch) -> None:
         (a_revoked_token_still_counts, 14, "was shut out, and"),
     ],
 )
-def test_a_mistake_is_found(
+def test_a_bug_planted_in_access_control_is_found(
     plant: Plant, seed: int, told: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`seed` finds it now. Where the load has changed since, one of those that follow does."""
+    """`seed` finds the bug today. If the workload changes, one of the next seeds should."""
     plant(monkeypatch)
     failures = (run_task(Task(each, "users")).failure for each in range(seed, seed + 20))
     assert any(failure is not None and told in failure.detail for failure in failures)

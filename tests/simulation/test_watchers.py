@@ -1,4 +1,4 @@
-"""Watchers in a simulation find mistakes that are planted into nodes and the client library."""
+"""Simulated watchers find bugs planted in the nodes and in the client library."""
 
 from __future__ import annotations
 
@@ -63,8 +63,10 @@ def progress_is_ahead_of_what_is_applied(patch: pytest.MonkeyPatch) -> None:
         (progress_is_ahead_of_what_is_applied, 19),
     ],
 )
-def test_a_mistake_is_found(plant: Plant, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`seed` finds it now. Where the load has changed since, one of those that follow does."""
+def test_a_bug_planted_in_watches_is_found(
+    plant: Plant, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`seed` finds the bug today. If the workload changes, one of the next seeds should."""
     plant(monkeypatch)
     failures = (run_task(Task(each, "calm")).failure for each in range(seed, seed + 20))
     found = next((failure for failure in failures if failure is not None), None)

@@ -1,4 +1,4 @@
-"""Addresses and sizes as people write them; where they are none, the message says what to write."""
+"""Parsing of addresses and sizes; the error for an invalid one says what to write."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kvstore.spelling.values import checked_address, parse_size
 @pytest.mark.parametrize(
     "text", ["127.0.0.1:7001", "n1.store.example:1", "[::1]:65535", "[fe80::1%eth0]:7001", "n_1:7"]
 )
-def test_addresses_are_taken_as_they_are(text: str) -> None:
+def test_valid_addresses_are_accepted_unchanged(text: str) -> None:
     assert checked_address(text) == text
 
 
@@ -41,7 +41,7 @@ def test_addresses_are_taken_as_they_are(text: str) -> None:
         ("", "write 127.0.0.1:7001"),
     ],
 )
-def test_what_is_none_is_told_what_to_write(text: str, advice: str) -> None:
+def test_an_invalid_address_is_refused_with_a_suggestion(text: str, advice: str) -> None:
     with pytest.raises(ValueError, match="is not host:port") as caught:
         checked_address(text)
     assert str(caught.value) == f"{text!r} is not host:port; {advice}"
@@ -51,23 +51,23 @@ def test_what_is_none_is_told_what_to_write(text: str, advice: str) -> None:
     "endpoints",
     ["a:1,b:2", "a:1, b:2", "a:1;b:2", "a:1 b:2,", " a:1,,b:2 ", "a:1,b:2,a:1", ["a:1 ", "b:2,"]],
 )
-def test_lists_of_endpoints_are_taken_as_people_write_them(endpoints: str | list[str]) -> None:
+def test_endpoint_lists_accept_various_separators(endpoints: str | list[str]) -> None:
     assert parsed_endpoints(endpoints) == ("a:1", "b:2")
 
 
-def test_an_endpoint_that_is_a_url_is_told_what_to_write() -> None:
+def test_a_url_as_endpoint_is_refused_with_a_suggestion() -> None:
     with pytest.raises(InvalidArgument, match="'http://a:1' is not host:port; write a:1"):
         parsed_endpoints("http://a:1")
 
 
 @pytest.mark.parametrize("endpoints", ["", ",", [], ["", " "]])
-def test_no_endpoint_at_all_is_refused(endpoints: str | list[str]) -> None:
+def test_an_empty_endpoint_list_is_refused(endpoints: str | list[str]) -> None:
     with pytest.raises(InvalidArgument, match="0 endpoints"):
         parsed_endpoints(endpoints)
 
 
 @pytest.mark.parametrize("port", ["0", "70000", "1" * 5000])
-def test_a_port_that_does_not_exist_is_named(port: str) -> None:
+def test_a_port_out_of_range_is_reported(port: str) -> None:
     with pytest.raises(ValueError, match=f"has port {port}; ports are 1 to 65535"):
         checked_address(f"store:{port}")
 
@@ -88,6 +88,6 @@ def test_sizes_are_bytes_or_have_a_binary_unit(text: str, size: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "MiB", "1.5M", "64MB", "5 apples", "²"])
-def test_anything_else_is_refused_with_examples(text: str) -> None:
+def test_an_invalid_size_is_refused_with_examples(text: str) -> None:
     with pytest.raises(ValueError, match="such as 4096, 64KiB or 1GiB"):
         parse_size(text)

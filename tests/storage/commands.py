@@ -1,4 +1,4 @@
-"""Commands for tests, and the plainest model of what they do."""
+"""Command builders for tests, and a minimal model of puts and deletes."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class Model:
 
 
 def log_entries(pairs: Sequence[tuple[int, bytes]], term: int = 1) -> list[Entry]:
-    """Entries of a log by index and command."""
+    """Builds log entries from pairs of index and command."""
     return [Entry(Index(index), Term(term), EntryKind.NORMAL, data) for index, data in pairs]
 
 
@@ -79,5 +79,5 @@ def apply_commands(
     work: Sequence[tuple[PartitionState, Sequence[tuple[int, bytes]]]],
     heads: HeaderCache | None = None,
 ) -> list[list[bytes]]:
-    """A round of commands by index, all of one term."""
+    """Applies one round of (index, command) pairs, all of one term."""
     return apply_round(engine, [(state, log_entries(pairs)) for state, pairs in work], heads)

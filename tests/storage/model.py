@@ -1,6 +1,6 @@
 """The whole state machine of a partition as dicts, written from docs/format-command.md.
 
-Operations are plain values here. A prepare notes the writes that it promises, and a resolve makes
+Operations are plain values here. A prepare records the writes that it promises, and a resolve makes
 exactly those, so the model has no way to refuse a prepared part.
 """
 
@@ -95,7 +95,7 @@ def is_in_ranges(key, ranges):
 
 
 def fences_in(operation):
-    """Its fences in order, each once."""
+    """Returns the distinct fences of `operation`, in order."""
     return list(dict.fromkeys(filter(None, (each.change.fence for each in writes_in(operation)))))
 
 
@@ -128,19 +128,19 @@ class Partition:
     rules: int = 0
 
     def apply(self, operation):
-        """Does one operation, and returns the status of its answer."""
+        """Applies one operation and returns the status of its result."""
         if isinstance(operation, Write):
             return self._write(*operation)
         return getattr(self, f"_{type(operation).__name__.lower()}")(*operation)
 
     def expire_all(self, keys):
-        """Removes those of `keys` whose TTL is over."""
+        """Removes those of `keys` that have expired."""
         for key in keys:
             if key in self.records and self.records[key].expiry_ms:
                 self._expire(key, self.records[key].expiry_ms)
 
     def is_in_the_way(self, operation):
-        """Whether a client that does not know holds has to send `operation` again."""
+        """Whether a client that is unaware of intents has to retry `operation`."""
         keys = keys_in(operation) if isinstance(operation, Part) else {operation.key}
         fences = fences_in(operation) if self.rules else []
         return any(map(self._is_held, keys)) or any(map(self._waits, fences))
@@ -258,7 +258,7 @@ class Partition:
         return (len(revisions), max(revisions, default=0)) == (check.count, check.revision)
 
     def _tried(self, operations, clock_ms):
-        """The writes that `operations` would make; None: one of them is refused."""
+        """Returns the writes that `operations` would make, or None if one is rejected."""
         trial = copy(self)
         trial.records, trial.fences = dict(self.records), dict(self.fences)
         trial.made, trial.clock_ms = list(self.made), clock_ms

@@ -1,4 +1,4 @@
-"""Draws logs of all commands and steps over a few keys, and encodes the model's operations."""
+"""Generates random logs of all operations over a few keys, and encodes the model's operations."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Draws:
         return feature in self._features and self._random.random() < chance
 
     def _revision(self, key):
-        """That of `key`, or one that a write is about to get."""
+        """Returns the revision of `key`, or one that a write is about to get."""
         record = self._partition.records.get(key)
         present, latest = record.mod_revision if record else 0, self._partition.revision
         return self._random.choice([present, present, latest + 1, latest + 1, latest + 2])
@@ -93,7 +93,8 @@ class Draws:
         return model.Part(comparisons, then, ranges=ranges)
 
     def _range(self):
-        """What a scan finds now, which hides expired keys. Sometimes it is a little off."""
+        """Returns a range check that matches a scan now, without expired keys. Sometimes it is
+        slightly off."""
         random, partition = self._random, self._partition
         start, end = sorted(random.sample([b"", *KEYS, KEYS_END], 2))
         revisions = [

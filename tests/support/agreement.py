@@ -12,7 +12,7 @@ from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.status import CallFailed
 
 _LAG_MAX = 200
-"""Entries that a follower may lack under load."""
+"""How many log entries a follower may lag behind under load."""
 _ANSWER_TIMEOUT_S = 2.0
 
 
@@ -53,7 +53,7 @@ async def _what_is_missing(addresses: Mapping[str, str]) -> str:
 
 
 async def all_vote(addresses: Mapping[str, str], within_s: float = 60.0) -> None:
-    """Until each node votes in each group, under the replica id that it has now."""
+    """Waits until every node is a voter of every group, under its current replica id."""
     missing = ""
     try:
         async with asyncio.timeout(within_s):
@@ -64,15 +64,17 @@ async def all_vote(addresses: Mapping[str, str], within_s: float = 60.0) -> None
 
 
 async def scrubbed(client: AsyncClient, timeout_s: float = 10.0) -> tuple[GroupScrub, ...]:
-    """What a scrub of everything finds."""
+    """Scrubs all groups, and returns the results."""
     return await client.scrub(timeout_s=timeout_s)
 
 
 async def all_agree(
     client: AsyncClient, addresses: Mapping[str, str], within_s: float = 90.0
 ) -> None:
-    """Until a scrub finds all replicas of all groups the same, and all nodes vote; a node that it
-    names is given the time to rebuild itself."""
+    """Waits until all nodes are voters and a scrub finds the replicas of every group equal.
+
+    A node that the scrub reports as damaged gets time to rebuild itself.
+    """
     found: object = None
     try:
         async with asyncio.timeout(within_s):

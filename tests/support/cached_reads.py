@@ -20,12 +20,12 @@ from kvstore.codec.routing import key_hash
 
 KEYS_EACH = 12
 WRITE_EVERY_S = 0.3
-"""On average, of each client."""
+"""The mean interval between the writes of one client."""
 LINEARIZABLE = 0.001
-"""Share of all reads."""
+"""The fraction of reads that are linearizable."""
 LEVELS = ("session", "session", "session", Stale(1.0), Stale(5.0))
 PAUSE_S = 0.01
-"""Between some reads and more: else there would be millions of them between two writes."""
+"""The pause between bursts of reads. Without it, millions of reads would separate two writes."""
 CACHE_BYTES = 1 << 20
 
 
@@ -35,29 +35,29 @@ class Seen(NamedTuple):
     began_s: float
     key: bytes
     number: int
-    """Of the write, from 1 on; 0: there was no such key."""
+    """The value's sequence number, starting at 1. Zero means that the key did not exist."""
     level: str | Stale
-    """Empty: it wrote."""
+    """The consistency level of a read, or an empty string for a write."""
 
 
 @dataclass
 class Key:
-    """What became of a key."""
+    """The write history of a key."""
 
     partition: int
     revisions: list[int] = field(default_factory=lambda: [0])
-    """Of each value, by its number."""
+    """The revision of each value, indexed by the value's number."""
     fresh_as_of_s: list[float] = field(default_factory=lambda: [0.0])
-    """When somebody knew that it was written."""
+    """When the writer learned that each value was written."""
 
 
 class CachedReads:
-    """Cached reads and writes of a few keys, each judged as it returns."""
+    """Runs cached reads and writes on a few keys, and records them for `violations` to check."""
 
     def __init__(
         self, endpoints: str, partitions: int, clients: int, reads: int, at_once: int
     ) -> None:
-        """It reads at least so often, and pauses after `at_once` reads of each client."""
+        """Plans at least `reads` reads. Each client pauses after every `at_once` reads."""
         self._endpoints = endpoints
         self._left = reads
         self._at_once = at_once
@@ -70,7 +70,7 @@ class CachedReads:
         }
 
     async def run(self) -> None:
-        """All of it."""
+        """Runs all clients until the reads are done."""
         async with asyncio.TaskGroup() as group:
             for number in range(len(self._seen)):
                 group.create_task(self._work(number))
@@ -104,7 +104,7 @@ class CachedReads:
         number = len(key.revisions)
         try:
             revision = await client.put(name, str(number), if_revision=key.revisions[-1])
-        except KVStoreError:  # it may have been written, now or by an earlier try
+        except KVStoreError:  # this attempt or an earlier one may have been applied
             record = await client.get_record(name)
             if record is None or int(record.value) < number:
                 return
@@ -116,7 +116,7 @@ class CachedReads:
     # --- the judge
 
     def violations(self) -> Iterator[str]:
-        """Reads that were older than their level allows."""
+        """Yields a message for each read that was staler than its consistency level allows."""
         for client, all_seen in enumerate(self._seen):
             floors: dict[int, int] = {}
             for seen in all_seen:
@@ -130,16 +130,16 @@ class CachedReads:
 
     @property
     def reads(self) -> int:
-        """How many there were."""
+        """The total over all clients."""
         return sum(bool(seen.level) for all_seen in self._seen for seen in all_seen)
 
     @property
     def writes(self) -> int:
-        """How many there were."""
+        """The total over all clients."""
         return sum(len(key.revisions) - 1 for key in self.keys.values())
 
     def _weight_min(self, key: Key, seen: Seen, floor: int) -> int:
-        """The oldest value that the read may give."""
+        """Returns the number of the oldest value that the read may return."""
         if seen.level == "session":
             return bisect_right(key.revisions, floor) - 1
         age_s = seen.level.max_staleness_s if isinstance(seen.level, Stale) else 0.0

@@ -26,13 +26,13 @@ class Certs:
     def make_expired(
         self, *, nodes: list[str] | None = None, users: list[str] | None = None
     ) -> None:
-        """Certificates that were valid until yesterday."""
+        """Creates certificates that expired yesterday."""
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(certificates, "_CLOCK_SKEW", timedelta(days=9))
             self.make(nodes=nodes, users=users, days=-1)
 
     def files(self, name: str | None = None, *, is_optional: bool = False) -> Tls:
-        """What an end names; without `name` it has no certificate of its own."""
+        """Returns the TLS files of a node or user. Without `name`, returns only the CA."""
         ca = self.folder / "ca.pem"
         if name is None:
             return Tls(ca, is_optional=is_optional)

@@ -23,23 +23,23 @@ _OK = kv_pb2.SECTION_STATUS_OK
 
 @dataclass
 class Cuts:
-    """Cuts off answers that say that writes were applied: the client has to send them again."""
+    """Drops responses to applied writes, so that the client has to retry them."""
 
     share: float
-    """Of the calls that were answered so."""
+    """The fraction of such responses that is dropped."""
     random: Random
     calls: int = 0
-    """Whose answers were cut off."""
+    """How many calls lost their response."""
     commands: int = 0
-    """In them, each applied: so many retries of what is done are forced."""
+    """How many applied commands those calls held. Each forces a retry of a completed write."""
 
     def channel(self, address: str) -> CutChannel:
-        """For `open_channel`."""
+        """Opens a channel that drops responses. Pass this method as a client's `open_channel`."""
         return CutChannel(address, self)
 
 
 class CutChannel(DirectChannel):
-    """A channel whose connection is lost now and then, once the node has done what it was asked."""
+    """A channel that sometimes loses its connection after the node has applied a write."""
 
     def __init__(self, address: str, cuts: Cuts) -> None:
         super().__init__(address)
@@ -59,18 +59,18 @@ class CutChannel(DirectChannel):
 
 @dataclass
 class Counter:
-    """One key and what is known of it."""
+    """A key, with the outcomes of the increments that were sent to it."""
 
     key: bytes
     acknowledged: int = 0
     unknown: int = 0
     sums: list[int] = field(default_factory=list)
-    """That acknowledged increments came to."""
+    """The values that the acknowledged increments returned."""
 
 
 @dataclass
 class Counting:
-    """Callers on `counters`, `callers` of each, until `finish`."""
+    """Increments `counters` keys, with `callers` tasks for each, until `finish` is called."""
 
     client: AsyncClient
     counters: int = 32
@@ -78,7 +78,7 @@ class Counting:
     timeout_s: float = 10.0
     prefix: bytes = b"count/"
     pause_s: float = 0.0
-    """Of each caller between two increments: with one, nodes have time to start beside the load."""
+    """Each caller's pause between increments. It leaves CPU time for nodes that are starting."""
     refused: int = 0
     stop: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -88,21 +88,21 @@ class Counting:
 
     @property
     def acknowledged(self) -> int:
-        """Of all counters."""
+        """The total over all counters."""
         return sum(counter.acknowledged for counter in self._counters)
 
     @property
     def unknown(self) -> int:
-        """Of all counters."""
+        """The total over all counters."""
         return sum(counter.unknown for counter in self._counters)
 
     def start(self) -> None:
-        """Begins to count."""
+        """Starts the callers."""
         for counter in self._counters * self.callers:
             self._tasks.append(asyncio.create_task(self._count(counter)))
 
     async def acknowledges_more(self, count: int, within_s: float = 60.0) -> None:
-        """Until so many further increments were acknowledged."""
+        """Waits until `count` more increments are acknowledged."""
         target = self.acknowledged + count
         async with asyncio.timeout(within_s):
             while self.acknowledged < target:
@@ -112,12 +112,12 @@ class Counting:
                 await asyncio.sleep(0.02)
 
     async def finish(self) -> None:
-        """Ends the load and raises what went wrong in it."""
+        """Stops the workload, and re-raises the error of a failed task."""
         self.stop.set()
         await asyncio.gather(*self._tasks)
 
     async def verify(self, reader: AsyncClient) -> int:
-        """Compares all counters with what is known of them; how many unknown ones were applied."""
+        """Checks all counters. Returns how many increments with an unknown outcome were applied."""
         applied = 0
         for counter in self._counters:
             value = int(await reader.get(counter.key, timeout_s=30.0) or b"0")

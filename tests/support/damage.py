@@ -16,7 +16,7 @@ _FLIPS: Final = 64
 
 @unique
 class Kind(StrEnum):
-    """What happens to a file."""
+    """A way to damage a file."""
 
     FLIP = "bit flipped"
     FLIPS = f"{_FLIPS} bits flipped"
@@ -27,12 +27,12 @@ class Kind(StrEnum):
 
 @unique
 class Place(StrEnum):
-    """Which file of a data directory, or which part of it."""
+    """The file of a data directory, or the part of a file, that is damaged."""
 
     OLD_SEGMENT = "older log segment"
     LAST_SEGMENT = "last log segment"
     LOG_END = "end of the log"
-    """The last batch that was written: what follows it proves nothing."""
+    """The last batch written. No later data distinguishes damage to it from a torn write."""
     SPARE_SEGMENT = "spare log segment"
     LOG_MARK = "log mark"
     TABLE = "engine table"
@@ -44,7 +44,7 @@ class Place(StrEnum):
 
 
 def places(data: Path) -> dict[Place, list[Path]]:
-    """The files below a node's data directory that can be damaged; set-aside ones are no data."""
+    """Returns the files of a data directory that can be damaged, except those set aside."""
     segments = sorted((data / "log").glob("*.segment"))
     engine = sorted((data / "engine").iterdir()) if (data / "engine").exists() else []
     found: dict[Place, list[Path]] = {place: [] for place in Place}
@@ -72,8 +72,10 @@ def _engine_place(name: str) -> Place:
 
 
 def last_batch(data: Path) -> tuple[int, int, int]:
-    """Of the log of a stopped node: the number of the last whole batch, where it begins in the last
-    segment, and where it ends."""
+    """Locates the last complete batch in the commit log of a stopped node.
+
+    Returns its number, and its start and end offsets in the last segment.
+    """
     surveyor = LogSurveyor(SystemFileSystem(), str(data / "log"))
     begins = 0
 
@@ -90,7 +92,7 @@ def last_batch(data: Path) -> tuple[int, int, int]:
 
 
 def damage(path: Path, kind: Kind, random: Random, within: tuple[int, int] | None = None) -> str:
-    """Damages one file, in place or by its name, between two offsets or anywhere; says how."""
+    """Corrupts or deletes a file, and returns a description. `within` limits the offsets."""
     if kind is Kind.DELETED:
         path.unlink()
         return f"{path.name} deleted"

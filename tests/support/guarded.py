@@ -29,8 +29,10 @@ PARTITIONS: Final = 4
 
 
 class Guarded:
-    """Nodes with TLS and users, in this process. There are certificates of the nodes and of the
-    users "ada" and "eve"."""
+    """In-process nodes with TLS and authentication.
+
+    Certificates exist for the nodes and for the users "ada" and "eve".
+    """
 
     def __init__(self, folder: Path) -> None:
         ports = free_ports(HOST, len(NAMES))
@@ -43,7 +45,7 @@ class Guarded:
         self.tokens: dict[str, str] = {}
 
     def tls(self, name: str | None = None) -> Tls:
-        """The files of a node or user; without a name, of callers without a certificate."""
+        """Returns the TLS files of a node or user. Without `name`, returns only the CA."""
         own = () if name is None else (self.certs / f"{name}.pem", self.certs / f"{name}.key")
         return Tls(self.certs / "ca.pem", *own)
 
@@ -55,7 +57,7 @@ class Guarded:
         await self.start(name, join=peers, **settings)
 
     async def start(self, name: str, *, join: str = "", level: int = LEVEL, **flags: Any) -> None:
-        """Starts a node with TLS and users, unless `flags` say otherwise. None leaves one out."""
+        """Starts a node with TLS and auth, unless `flags` override them. None omits a flag."""
         files = self.tls(name)
         secure = {"auth": "on", "tls_ca": files.ca, "tls_cert": files.cert, "tls_key": files.key}
         settings = NodeSettings(
@@ -85,14 +87,14 @@ class Guarded:
     def client(
         self, user: str | None = None, *, certificate: str | None = None, **settings: Any
     ) -> AsyncClient[bytes]:
-        """Shows the token of `user`, or a certificate, or nothing."""
+        """Returns a client that presents the token of `user`, a certificate, or no credentials."""
         given = {"timeout_s": 20, "tls": self.tls(certificate), **settings}
         if user is not None:
             given["token"] = self.tokens[user]
         return AsyncClient(self.endpoints, **given)
 
     async def make(self, user: str, *roles: Role) -> None:
-        """A user with these roles and a token. A node's certificate is enough for that."""
+        """Creates a user with these roles and a token, authenticating with a node's certificate."""
         async with self.client(certificate="n1", timeout_s=120) as client:
             users = UserManager(client)
             await users.add(user)
@@ -112,14 +114,14 @@ class Guarded:
                 await asyncio.sleep(0.02)
 
     def connect_to_leader(self, partition: PartitionId) -> str:
-        """The node that leads it."""
+        """Returns the name of the node that leads `partition`."""
         group = group_of(partition)
         return next(n for n, node in self.nodes.items() if node.host.replicas[group].is_leader)
 
 
 @asynccontextmanager
 async def guarded(folder: Path, auth: str = "on", election_ms: int = 600) -> AsyncIterator[Guarded]:
-    """All nodes share the event loop of the test. One that keeps it busy gives them more time."""
+    """Runs three nodes on the test's event loop. A test that stalls it must raise `election_ms`."""
     cluster = Guarded(folder)
     cluster.election_ms = election_ms
     try:

@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager
 
 @contextmanager
 def hole(host: str, port: int) -> Iterator[None]:
-    """Nobody takes the connections that wait there, and there is no room for more."""
+    """Listens at the address with a full backlog and never accepts, so new connections hang."""
     with ExitStack() as stack:
         stack.enter_context(socket.create_server((host, port), backlog=0))
         for _ in range(4):

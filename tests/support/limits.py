@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def limited(limit: int, value: int) -> Iterator[None]:
-    """It has no more than `value` of what `limit` names (`resource.RLIMIT_…`)."""
+    """Lowers the soft limit `limit` (a `resource.RLIMIT_…` constant) to `value`."""
     soft, hard = resource.getrlimit(limit)
     resource.setrlimit(limit, (value, hard))
     try:
@@ -21,7 +21,7 @@ def limited(limit: int, value: int) -> Iterator[None]:
 
 @contextmanager
 def descriptors_left(count: int) -> Iterator[None]:
-    """It may open so many more files, wherever there were gaps."""
+    """Lets this process open only `count` more files, despite gaps in its descriptor numbers."""
     soft, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     opened = [os.open("/", os.O_RDONLY) for _ in range(64)]  # fills the gaps below
     last = opened[-1]

@@ -10,13 +10,15 @@ from kvstore.local.state import read_state, write_state
 
 
 def new_addresses(count: int) -> list[str]:
-    """That nobody uses."""
+    """Returns `count` unused loopback addresses."""
     return [f"127.0.0.1:{port}" for port in free_ports("127.0.0.1", count)]
 
 
 def move(cluster: LocalCluster, addresses: Mapping[str, str]) -> None:
-    """What an operator does to nodes that are down: the settings of their next start, and of all
-    that start later, say that they are elsewhere."""
+    """Assigns new addresses to stopped nodes, as an operator would.
+
+    Every node that starts afterwards has the new addresses in its settings.
+    """
     state = read_state(cluster.data_dir)
     for name, address in addresses.items():
         state.nodes[name].address = address

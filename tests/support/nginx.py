@@ -31,7 +31,7 @@ def nginx(folder: Path, *, http: str = "", stream: str = "") -> Iterator[None]:
     config.write_text("\n".join(parts))
     server = subprocess.Popen([NGINX, "-e", errors, "-c", config])
     try:
-        while not pid.exists():  # nginx writes it when it listens
+        while not pid.exists():  # nginx writes its pid file once it listens
             assert server.poll() is None, errors.read_text()
             time.sleep(0.01)
         yield

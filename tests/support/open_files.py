@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 def open_files(pid: int) -> set[str]:
-    """Names of files, and sockets as "socket:[number]". The process may close some meanwhile."""
+    """Returns file names, and sockets as "socket:[number]". Skips those closed meanwhile."""
     found = set()
     for link in Path(f"/proc/{pid}/fd").iterdir():
         with suppress(FileNotFoundError):

@@ -16,7 +16,7 @@ MESSAGE_BYTES_MAX = 1 << 17
 
 
 def main() -> None:
-    """Forks a node for each request; returns in the node, and when nobody asks any more."""
+    """Forks a node for each request. Returns when the socket closes, or in a node when it exits."""
     load()
     requests = socket.socket(fileno=os.dup(0))
     signal.signal(signal.SIGCHLD, bury)
@@ -34,14 +34,14 @@ def main() -> None:
 
 
 def bury(*_signal: object) -> None:
-    """Takes nodes that have ended off the table of processes."""
+    """Reaps the nodes that have exited."""
     with suppress(ChildProcessError):
         while os.waitpid(-1, os.WNOHANG)[0]:
             pass
 
 
 def load() -> None:
-    """Imports what `kvstore serve` does, and like it without `rich`."""
+    """Imports the same modules as `kvstore serve`, which excludes `rich`."""
     sys.modules["rich"] = None  # type: ignore[assignment]
     import kvstore.cli.process.serve
     import kvstore.cli.run
@@ -53,7 +53,7 @@ def load() -> None:
 
 
 def become(environment: Mapping[str, str], log: str) -> None:
-    """Gives this process what a local node is started with."""
+    """Gives this process the session, environment and standard streams of a local node."""
     os.setsid()
     os.environ.clear()
     os.environ.update(environment)
@@ -68,7 +68,7 @@ def become(environment: Mapping[str, str], log: str) -> None:
 
 
 def identity() -> tuple[int, str]:
-    """As `ProcessIdentity` has it."""
+    """Returns the fields of this process's `ProcessIdentity`."""
     from kvstore.local.processes import _look_up
 
     row = _look_up(os.getpid())

@@ -16,12 +16,12 @@ from kvstore import AsyncClient, KVStoreError, Outcome, OutcomeUnknown
 
 
 class Violation(AssertionError):
-    """The cluster broke a promise."""
+    """The cluster violated a consistency guarantee."""
 
 
 @dataclass
 class Register:
-    """One key and what is known of it."""
+    """A key, with the highest numbers that were sent and acknowledged for it."""
 
     key: bytes
     acknowledged: int = 0
@@ -37,7 +37,7 @@ class Register:
 
 @dataclass
 class Tally:
-    """How the operations ended."""
+    """Counts of operations, by outcome."""
 
     acknowledged: int = 0
     unknown: int = 0
@@ -48,7 +48,7 @@ class Tally:
 
 @dataclass
 class Workload:
-    """Writers and readers on `count` registers, until `stop` is set."""
+    """Runs writers and readers on `count` registers until `stop` is set."""
 
     client: AsyncClient
     count: int
@@ -57,7 +57,7 @@ class Workload:
     value_bytes: int = 0
     """Numbers are padded with spaces to this size, so that logs and tables fill."""
     pause_s: float = 0.0
-    """Of each task between two operations: with one, nodes have time to start beside the load."""
+    """Each task's pause between operations. It leaves CPU time for nodes that are starting."""
     tally: Tally = field(default_factory=Tally)
     stop: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -75,30 +75,30 @@ class Workload:
             self._tasks.append(asyncio.create_task(self._read(Random(number))))
 
     async def finish(self) -> None:
-        """Ends the load and raises what went wrong in it."""
+        """Stops the workload, and re-raises the error of a failed task."""
         self.stop.set()
         self.go_on()
         await asyncio.gather(*self._tasks)
 
     def check_going(self) -> None:
-        """Raises the first violation as soon as there is one."""
+        """Re-raises the error of a task that has failed, such as a `Violation`."""
         for task in self._tasks:
             if task.done():
                 task.result()
 
     async def pause(self) -> None:
-        """No more writes; returns when none is under way. Reads go on."""
+        """Pauses the writers, and waits until no write is in flight. Reads continue."""
         self._may_write.clear()
         while self._writing:
             self.check_going()
             await asyncio.sleep(0.01)
 
     def go_on(self) -> None:
-        """Writes again."""
+        """Resumes the writers after `pause`."""
         self._may_write.set()
 
     async def acknowledges_more(self, count: int, within_s: float = 30.0) -> None:
-        """Until so many further writes were acknowledged; a violation ends the wait."""
+        """Waits until `count` more writes are acknowledged. Raises at once on a violation."""
         target = self.tally.acknowledged + count
         try:
             async with asyncio.timeout(within_s):
@@ -110,7 +110,7 @@ class Workload:
             raise AssertionError(f"no {count} writes more in {within_s} s; {last!r} last") from None
 
     async def verify(self) -> None:
-        """Reads everything back; writes may go on meanwhile."""
+        """Reads and checks every register. Writes may continue meanwhile."""
         floors = [register.acknowledged for register in self.registers]
         values = await asyncio.gather(
             *(self.client.get(register.key, timeout_s=30.0) for register in self.registers)

@@ -20,7 +20,7 @@ from tests.support.registers import Violation
 
 @dataclass
 class SessionWorkload:
-    """`tasks` callers, until `stop` is set."""
+    """Runs `tasks` concurrent callers in one session until `stop` is set."""
 
     client: AsyncClient
     tasks: int
@@ -28,7 +28,7 @@ class SessionWorkload:
     write_share: float = 0.05
     prefix: str = "session/"
     pause_s: float = 0.0
-    """Of each task between two operations: with one, nodes have time to start beside the load."""
+    """Each task's pause between operations. It leaves CPU time for nodes that are starting."""
     stop: asyncio.Event = field(default_factory=asyncio.Event)
     reads: int = 0
     writes: int = 0
@@ -37,9 +37,9 @@ class SessionWorkload:
     served_by: Counter[str] = field(default_factory=Counter)
     """Session reads, by the node that served them."""
     revisions: Counter[int] = field(default_factory=Counter)
-    """By partition, the highest that was seen."""
+    """The highest revision seen, by partition."""
     numbers: Counter[str] = field(default_factory=Counter)
-    """By key, the highest that was seen."""
+    """The highest number seen, by key."""
     _require_process: list[asyncio.Task[None]] = field(default_factory=list)
 
     def start(self) -> None:
@@ -49,7 +49,7 @@ class SessionWorkload:
         ]
 
     async def reads_more(self, count: int, within_s: float = 60.0) -> None:
-        """Returns when so many more reads are served; raises what a task raised."""
+        """Waits until `count` more reads are served. Re-raises the error of a failed task."""
         wanted = self.reads + count
         async with asyncio.timeout(within_s):
             while self.reads < wanted:
@@ -73,7 +73,7 @@ class SessionWorkload:
                 await self._write(self._key(own), written)
             else:
                 await self._read(self._key(random.randrange(self.tasks)))
-            # With 0, too: who has closed the client, so that all fails at once, gets a turn.
+            # Yield even with no pause: on a closed client all calls fail without yielding.
             await asyncio.sleep(self.pause_s)
 
     async def _write(self, key: str, number: int) -> None:
@@ -87,7 +87,7 @@ class SessionWorkload:
         self.numbers[key] = max(self.numbers[key], number)
 
     async def _read(self, key: str) -> None:
-        # Of all partitions: which one the key is in, the receipt will say.
+        # Copy the revisions of all partitions: only the receipt will name the key's partition.
         number, revisions = self.numbers[key], self.revisions.copy()
         try:
             answer = await self.client.read(key, consistency=Consistency.SESSION, timeout_s=20.0)

@@ -6,6 +6,6 @@ import asyncio
 
 
 async def settled() -> None:
-    """All tasks have done what they can without time passing."""
+    """Yields to the loop until all tasks have done what they can without time passing."""
     for _ in range(10):
         await asyncio.sleep(0)

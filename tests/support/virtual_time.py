@@ -30,7 +30,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
 
 def clock_ns() -> int:
-    """That of the running loop."""
+    """Returns the time of the running loop, in nanoseconds."""
     return round(asyncio.get_running_loop().time() * 1e9)
 
 

@@ -28,7 +28,7 @@ _KVSTORE = [sys.executable, "-P", "-m", "kvstore"]
 
 
 class _Origin:
-    """The process that nodes are forked from. It starts with the first of them."""
+    """Manages the fork server, which is started when the first node is spawned."""
 
     def __init__(self) -> None:
         self._one_asks = threading.Lock()
@@ -39,7 +39,7 @@ class _Origin:
     def spawn(
         self, argv: Sequence[str], environment: Mapping[str, str], log: Path
     ) -> ProcessIdentity:
-        """As `kvstore.local.processes` has it."""
+        """Replaces `kvstore.local.processes.spawn`, and forks the node if it can."""
         if argv[: len(_KVSTORE)] != _KVSTORE or _of_python(environment) != self._variables:
             return spawn(argv, environment, log)
         words = argv[len(_KVSTORE) :]
@@ -54,7 +54,7 @@ class _Origin:
             return ProcessIdentity(*json.loads(self._requests.recv(origin.MESSAGE_BYTES_MAX)))
 
     def close(self) -> None:
-        """Ends it, and no node."""
+        """Stops the fork server. The nodes keep running."""
         self._requests.close()
         self._its_end.close()
         if self._process is not None:
@@ -62,13 +62,13 @@ class _Origin:
 
 
 def _of_python(environment: Mapping[str, str]) -> dict[str, str]:
-    """Variables that count when Python starts, and not later."""
+    """Returns the variables that Python reads only at startup."""
     return {name: value for name, value in environment.items() if name.startswith("PYTHON")}
 
 
 @contextmanager
 def warm_nodes() -> Iterator[None]:
-    """In a `with` block, local clusters of this process start their nodes so."""
+    """Within the block, local clusters of this process fork their nodes from the fork server."""
     source = _Origin()
     try:
         with pytest.MonkeyPatch.context() as patch:
@@ -80,7 +80,7 @@ def warm_nodes() -> Iterator[None]:
 
 @contextmanager
 def cold_nodes() -> Iterator[None]:
-    """In a `with` block, they do not."""
+    """Within the block, local clusters start each node in a new interpreter."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(launch, "spawn", spawn)
         yield

@@ -1,4 +1,4 @@
-"""A process with many callers makes a full garbage collection only for a reason."""
+"""A process with many callers runs a full garbage collection only when necessary."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_few_callers_leave_the_collector_alone() -> None:
     assert not idle.is_freezing
 
 
-def test_memory_for_more_callers_is_no_reason_even_after_they_have_left(process: Process) -> None:
+def test_memory_growth_due_to_more_callers_causes_no_full_collection(process: Process) -> None:
     assert not process.collects_all_at(load=30_000, blocks=6_000_000, resident_bytes=900 << 20)
     assert not process.collects_all_at(resident_bytes=900 << 20)
     assert process.collector.is_freezing

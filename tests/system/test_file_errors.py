@@ -1,4 +1,4 @@
-"""What is damage, and what passes."""
+"""Classification of file errors as damage or as retryable."""
 
 from __future__ import annotations
 
@@ -31,15 +31,15 @@ from kvstore.system.file_errors import (
         (errno.EBADF, FileErrorKind.DAMAGE),
     ],
 )
-def test_errors_are_told_by_their_number(number: int, trouble: FileErrorKind) -> None:
+def test_errors_are_classified_by_errno(number: int, trouble: FileErrorKind) -> None:
     assert classify_error(OSError(number, "")) is trouble
 
 
-def test_an_error_without_a_number_is_damage() -> None:
+def test_an_error_without_an_errno_is_damage() -> None:
     assert classify_error(OSError("something else")) is FileErrorKind.DAMAGE
 
 
-def test_a_refusal_says_what_to_do() -> None:
+def test_a_retryable_error_says_what_to_do() -> None:
     over_quota = retryable_error(OSError(errno.EDQUOT, ""), "a log segment")
     assert type(over_quota) is ResourceExhausted
     assert "no space for a log segment" in str(over_quota)
@@ -49,10 +49,10 @@ def test_a_refusal_says_what_to_do() -> None:
     assert "ulimit -n" in str(few_files)
 
 
-def test_damage_is_not_refused_but_raised() -> None:
+def test_damage_is_not_retryable() -> None:
     assert retryable_error(OSError(errno.EIO, ""), "a log segment") is None
 
 
-def test_the_number_is_found_in_the_words_of_a_library() -> None:
+def test_the_errno_is_extracted_from_a_library_message() -> None:
     assert errno_in(f"IO error: 000008.sst: {os.strerror(errno.EDQUOT)}") == errno.EDQUOT
     assert errno_in("Corruption: block checksum mismatch") == 0

@@ -1,4 +1,4 @@
-"""Which form is installed shows by where its modules come from."""
+"""The installed build, compiled or interpreted, is detected from the origin of a module."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from kvstore.system import machine
 from tests.test_compiled_classes import compiled_modules, name_of
 
 
-def test_the_module_that_tells_the_form_is_one_that_the_wheel_compiles() -> None:
+def test_the_module_that_detects_the_build_is_compiled_in_the_wheel() -> None:
     assert machine._COMPILED_MODULE in map(name_of, compiled_modules())
 
 
-def test_what_is_edited_is_never_compiled() -> None:
+def test_an_editable_installation_is_interpreted() -> None:
     assert machine.installed_build() == machine.INTERPRETED
 
 
@@ -25,7 +25,7 @@ def test_what_is_edited_is_never_compiled() -> None:
         ("/site-packages/cluster/ids.cpython-311-x86_64-linux-gnu.so", machine.COMPILED),
     ],
 )
-def test_a_library_in_the_place_of_a_source_is_compiled(
+def test_an_extension_module_means_a_compiled_build(
     origin: str, expected: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     spec = ModuleSpec("kvstore.cluster.ids", None, origin=origin)

@@ -1,4 +1,4 @@
-"""What the node takes from the world outside: the real thing and, for files, its twin in memory."""
+"""The node's interfaces to the OS: file system (real and in-memory), clock and worker thread."""
 
 from __future__ import annotations
 
@@ -47,13 +47,13 @@ def test_a_new_file_is_empty(place: Place) -> None:
     assert file.pread(10, 0) == b""
 
 
-def test_creating_a_file_that_is_there_fails(place: Place) -> None:
+def test_creating_an_existing_file_fails(place: Place) -> None:
     make_file(place)
     with pytest.raises(FileExistsError):
         make_file(place)
 
 
-def test_opening_a_file_that_is_not_there_fails(place: Place) -> None:
+def test_opening_a_missing_file_fails(place: Place) -> None:
     files, folder = place
     with pytest.raises(FileNotFoundError):
         files.open(f"{folder}/none")
@@ -67,7 +67,7 @@ def test_opening_a_folder_as_a_file_fails(place: Place) -> None:
         files.open(folder)
 
 
-def test_what_is_written_is_read_at_its_place(place: Place) -> None:
+def test_written_bytes_are_read_back_at_their_offset(place: Place) -> None:
     file = make_file(place)
     file.pwritev((b"abc", b"", b"defg"), 2)
     assert file.size() == 9
@@ -84,14 +84,14 @@ def test_writing_nothing_changes_nothing(place: Place) -> None:
     assert file.size() == 0
 
 
-def test_more_parts_than_the_system_takes_at_once_are_all_written(place: Place) -> None:
+def test_more_buffers_than_iov_max_are_all_written(place: Place) -> None:
     file = make_file(place)
     parts = [bytes([index % 251]) * (index % 3) for index in range(5000)]
     file.pwritev(parts, 7)
     assert file.pread(10_000, 7) == b"".join(parts)
 
 
-def test_allocating_lengthens_with_zeros_and_never_shortens(place: Place) -> None:
+def test_allocating_extends_with_zeros_and_never_shrinks(place: Place) -> None:
     file = make_file(place)
     file.pwritev((b"abc",), 0)
     file.allocate(100)
@@ -101,7 +101,7 @@ def test_allocating_lengthens_with_zeros_and_never_shortens(place: Place) -> Non
     assert file.size() == 100
 
 
-def test_truncating_cuts_and_lengthens_with_zeros(place: Place) -> None:
+def test_truncating_shrinks_or_extends_with_zeros(place: Place) -> None:
     file = make_file(place)
     file.pwritev((b"abcdef",), 0)
     file.truncate(2)
@@ -120,7 +120,7 @@ def test_two_handles_see_the_same_file(place: Place) -> None:
     assert second.pread(3, 0) == b"abc"
 
 
-def test_a_closed_file_fails(place: Place) -> None:
+def test_io_on_a_closed_file_fails(place: Place) -> None:
     file = make_file(place)
     file.close()
     file.close()
@@ -141,7 +141,7 @@ def test_names_are_listed_sorted_folders_included(place: Place) -> None:
         files.list(f"{folder}/none")
 
 
-def test_existing_is_known_of_files_and_folders(place: Place) -> None:
+def test_exists_works_for_files_and_folders(place: Place) -> None:
     files, folder = place
     make_file(place)
     assert files.exists(folder)
@@ -150,7 +150,7 @@ def test_existing_is_known_of_files_and_folders(place: Place) -> None:
     assert not files.exists(f"{folder}/none/file")
 
 
-def test_making_a_folder_twice_is_no_error_and_over_a_file_is(place: Place) -> None:
+def test_making_a_folder_is_idempotent_but_fails_over_a_file(place: Place) -> None:
     files, folder = place
     files.make_folder(f"{folder}/a/b")
     files.make_folder(f"{folder}/a/b")
@@ -159,7 +159,7 @@ def test_making_a_folder_twice_is_no_error_and_over_a_file_is(place: Place) -> N
         files.make_folder(f"{folder}/file")
 
 
-def test_renaming_replaces(place: Place) -> None:
+def test_renaming_replaces_the_target(place: Place) -> None:
     files, folder = place
     make_file(place, "new").pwritev((b"new",), 0)
     make_file(place, "old").pwritev((b"old",), 0)
@@ -171,7 +171,7 @@ def test_renaming_replaces(place: Place) -> None:
         files.rename(f"{folder}/new", f"{folder}/old")
 
 
-def test_removing_takes_the_name_and_leaves_open_handles(place: Place) -> None:
+def test_removing_unlinks_the_name_and_keeps_open_handles_valid(place: Place) -> None:
     files, folder = place
     file = make_file(place)
     file.pwritev((b"abc",), 0)
@@ -182,13 +182,13 @@ def test_removing_takes_the_name_and_leaves_open_handles(place: Place) -> None:
         files.remove(f"{folder}/file")
 
 
-def test_syncing_a_folder_that_is_not_there_fails(place: Place) -> None:
+def test_syncing_a_missing_folder_fails(place: Place) -> None:
     files, folder = place
     with pytest.raises(FileNotFoundError):
         files.sync_folder(f"{folder}/none")
 
 
-def test_a_lock_is_held_by_one_and_says_by_whom(place: Place) -> None:
+def test_a_lock_is_exclusive_and_records_its_holder(place: Place) -> None:
     files, folder = place
     path = f"{folder}/lock"
     held = files.lock(path, b"a longer first holder")
@@ -202,11 +202,11 @@ def test_a_lock_is_held_by_one_and_says_by_whom(place: Place) -> None:
     again.release()
 
 
-# Only the real one
+# Only the real file system
 
 
 class ShortWrites:
-    """Stands before os.pwritev and os.pwrite and lets only so many bytes through per call."""
+    """Patches os.pwritev and os.pwrite to write at most `limit` bytes per call."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, limit: int) -> None:
         self.calls = 0
@@ -235,7 +235,7 @@ def test_short_writes_are_continued(
     file.close()
 
 
-def test_a_write_that_does_not_move_is_an_error(
+def test_a_write_without_progress_is_an_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = SystemFileSystem().open(str(tmp_path / "file"), create=True)
@@ -255,7 +255,7 @@ def test_short_reads_are_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     file.close()
 
 
-def test_a_file_system_without_reservation_only_lengthens(
+def test_allocating_only_extends_the_file_if_fallocate_is_unsupported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(descriptor: int, offset: int, length: int) -> None:
@@ -269,9 +269,7 @@ def test_a_file_system_without_reservation_only_lengthens(
     file.close()
 
 
-def test_a_full_disk_shows_when_space_is_reserved(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_full_disk_fails_an_allocation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(descriptor: int, offset: int, length: int) -> None:
         raise OSError(errno.ENOSPC, "no space")
 
@@ -283,7 +281,7 @@ def test_a_full_disk_shows_when_space_is_reserved(
 
 
 @pytest.mark.parametrize("missing", ["fdatasync", "posix_fallocate", "pwritev"])
-def test_what_the_system_does_not_have_is_done_without(
+def test_missing_system_calls_have_fallbacks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, missing: str
 ) -> None:
     monkeypatch.delattr(os, missing)
@@ -296,10 +294,10 @@ def test_what_the_system_does_not_have_is_done_without(
 
 
 @pytest.mark.parametrize("has_full_sync", [True, False])
-def test_where_fsync_stops_short_of_the_disk_the_full_one_is_used(
+def test_f_fullfsync_is_used_where_it_is_supported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_full_sync: bool
 ) -> None:
-    """As on macOS, where some file systems do not have it all the same."""
+    """As on macOS, where some file systems do not support it either."""
     synced: list[str] = []
 
     def full_sync(_descriptor: int, command: int) -> None:
@@ -320,7 +318,7 @@ def test_where_fsync_stops_short_of_the_disk_the_full_one_is_used(
     file.close()
 
 
-def test_a_folder_that_has_taken_the_place_of_another_is_synced_itself(
+def test_syncing_a_replaced_folder_syncs_the_new_inode(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     synced: list[int] = []
@@ -334,7 +332,7 @@ def test_a_folder_that_has_taken_the_place_of_another_is_synced_itself(
     assert synced == [(tmp_path / "before").stat().st_ino, folder.stat().st_ino]
 
 
-def test_the_folders_above_a_new_one_are_synced(
+def test_the_parents_of_a_new_folder_are_synced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     synced: list[str] = []
@@ -345,7 +343,7 @@ def test_the_folders_above_a_new_one_are_synced(
     assert synced[1:] == [tmp_path.name, "a"]
 
 
-def test_files_are_for_the_user_of_the_node_only(tmp_path: Path) -> None:
+def test_files_and_folders_are_private_to_their_owner(tmp_path: Path) -> None:
     files = SystemFileSystem()
     files.make_folder(str(tmp_path / "folder"))
     files.open(str(tmp_path / "folder" / "file"), create=True).close()
@@ -353,14 +351,14 @@ def test_files_are_for_the_user_of_the_node_only(tmp_path: Path) -> None:
     assert (tmp_path / "folder" / "file").stat().st_mode & 0o077 == 0
 
 
-def test_the_clock_goes_on_and_knows_the_year() -> None:
+def test_the_clock_is_monotonic_and_has_a_plausible_wall_time() -> None:
     clock: Clock = SystemClock()
     first = clock.monotonic_s()
     assert clock.monotonic_s() >= first
     assert clock.wall_ms() > 1_700_000_000_000
 
 
-# Only the one in memory: what a crash leaves
+# Only the in-memory file system: what survives a crash
 
 
 def crashable(content: bytes = b"") -> tuple[MemoryFileSystem, File]:
@@ -381,7 +379,7 @@ def test_a_crash_keeps_what_was_synced_and_forgets_the_rest() -> None:
     assert files.contents("/file") == b"synced"
 
 
-def test_a_crash_forgets_names_of_folders_that_were_not_synced() -> None:
+def test_a_crash_loses_directory_entries_that_were_not_synced() -> None:
     files, _file = crashable(b"old")
     new = files.open("/new", create=True)
     new.pwritev((b"new",), 0)
@@ -413,7 +411,7 @@ def test_a_torn_crash_keeps_old_or_new_bytes_and_no_others(seed: int) -> None:
     assert set(content[500:]) <= set(b"n\0")
 
 
-def test_torn_crashes_differ() -> None:
+def test_torn_crashes_vary_with_the_seed() -> None:
     outcomes = set()
     for seed in range(50):
         files, file = crashable(b"o" * 500)
@@ -423,7 +421,7 @@ def test_torn_crashes_differ() -> None:
     assert len(outcomes) > 20
 
 
-def test_a_failed_sync_loses_what_waited_and_the_next_one_succeeds() -> None:
+def test_a_failed_sync_loses_pending_writes_and_the_next_one_succeeds() -> None:
     files, file = crashable(b"old")
     file.pwritev((b"new",), 0)
     files.fail("sync")
@@ -444,7 +442,7 @@ def test_a_failed_write_has_written_half() -> None:
     assert files.contents("/file") == b"nnoo"
 
 
-def test_a_full_disk_refuses_to_grow_and_takes_the_rest() -> None:
+def test_a_full_disk_accepts_only_writes_within_its_capacity() -> None:
     files, file = crashable(b"12345678")
     files.capacity_bytes = 10
     file.pwritev((b"abc",), 7)
@@ -466,13 +464,13 @@ async def worker() -> Worker:
 
 
 async def run(worker: Worker, job: Callable[[], object]) -> object:
-    """What `job` gives, waited for with a deadline."""
+    """Runs `job` on the worker and returns its result, with a timeout."""
     future: asyncio.Future[object] = asyncio.get_running_loop().create_future()
     worker.submit(job, future.set_result)
     return await asyncio.wait_for(future, 10)
 
 
-async def test_a_job_runs_on_one_other_thread_and_is_answered_on_the_loop(worker: Worker) -> None:
+async def test_jobs_run_on_one_other_thread_and_callbacks_on_the_loop(worker: Worker) -> None:
     threads = {await run(worker, threading.get_ident) for _ in range(3)}
     assert len(threads) == 1
     assert threads != {threading.get_ident()}
@@ -483,7 +481,7 @@ async def test_a_job_runs_on_one_other_thread_and_is_answered_on_the_loop(worker
     worker.close()
 
 
-async def test_jobs_run_and_are_answered_in_order(worker: Worker) -> None:
+async def test_jobs_and_their_callbacks_run_in_order(worker: Worker) -> None:
     ran: list[int] = []
     answered: list[object] = []
     for number in range(100):
@@ -499,7 +497,7 @@ async def test_jobs_run_and_are_answered_in_order(worker: Worker) -> None:
 
 
 @pytest.mark.parametrize("problem", [ValueError("bad"), SystemExit(1), KeyboardInterrupt()])
-async def test_an_exception_is_an_answer_and_the_thread_goes_on(
+async def test_an_exception_becomes_the_result_and_the_thread_continues(
     worker: Worker, problem: BaseException
 ) -> None:
     def fail() -> None:
@@ -510,7 +508,7 @@ async def test_an_exception_is_an_answer_and_the_thread_goes_on(
     worker.close()
 
 
-async def test_closing_waits_for_what_was_handed_in(worker: Worker) -> None:
+async def test_closing_waits_for_submitted_jobs(worker: Worker) -> None:
     ran: list[int] = []
     may_run = threading.Event()
 
@@ -528,7 +526,7 @@ async def test_closing_waits_for_what_was_handed_in(worker: Worker) -> None:
         worker.submit(job, lambda _result: None)
 
 
-def test_an_answer_to_a_closed_loop_is_dropped() -> None:
+def test_a_result_for_a_closed_loop_is_dropped() -> None:
     loop = asyncio.new_event_loop()
     worker = ThreadWorker(loop)
     loop.close()
@@ -541,7 +539,7 @@ def test_an_answer_to_a_closed_loop_is_dropped() -> None:
     assert answered == []
 
 
-def test_a_rotten_byte_is_read_wrong_until_it_is_written_again() -> None:
+def test_a_corrupted_byte_stays_corrupt_until_it_is_overwritten() -> None:
     files, file = crashable(b"abcd")
     files.flip_bits("/file", 1, 0b10)
     assert file.pread(4, 0) == b"a" + bytes((ord("b") ^ 0b10,)) + b"cd"
@@ -553,7 +551,7 @@ def test_a_rotten_byte_is_read_wrong_until_it_is_written_again() -> None:
     assert file.pread(4, 0) == b"xyzd"
 
 
-def test_a_disk_that_is_watched_does_not_fail_nor_count() -> None:
+def test_inspecting_a_disk_bypasses_injected_faults_without_consuming_them() -> None:
     files, file = crashable(b"abcd")
     files.flip_bits("/file", 1, 0b10)
     files.fail("read")
@@ -564,7 +562,7 @@ def test_a_disk_that_is_watched_does_not_fail_nor_count() -> None:
         file.pread(4, 0)
 
 
-def test_free_space_is_what_this_user_may_take(tmp_path: Path) -> None:
+def test_free_space_is_what_is_available_to_this_user(tmp_path: Path) -> None:
     found = os.statvfs(tmp_path)
     free = SystemFileSystem().free_bytes(str(tmp_path))
     assert abs(free - found.f_bavail * found.f_frsize) < 1 << 30
@@ -572,7 +570,7 @@ def test_free_space_is_what_this_user_may_take(tmp_path: Path) -> None:
         SystemFileSystem().free_bytes(str(tmp_path / "nowhere"))
 
 
-def test_a_folder_moves_and_goes_with_all_in_it(tmp_path: Path) -> None:
+def test_a_folder_is_renamed_and_removed_with_its_contents(tmp_path: Path) -> None:
     files = SystemFileSystem()
     source, target = tmp_path / "a", tmp_path / "b" / "c"
     files.make_folder(str(source / "inner"))

@@ -1,4 +1,4 @@
-"""The fixtures that users get, as their tests see them: pytest runs in processes of its own."""
+"""The pytest plugin's fixtures as users' tests see them; pytest runs in subprocesses."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_tests_that_use_no_fixture_load_nothing_of_kvstore(
     assert not {"grpc", "rocksdict", "uvloop", "pydantic"} & set(loaded)
 
 
-def test_without_pytest_asyncio_the_fixture_for_it_says_so(
+def test_the_async_client_fixture_reports_that_pytest_asyncio_is_missing(
     pytester: pytest.Pytester, run: Run
 ) -> None:
     pytester.makepyfile("def test_it(kvstore_async_client): pass")
@@ -113,7 +113,7 @@ def test_each_test_gets_an_empty_redis_gateway(pytester: pytest.Pytester, run: R
 
 
 @pytest.mark.process
-def test_each_test_begins_with_what_its_own_fixtures_put(
+def test_each_test_starts_with_only_the_data_of_its_own_fixtures(
     pytester: pytest.Pytester, run: Run
 ) -> None:
     pytester.makeconftest(ONE_NODE)
@@ -159,7 +159,7 @@ def test_each_test_begins_with_what_its_own_fixtures_put(
 
 
 @pytest.mark.process
-def test_nothing_of_the_cluster_stays_behind(
+def test_the_cluster_is_cleaned_up_even_after_a_failed_test(
     pytester: pytest.Pytester, run: Run, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("TMPDIR", str(tmp_path))

@@ -19,7 +19,7 @@ PARTITION = PartitionId(0)
 
 
 def test_clients_find_a_leader_that_is_about_to_leave_the_partition() -> None:
-    """They ask only those of whom the map says that they hold it."""
+    """Clients contact only the nodes that the map lists as replicas."""
     (info,) = FIRST.partitions
     old = info.members[0]
     (new,) = {node.replica for node in FIRST.nodes} - set(info.replicas)
@@ -30,4 +30,4 @@ def test_clients_find_a_leader_that_is_about_to_leave_the_partition() -> None:
     assert leaders_from_wire(message) == {PARTITION: leader}
     known = map_from_wire(message).partitions[PARTITION].replicas
     assert set(known) == {*info.replicas, new}
-    assert known[0] != leader, "nobody prefers it any more"
+    assert known[0] != leader, "it is no longer the preferred leader"

@@ -1,4 +1,4 @@
-"""Raft messages come back from the wire as they went."""
+"""Peer messages round-trip through the wire format, and malformed ones are refused."""
 
 from __future__ import annotations
 
@@ -137,7 +137,7 @@ MEMBER_EPOCH = st.integers(0, (1 << 32) - 1)
 
 @st.composite
 def moved(draw: st.DrawFn) -> PeerMessage:
-    """A message of a group, or of several, that sender or receiver came to by a move."""
+    """Draws a message with member epochs, as between replicas that a move has added."""
     message = draw(MESSAGES)
     if isinstance(message, LeadershipRequest | LeadershipResponse):
         for at in range(0, len(message.numbers), ROW_LENGTH):
@@ -160,7 +160,7 @@ def _is_rare(message: GroupMessage) -> bool:
 
 
 @given(st.lists(st.tuples(st.integers(0, 1 << 20).map(GroupId), MESSAGES | moved()), max_size=6))
-def test_a_round_comes_back_as_it_went_the_common_messages_first(
+def test_a_round_survives_encoding_with_the_common_messages_first(
     messages: list[GroupMessage],
 ) -> None:
     sent = encode_round(ME, PEER, SAID, messages).SerializeToString()
@@ -170,7 +170,7 @@ def test_a_round_comes_back_as_it_went_the_common_messages_first(
 
 
 @pytest.mark.parametrize("kind", [LeadershipRequest, LeadershipResponse])
-def test_half_a_row_of_a_question_or_its_answer_is_refused(
+def test_a_partial_row_in_a_leadership_request_or_response_is_refused(
     kind: type[LeadershipRequest | LeadershipResponse],
 ) -> None:
     received = encode_round(ME, PEER, SAID, [(META_GROUP, kind(ME, PEER, [1, 2, 3, 4, 5]))])
@@ -185,7 +185,7 @@ def test_a_message_of_an_unknown_kind_is_refused() -> None:
 
 
 @pytest.mark.parametrize("kind", [0, int(peer_pb2.MESSAGE_KIND_VOTE_REQUEST), 99])
-def test_a_kind_that_is_not_a_common_one_is_refused_among_them(kind: int) -> None:
+def test_an_uncommon_kind_among_the_common_messages_is_refused(kind: int) -> None:
     common = peer_pb2.CommonMessages(numbers=[kind, 1, 1, 0, 0, 0, 0])
     with pytest.raises(CodecError, match=f"kind {kind} is not one of the common ones"):
         decode_round(peer_pb2.Round(common=common))
@@ -205,7 +205,7 @@ BEAT = HeartbeatRequest(ME, PEER, Term(3), Index(4), 9, True)
         ("entry_data", "2 entries have 1 terms and 1 kinds"),
     ],
 )
-def test_lists_that_do_not_fit_together_are_refused(column: str, sentence: str) -> None:
+def test_columns_of_mismatched_lengths_are_refused(column: str, sentence: str) -> None:
     received = encode_round(ME, PEER, SAID, [(GroupId(1), APPEND), (GroupId(2), BEAT)])
     values = getattr(received.common, column)
     values.append(values[-1])
@@ -213,7 +213,7 @@ def test_lists_that_do_not_fit_together_are_refused(column: str, sentence: str) 
         decode_round(received)
 
 
-def test_entries_that_are_not_there_and_such_of_no_message_are_refused() -> None:
+def test_missing_and_surplus_entries_are_refused() -> None:
     received = encode_round(ME, PEER, SAID, [(GroupId(1), APPEND)])
     received.common.numbers[6] = 2
     with pytest.raises(CodecError, match="an append has 2 entries; 1 are left"):
@@ -224,7 +224,7 @@ def test_entries_that_are_not_there_and_such_of_no_message_are_refused() -> None
 
 
 @pytest.mark.parametrize("column", ["entry_terms", "entry_kinds"])
-def test_terms_and_kinds_of_no_entry_are_refused(column: str) -> None:
+def test_terms_and_kinds_without_an_entry_are_refused(column: str) -> None:
     received = encode_round(ME, PEER, SAID, [(GroupId(2), BEAT)])
     getattr(received.common, column).append(1)
     with pytest.raises(CodecError, match="0 entries have"):
@@ -238,8 +238,8 @@ def test_an_entry_of_an_unknown_kind_is_refused() -> None:
         decode_round(received)
 
 
-def test_messages_of_groups_that_nobody_moved_to_have_the_bytes_of_f8b6424() -> None:
-    """Its nodes would pass over a field that they do not know; they must not get any."""
+def test_messages_without_member_epochs_are_encoded_as_in_f8b6424() -> None:
+    """Nodes of that commit would silently ignore an unknown field, so they must not get any."""
     messages: list[GroupMessage] = [
         (GroupId(1), APPEND),
         (GroupId(2), BEAT),
@@ -254,10 +254,10 @@ def test_messages_of_groups_that_nobody_moved_to_have_the_bytes_of_f8b6424() -> 
     )
 
 
-def test_traced_entries_travel_where_nodes_of_f8b6424_pass_over_them() -> None:
+def test_traced_entries_use_a_field_that_nodes_of_f8b6424_ignore() -> None:
     traced = TracedEntry(ME, PEER, Index(7), Term(3), bytes(range(24)))
     sent = encode_round(ME, PEER, SAID, [(GroupId(1), traced), (GroupId(1), BEAT)])
-    assert not sent.messages, "they refuse kinds that they do not know"
+    assert not sent.messages, "older nodes refuse unknown message kinds"
     received = peer_pb2.Round.FromString(sent.SerializeToString())
     assert decode_round(received) == [(GroupId(1), BEAT), (GroupId(1), traced)]
 
@@ -274,7 +274,7 @@ def test_member_epochs_that_belong_to_no_message_are_refused(member_epochs: list
         decode_round(received)
 
 
-def test_a_message_with_half_of_its_stays_is_refused() -> None:
+def test_a_message_with_only_one_member_epoch_is_refused() -> None:
     vote = VoteResponse(member_of(ME, 7), PEER, Term(3), granted=True)
     received = encode_round(ME, PEER, SAID, [(GroupId(1), vote)])
     del received.messages[0].stays[1:]

@@ -1,4 +1,4 @@
-"""A store in memory with transactions, and the mistakes that such stores make."""
+"""An in-memory transactional store, with optional planted bugs."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Change = Callable[[bytes | None], bytes]
 
 
 class Mistake(Enum):
-    """What the store does wrong."""
+    """The bug that is planted in the store."""
 
     NOTHING = "nothing"
     READS_UNCHECKED = "transactions commit though what they read has changed"
@@ -33,7 +33,7 @@ class Mistake(Enum):
 
 
 class ListJournal(OperationJournal):
-    """Keeps all that has ended."""
+    """Collects completed operations in a history."""
 
     def __init__(self) -> None:
         super().__init__(clock_ns)
@@ -48,10 +48,10 @@ class ListJournal(OperationJournal):
 
 
 class MemoryClient:
-    """As much of AsyncClient as the workloads use; clients with the same `store` share the data."""
+    """The part of AsyncClient that workloads use. Clients with the same `store` share data."""
 
     def __init__(self, store: dict[bytes, list[bytes]], random: Random, mistake: Mistake) -> None:
-        """`store` has all values of each key, the last one last."""
+        """`store` has all values of each key, oldest first."""
         self.store = store
         self.random = random
         self.mistake = mistake
@@ -59,7 +59,7 @@ class MemoryClient:
     async def run(
         self, function: Callable[[Any], Awaitable[T]], *, timeout_s: float | None = None
     ) -> T:
-        """Runs `function` until no other transaction is faster."""
+        """Retries `function` until it commits without a conflict."""
         while True:
             txn = MemoryTransaction(self)
             try:
@@ -67,7 +67,7 @@ class MemoryClient:
             except Exception:
                 if txn.is_first():
                     raise
-                continue  # It may come from reads that do not fit together.
+                continue  # Inconsistent reads may have caused the error.
             await self.pause()
             is_first = txn.is_first()
             if is_first or self.mistake is Mistake.OVERTAKEN_APPLIED:
@@ -81,7 +81,7 @@ class MemoryClient:
                 raise DeadlineExceeded("others were faster")
 
     async def cluster_map(self) -> SimpleNamespace:
-        """That of nodes which all know transactions."""
+        """Returns a map whose feature level supports transactions."""
         return SimpleNamespace(level=levels.LEVEL)
 
     async def get(self, key: bytes) -> bytes | None:
@@ -114,17 +114,17 @@ class MemoryClient:
         self.store.setdefault(key, []).append(change(self.last(key)))
 
     async def pause(self) -> None:
-        """Lets others go first."""
+        """Sleeps for a random time, so that other clients can run."""
         await asyncio.sleep(self.random.random())
 
 
 class MemoryTransaction:
-    """One try."""
+    """One attempt of a transaction."""
 
     def __init__(self, client: MemoryClient) -> None:
         self._client = client
         self._found: dict[bytes, tuple[int, bytes | None]] = {}
-        """How many values there were, and the last of them."""
+        """For each key read: its number of versions, and the value that was read."""
         self._changes: list[tuple[bytes, Change]] = []
 
     async def get(self, key: bytes) -> bytes | None:
@@ -144,19 +144,19 @@ class MemoryTransaction:
         return value
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Writes at the end."""
+        """Buffers a put until the commit."""
         self._changes.append((key, lambda _before: value))
 
     def append(self, key: bytes, suffix: bytes) -> None:
-        """Appends at the end."""
+        """Buffers an append until the commit."""
         self._changes.append((key, lambda before: (before or b"") + suffix))
 
     def increment(self, key: bytes, by: int = 1) -> None:
-        """Counts at the end."""
+        """Buffers an increment until the commit."""
         self._changes.append((key, lambda before: b"%d" % (int(before or 0) + by)))
 
     def is_first(self) -> bool:
-        """Whether nobody else has changed what was read."""
+        """Whether no other transaction has changed a key that this one read."""
         mistake = self._client.mistake
         if mistake is Mistake.READS_UNCHECKED:
             return True
@@ -168,7 +168,7 @@ class MemoryTransaction:
         )
 
     async def apply(self) -> None:
-        """Does all changes."""
+        """Applies the buffered changes."""
         client = self._client
         if client.mistake is Mistake.WRITES_LOST and client.random.random() < 0.05:
             return

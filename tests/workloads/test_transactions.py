@@ -1,4 +1,4 @@
-"""The workloads of transactions over partitions, in stores that keep their promise and others."""
+"""The cross-partition transaction workloads, against a correct store and buggy ones."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _STEPS = 50
 
 
 async def _load(workload: Workload, seed: int, mistake: Mistake) -> History:
-    """What some clients did at the same time, and what is there at the end."""
+    """Returns the history of concurrent clients, followed by a final read of every key."""
     journal, random = ListJournal(), Random(seed)
     client: Any = MemoryClient({}, random, mistake)
 
@@ -47,7 +47,7 @@ async def _load(workload: Workload, seed: int, mistake: Mistake) -> History:
 
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("kind", [ListWorkload, TransferWorkload])
-def test_a_store_that_keeps_its_promise_is_fine(kind: type[Workload], seed: int) -> None:
+def test_a_correct_store_passes(kind: type[Workload], seed: int) -> None:
     history = run(_load(kind(b""), seed, Mistake.NOTHING))
     judgement = judge(history, bank_total=0)
     assert judgement.verdict is Verdict.FINE, judgement.findings[0].text()
@@ -55,7 +55,7 @@ def test_a_store_that_keeps_its_promise_is_fine(kind: type[Workload], seed: int)
 
 
 @pytest.mark.parametrize("mistake", [each for each in Mistake if each is not Mistake.NOTHING])
-def test_lists_show_every_mistake(mistake: Mistake) -> None:
+def test_the_list_workload_detects_every_planted_bug(mistake: Mistake) -> None:
     judgement = judge(run(_load(ListWorkload(b""), 1, mistake)))
     assert judgement.verdict is Verdict.VIOLATION
 
@@ -64,15 +64,15 @@ def test_lists_show_every_mistake(mistake: Mistake) -> None:
     "mistake",
     [Mistake.READS_UNCHECKED, Mistake.HALVES, Mistake.OVERTAKEN_APPLIED, Mistake.WRITES_LOST],
 )
-def test_transfers_show_money_that_is_made_or_lost(mistake: Mistake) -> None:
+def test_the_transfer_workload_detects_money_that_is_created_or_lost(mistake: Mistake) -> None:
     try:
         history = run(_load(TransferWorkload(b""), 1, mistake))
     except Violation:
-        return  # A transaction saw it by itself.
+        return  # A transaction detected the bug itself.
     assert judge(history, bank_total=0).verdict is Verdict.VIOLATION
 
 
-def test_each_try_that_was_overtaken_stands_in_the_history_as_failed() -> None:
+def test_each_conflicting_attempt_is_recorded_as_failed() -> None:
     history = run(_load(ListWorkload(b""), 1, Mistake.NOTHING))
     transactions = [each for each in history.operations if each.op is OpKind.TXN]
     failed = [each for each in transactions if each.outcome is OpOutcome.FAIL]

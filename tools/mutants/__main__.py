@@ -43,7 +43,7 @@ def main(arguments: Sequence[str]) -> int:
         catalogue = read_catalogue()
         unknown = [name for name in options.names if name not in catalogue]
         if unknown:
-            raise PlantingError(f"no mistake is called {unknown[0]}; see tools/mutants/catalogue")
+            raise PlantingError(f"no mutant is called {unknown[0]}; see tools/mutants/catalogue")
         mutants = [catalogue[name] for name in options.names or catalogue]
         if command:
             return run_with(mutants, command)
@@ -59,7 +59,7 @@ def main(arguments: Sequence[str]) -> int:
 def run_with(mutants: Sequence[Mutant], command: Sequence[str]) -> int:
     """Runs `command` with one mutant planted, and returns its exit code."""
     if len(mutants) != 1:
-        raise PlantingError("a command runs with one mistake: NAME -- COMMAND")
+        raise PlantingError("a command needs exactly one mutant: NAME -- COMMAND")
     # The command also receives Ctrl-C, and decides when to exit.
     signal.signal(signal.SIGINT, lambda _signal, _frame: None)
     with planted(mutants[0]) as tree:
@@ -87,7 +87,7 @@ async def find_all(mutants: Sequence[Mutant], jobs: int, cache: Path) -> int:
     for count, line in enumerate(asyncio.as_completed([find(each) for each in mutants]), 1):
         print(f"[{count}/{len(mutants)}] {await line}", flush=True)
     for test in await failing_without_mistake(sorted(set(finders.values()))):
-        print(f"NOT FOUND: {test} fails without any mistake")
+        print(f"NOT FOUND: {test} fails without any mutant")
         missed += [name for name, finder in finders.items() if finder == test]
     print(f"{len(mutants) - len(missed)} of {len(mutants)} found", *missed, sep="\n  not: ")
     return 1 if missed else 0
@@ -123,7 +123,7 @@ async def failing_without_mistake(tests: list[str]) -> list[str]:
     failing = []
     while (test := await first_failure(ROOT, tests)) is not None:
         if test not in tests:
-            raise PlantingError(f"{test} fails without any mistake")
+            raise PlantingError(f"{test} fails without any mutant")
         failing.append(test)
         tests = [each for each in tests if each != test]
     return failing

@@ -40,7 +40,7 @@ def read_catalogue() -> dict[str, Mutant]:
         tests = tuple(tables.pop("tests"))
         for name, fields in tables.items():
             if name in mutants:
-                raise PlantingError(f"two mistakes are called {name}")
+                raise PlantingError(f"two mutants are called {name}")
             mutants[name] = Mutant(name=name, tests=tests, **fields)
     return mutants
 
@@ -60,8 +60,8 @@ def mutate(mutant: Mutant, sources: Mapping[Path, str]) -> tuple[Path, str]:
     places = [path for path, text in sources.items() for _ in range(text.count(mutant.old))]
     if len(places) != 1:
         raise PlantingError(
-            f"{mutant.name}: this code has to stand once in the sources, and stands there"
-            f" {len(places)} times; mend it in tools/mutants/catalogue:\n{mutant.old}"
+            f"{mutant.name}: this code must occur exactly once in the sources, but occurs"
+            f" {len(places)} times; fix it in tools/mutants/catalogue:\n{mutant.old}"
         )
     return places[0], sources[places[0]].replace(mutant.old, mutant.new)
 

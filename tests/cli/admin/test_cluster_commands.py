@@ -17,7 +17,7 @@ pytestmark = pytest.mark.process
 
 
 def objects(finished: Finished) -> list[Any]:
-    """The JSON objects of a result, one a line."""
+    """Parses the output of a successful command, one JSON object per line."""
     assert finished.code == 0, finished.err
     return [json.loads(line) for line in finished.out.splitlines()]
 
@@ -42,7 +42,7 @@ def test_a_missing_key_is_exit_code_1_and_no_output(at_cluster: Command) -> None
         assert one_sentence(finished) == "there is no key bytes/missing"
 
 
-def test_delete_takes_a_key_away(at_cluster: Command) -> None:
+def test_delete_removes_a_key(at_cluster: Command) -> None:
     at_cluster("put", "bytes/short-lived", "1")
     assert at_cluster("delete", "bytes/short-lived").code == 0
     assert at_cluster("get", "bytes/short-lived").code == 1
@@ -53,7 +53,7 @@ def test_a_key_may_begin_with_a_dash(at_cluster: Command) -> None:
     assert at_cluster("get", "--", "-dash").out == b"-1"
 
 
-def test_get_takes_a_level_and_gives_a_receipt(at_cluster: Command) -> None:
+def test_get_accepts_a_consistency_level_and_prints_a_receipt(at_cluster: Command) -> None:
     assert at_cluster("put", "bytes/level", "1").code == 0
     plain = at_cluster("get", "bytes/level", "--receipt")
     assert (plain.code, plain.out) == (0, b"1")
@@ -124,7 +124,7 @@ def test_a_scan_is_in_order_and_within_its_bounds(
     assert found == [{"key": key, "value": key[-1].upper()} for key in expected]
 
 
-def test_tables_show_what_simple_shows(at_cluster: Command) -> None:
+def test_tables_escape_control_codes_and_ignore_markup(at_cluster: Command) -> None:
     at_cluster("put", "table/[bold]key", "[red]\x1b[31mvalue")
     for arguments in (("get", "table/[bold]key"), ("scan", "--prefix", "table/")):
         text = at_cluster("--output", "table", *arguments).out.decode()
@@ -171,14 +171,14 @@ def test_status_shows_nodes_partitions_leaders_and_lag(at_cluster: Command) -> N
     assert "partition" in at_cluster("--output", "table", "status").out.decode()
 
 
-def test_health_is_asked_of_one_node(at_cluster: Command, cluster: LocalCluster) -> None:
+def test_health_succeeds_for_each_node(at_cluster: Command, cluster: LocalCluster) -> None:
     for address in cluster.addresses.values():
         assert at_cluster("health", address).code == 0
     assert at_cluster("health").code == 0
 
 
 @pytest.mark.parametrize("suffix", [".jsonl", ".jsonl.gz", ".jsonl.xz"])
-def test_what_was_exported_is_imported(at_cluster: Command, tmp_path: Path, suffix: str) -> None:
+def test_export_and_import_round_trip(at_cluster: Command, tmp_path: Path, suffix: str) -> None:
     prefix = f"files{suffix}/"
     rows = [{"key": f"{prefix}{number:03}", "value": f"v{number}"} for number in range(300)]
     source = tmp_path / "source.jsonl"
@@ -207,7 +207,9 @@ def test_any_bytes_are_imported_and_exported(at_cluster: Command, tmp_path: Path
     assert target.read_text() == row
 
 
-def test_of_a_key_on_several_lines_the_last_stays(at_cluster: Command, tmp_path: Path) -> None:
+def test_the_last_line_wins_when_an_import_repeats_a_key(
+    at_cluster: Command, tmp_path: Path
+) -> None:
     source = tmp_path / "twice.jsonl"
     lines = [{"key": f"twice/{n % 3}", "value": str(n)} for n in range(999)]
     source.write_text("".join(json.dumps(line) + "\n" for line in lines))
@@ -218,7 +220,7 @@ def test_of_a_key_on_several_lines_the_last_stays(at_cluster: Command, tmp_path:
     )
 
 
-def test_a_wrong_line_ends_an_import_and_what_stands_before_it_is_put(
+def test_an_invalid_line_aborts_an_import_after_the_earlier_rows_are_written(
     at_cluster: Command, tmp_path: Path
 ) -> None:
     source = tmp_path / "wrong.jsonl"
@@ -231,7 +233,7 @@ def test_a_wrong_line_ends_an_import_and_what_stands_before_it_is_put(
     assert at_cluster("get", "wrong/1").out == b"1"
 
 
-def test_a_value_that_is_too_large_ends_an_import_with_its_key(
+def test_an_oversized_value_aborts_an_import_and_its_key_is_reported(
     at_cluster: Command, tmp_path: Path
 ) -> None:
     source = tmp_path / "large.jsonl"
@@ -258,7 +260,9 @@ def test_leaders_are_gathered_on_a_node_and_spread_again(at_cluster: Command) ->
     assert sorted(line.split()[2] for line in spread) == ["leads=5", "leads=5", "leads=6"]
 
 
-def test_bench_counts_what_it_does(at_cluster: Command, tmp_path: Path) -> None:
+def test_bench_reports_consistent_figures_for_each_workload(
+    at_cluster: Command, tmp_path: Path
+) -> None:
     short = ("--seconds", "0.5", "--warm-up", "0.1", "--keys", "100", "--output", "json")
     picture = tmp_path / "load.svg"
     for name, *more in (
@@ -330,7 +334,7 @@ def test_scrub_compares_all_partitions_or_those_that_are_named(at_cluster: Comma
     assert all(node["scrub_mismatches"] == 0 for node in status["nodes"])
 
 
-def test_scrub_of_a_partition_that_is_not_there_is_refused(at_cluster: Command) -> None:
+def test_scrub_of_an_unknown_partition_is_refused(at_cluster: Command) -> None:
     finished = at_cluster("scrub", "--partition", "16")
     assert finished.code == 5
     assert one_sentence(finished) == "partition is 16; it must be 0 to 15"

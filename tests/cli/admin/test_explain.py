@@ -1,4 +1,4 @@
-"""What `kvstore explain` says, by what the nodes say."""
+"""The output of `kvstore explain` for various cluster states."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def reads(found: dict[str, Any]) -> dict[str, tuple[tuple[str, ...], bool | None
     return {level: (read["asks"], read["ready"]) for level, read in found["reads"].items()}
 
 
-def test_all_well_the_leader_or_anybody_answers() -> None:
+def test_the_leader_serves_linearizable_reads_and_any_replica_weaker_ones() -> None:
     assert reads(explain_key(b"k", status(), None, None)) == {
         "linearizable": (("n1",), True),
         "session": (NAMES, True),
@@ -47,7 +47,7 @@ def test_all_well_the_leader_or_anybody_answers() -> None:
     }
 
 
-def test_a_session_is_answered_by_those_who_have_applied_what_it_saw() -> None:
+def test_session_reads_need_a_replica_that_has_applied_the_floor() -> None:
     found = explain_key(b"k", status(n2=6, n3=7), 7, None)
     assert reads(found)["session"] == (("n1", "n3"), True)
     assert "index 7 or later; n2 cannot now" in found["reads"]["session"]["why"]
@@ -57,7 +57,7 @@ def test_a_session_is_answered_by_those_who_have_applied_what_it_saw() -> None:
     assert reads(explain_key(b"k", status(n2=0), 0, None))["session"] == (NAMES, True)
 
 
-def test_without_a_leader_only_weaker_reads_are_answered() -> None:
+def test_without_a_leader_only_weaker_reads_are_served() -> None:
     found = reads(explain_key(b"k", status(leader=None, down="n1"), 9, 5.0))
     assert found == {
         "linearizable": ((), False),
@@ -66,7 +66,7 @@ def test_without_a_leader_only_weaker_reads_are_answered() -> None:
     }
 
 
-def test_a_leader_without_a_majority_cannot_make_sure() -> None:
+def test_a_leader_without_a_quorum_cannot_serve_linearizable_reads() -> None:
     found = explain_key(b"k", status(down="n2 n3"), None, 5.0)
     assert reads(found) == {
         "linearizable": (("n1",), False),
@@ -87,7 +87,7 @@ def test_a_leader_without_a_majority_cannot_make_sure() -> None:
     ("key", "tag"),
     [(b"user/{42}/name", b"42"), (b"{42}", b"42"), (b"plain", None), (b"{}x", None), (b"{x", None)],
 )
-def test_the_place_of_a_key_is_that_of_its_tag(key: bytes, tag: bytes | None) -> None:
+def test_the_partition_of_a_key_is_that_of_its_hash_tag(key: bytes, tag: bytes | None) -> None:
     cluster = replace(status(), partitions=status().partitions * 7)
     place = explain_key(key, cluster, None, None)
     assert place["tag"] == (None if tag is None else tag.decode())
@@ -113,7 +113,7 @@ def the_object(finished: Finished) -> Any:
     return json.loads(finished.out)
 
 
-def test_it_shows_what_the_nodes_say(at_fake: Command, fake: Background) -> None:
+def test_explain_shows_the_state_that_the_nodes_report(at_fake: Command, fake: Background) -> None:
     (key, *_) = fake.cluster.keys_of(0, 1)
     fake.on_loop(lambda: setattr(fake.cluster.nodes[3], "unapplied", 1))
     at_fake("put", key.decode(), "1")
@@ -136,7 +136,7 @@ def test_it_shows_what_the_nodes_say(at_fake: Command, fake: Background) -> None
     assert found["reads"]["stale"]["ready"] is True
 
 
-def test_lines_and_tables_say_the_same(at_fake: Command, fake: Background) -> None:
+def test_simple_and_table_output_show_the_same_facts(at_fake: Command, fake: Background) -> None:
     lines = at_fake("explain", "user/{42}/name").out.decode().splitlines()
     assert lines[0].startswith("key user/{42}/name: tag 42, hash 0x")
     assert [line.split()[:2] for line in lines[2:]] == [
@@ -148,7 +148,7 @@ def test_lines_and_tables_say_the_same(at_fake: Command, fake: Background) -> No
         assert word in table
 
 
-def test_what_cannot_be_is_refused(at_fake: Command) -> None:
+def test_invalid_arguments_are_refused(at_fake: Command) -> None:
     for arguments, sentence, code in (
         (("k", "--token", "nonsense"), "token cannot be used", 5),
         (("k", "--token", encode_session_token("other", {0: 1})), "is for cluster other", 5),
@@ -160,14 +160,14 @@ def test_what_cannot_be_is_refused(at_fake: Command) -> None:
         assert refused.code == code
 
 
-def test_nobody_there_is_exit_code_3(command: Command) -> None:
+def test_an_unreachable_cluster_is_exit_code_3(command: Command) -> None:
     finished = command("--endpoints", "127.0.0.1:1", "--timeout", "0.2", "explain", "k")
     one_sentence(finished)
     assert finished.code == 3
 
 
 @pytest.mark.process
-def test_real_nodes_are_explained_as_their_reads_are_served(
+def test_explain_agrees_with_the_receipt_of_a_read_from_real_nodes(
     at_cluster: Command, cluster: LocalCluster
 ) -> None:
     at_cluster("put", "explain/key", "1")

@@ -30,7 +30,7 @@ def kvstore(command: Command, four_nodes: LocalCluster, monkeypatch: pytest.Monk
 
 
 def settled(kvstore: Command) -> bytes:
-    """What `rebalance status` prints when nothing is left to do."""
+    """Waits until rebalancing has settled, and returns the output of `rebalance status`."""
     deadline_s = time.monotonic() + 60
     while (finished := kvstore("rebalance", "status")).code != 0:
         assert time.monotonic() < deadline_s
@@ -43,7 +43,7 @@ def nodes(kvstore: Command) -> dict[str, Any]:
     return {node["node"]: node for node in json.loads(finished.out)["nodes"]}
 
 
-def test_a_drain_can_be_tried_done_and_taken_back(kvstore: Command) -> None:
+def test_a_node_can_be_drained_after_a_dry_run_and_undrained(kvstore: Command) -> None:
     tried = kvstore("node", "drain", "n4", "--dry-run")
     assert tried.out == b"n4 can be drained: 3 partitions would move to other nodes\n"
     assert nodes(kvstore)["n4"]["state"] == "active"
@@ -56,7 +56,7 @@ def test_a_drain_can_be_tried_done_and_taken_back(kvstore: Command) -> None:
     assert taken_back.out == b"n4 gets its share of the data again\n"
 
 
-def test_what_cannot_be_done_is_refused_at_once_and_says_what_to_do(kvstore: Command) -> None:
+def test_an_invalid_drain_or_removal_is_refused_with_advice(kvstore: Command) -> None:
     for arguments, said in (
         (("drain", "n44"), "there is no node n44 in this cluster; it has n1, n2, n3, n4"),
         (("remove", "n2"), "still holds 3 partitions: kvstore node drain n2 --wait empties it"),
@@ -68,7 +68,7 @@ def test_what_cannot_be_done_is_refused_at_once_and_says_what_to_do(kvstore: Com
     assert kvstore("node", "drian", "n4").code == 2
 
 
-def test_a_silent_node_is_named_and_nothing_hangs(
+def test_nodes_reports_an_unresponsive_node_without_hanging(
     kvstore: Command, four_nodes: LocalCluster
 ) -> None:
     four_nodes.pause("n3")
@@ -85,7 +85,7 @@ def test_a_silent_node_is_named_and_nothing_hangs(
         four_nodes.resume("n3")
 
 
-def test_balance_is_paused_and_resumed(kvstore: Command) -> None:
+def test_rebalancing_is_paused_and_resumed(kvstore: Command) -> None:
     assert one_sentence(kvstore("rebalance", "pause")) == "rebalancing is paused"
     assert settled(kvstore) == b"settled; rebalancing is paused\n"
     assert one_sentence(kvstore("rebalance", "resume")) == "rebalancing has resumed"

@@ -24,7 +24,7 @@ def report() -> _RecoveryPrinter:
     )
 
 
-def test_a_loss_that_shows_only_after_the_freeze_is_added(
+def test_the_plan_is_printed_again_if_a_loss_appears_after_the_freeze(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     shown, survey, partitions = report(), Survey({}, MAP), PLAN.empty

@@ -50,7 +50,7 @@ def status(command: Command, monkeypatch: pytest.MonkeyPatch) -> Status:
     return run
 
 
-def test_a_terminal_gets_the_verdict_and_a_line_for_each_node(status: Status) -> None:
+def test_a_terminal_gets_a_health_summary_and_a_line_for_each_node(status: Status) -> None:
     finished = status(cluster_of(down="n2"), terminal=True)
     lines = [" ".join(line.split()) for line in finished.out.decode().splitlines()]
     assert finished.code == 0
@@ -102,7 +102,7 @@ def test_check_fails_and_says_what_is_wrong(
     [WELL, short_of_nodes(3, is_recovered=True), short_of_nodes(1, is_recovered=False)],
     ids=["well", "refilled after a recovery", "founded by one node"],
 )
-def test_check_passes_in_silence_if_all_is_well(status: Status, found: ClusterStatus) -> None:
+def test_check_passes_silently_for_a_healthy_cluster(status: Status, found: ClusterStatus) -> None:
     finished = status(found, "--check")
     assert (finished.code, finished.err) == (0, "")
 

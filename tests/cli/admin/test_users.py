@@ -1,4 +1,4 @@
-"""kvstore user and kvstore role, at a cluster that does not ask who calls: as before --auth on."""
+"""`kvstore user` and `kvstore role` on a cluster without authentication, as before --auth on."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.conftest import Command, one_sentence
 pytestmark = pytest.mark.process
 
 
-def test_users_and_roles_are_made_listed_and_removed(at_cluster: Command) -> None:
+def test_users_and_roles_are_created_listed_and_removed(at_cluster: Command) -> None:
     made = at_cluster("role", "set", "cli-app", "--read", "cli/", "--read", "", "--write", "cli/")
     assert made.err == "kvstore: role cli-app may read cli/… (all) and write cli/…\n"
     assert at_cluster("user", "add", "cli-ann").err == "kvstore: user cli-ann exists\n"
@@ -44,7 +44,7 @@ def test_users_and_roles_are_made_listed_and_removed(at_cluster: Command) -> Non
     assert b"cli-ann" not in at_cluster("user", "list").out
 
 
-def test_what_cannot_be_done_is_said_in_a_sentence(at_cluster: Command) -> None:
+def test_an_unknown_user_or_invalid_name_is_a_one_line_error(at_cluster: Command) -> None:
     assert "there is no user 'nobody'" in one_sentence(at_cluster("user", "token", "nobody"))
     assert "a name has 1 to 64" in one_sentence(at_cluster("user", "add", "a b"))
     assert "a name has 1 to 64" in one_sentence(at_cluster("role", "set", "a/b"))
@@ -74,7 +74,7 @@ def test_a_mistyped_revocation_fails_and_a_whole_token_is_revoked(at_cluster: Co
     assert at_cluster("user", "remove", "cli-bob").code == 0
 
 
-def test_a_token_file_that_is_empty_or_a_token_is_explained(
+def test_an_empty_token_file_or_a_token_given_as_a_file_name_is_explained(
     at_cluster: Command, tmp_path: Path
 ) -> None:
     token, empty = new_token(), tmp_path / "empty.token"
@@ -85,7 +85,7 @@ def test_a_token_file_that_is_empty_or_a_token_is_explained(
     assert token[-43:] not in said
 
 
-def test_a_token_that_is_none_is_not_repeated(
+def test_a_malformed_token_is_not_echoed(
     at_cluster: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KVSTORE_TOKEN", "hunter2")
@@ -97,10 +97,10 @@ def test_a_token_that_is_none_is_not_repeated(
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="there is no device that is always full")
-def test_a_token_that_could_not_be_written_does_not_count(
+def test_a_token_that_could_not_be_printed_is_revoked(
     at_cluster: Command, cluster: LocalCluster
 ) -> None:
-    """Nobody has it. So many would soon be the most that a user may have."""
+    """Nobody has received it, and such tokens would soon use up the user's token limit."""
     assert at_cluster("user", "add", "cli-eve").code == 0
     words = [sys.executable, "-m", "kvstore", "--endpoints", cluster.endpoints]
     with open("/dev/full", "wb") as full:

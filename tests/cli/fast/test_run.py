@@ -1,4 +1,4 @@
-"""Short commands do the same as the usual way, which all others take."""
+"""The fast path for short commands behaves like the full client, which all other commands use."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ SCRIPT = (
 
 @process
 @pytest.mark.parametrize("output", ["simple", "json"])
-def test_both_ways_print_the_same(
+def test_the_fast_path_and_the_full_client_print_the_same(
     at_cluster: Command, monkeypatch: pytest.MonkeyPatch, output: str
 ) -> None:
     def finished() -> list[tuple[int, bytes]]:
@@ -61,7 +61,7 @@ def test_both_ways_print_the_same(
         return [(each.code, without_revisions(each.out + each.err.encode())) for each in done]
 
     with monkeypatch.context() as patch:
-        patch.setattr(words, "run", None)  # nobody may call it
+        patch.setattr(words, "run", None)  # the full client must not run
         short = finished()
     monkeypatch.setenv("KVSTORE_TIMEOUT", "20.0")
     usual = finished()
@@ -70,7 +70,7 @@ def test_both_ways_print_the_same(
 
 
 def without_revisions(printed: bytes) -> bytes:
-    """Writes of the same keys have different ones, and expire at different times."""
+    """Masks revisions and expiry times, which differ between runs."""
     return re.sub(rb'(^|revision"?:? |expiry_ms": )[1-9]\d*(?=[\n,;}])', rb"\1N", printed)
 
 
@@ -80,11 +80,11 @@ def give_input(monkeypatch: pytest.MonkeyPatch, data: bytes) -> None:
 
 @process
 @pytest.mark.parametrize(("ttl", "seconds"), [("90", 90), ("15m", 900), ("7d", 604_800)])
-def test_a_put_takes_a_ttl_and_standard_input(
+def test_a_put_accepts_a_ttl_and_standard_input(
     at_cluster: Command, monkeypatch: pytest.MonkeyPatch, ttl: str, seconds: int
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(words, "run", None)  # nobody may call it
+        patch.setattr(words, "run", None)  # the full client must not run
         give_input(monkeypatch, b"\0\xff\n")
         assert at_cluster("put", "at-once/ttl", "-", "--ttl", ttl).code == 0
     assert at_cluster("get", "at-once/ttl").out == b"\0\xff\n"
@@ -93,7 +93,7 @@ def test_a_put_takes_a_ttl_and_standard_input(
 
 @process
 @pytest.mark.parametrize("options", [[], ["--ttl", "1h"], ["--if-absent"]], ids=str)
-def test_a_write_whose_answer_is_lost_takes_effect_once(
+def test_a_write_whose_response_is_lost_is_applied_once(
     at_cluster: Command, monkeypatch: pytest.MonkeyPatch, options: list[str]
 ) -> None:
     call = BlockingConnection.call
@@ -113,7 +113,7 @@ def test_a_write_whose_answer_is_lost_takes_effect_once(
 
 
 @process
-def test_input_that_is_too_large_for_the_short_way_is_stored_whole(
+def test_input_too_large_for_the_fast_path_is_stored_completely(
     at_cluster: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     value = bytes(range(256)) * 1000
@@ -123,7 +123,7 @@ def test_input_that_is_too_large_for_the_short_way_is_stored_whole(
 
 
 @process
-def test_many_values_and_partitions(cluster: LocalCluster) -> None:
+def test_the_fast_path_reads_many_values_from_several_partitions(cluster: LocalCluster) -> None:
     host, _, port = cluster.endpoints.partition(",")[0].rpartition(":")
     door = SeedNodes([(host, int(port))])
     stored = {}
@@ -135,14 +135,14 @@ def test_many_values_and_partitions(cluster: LocalCluster) -> None:
 
 
 @process
-def test_a_container_asks_its_own_node_whether_it_serves(
+def test_health_uses_the_fast_path_despite_the_node_variables_of_a_container(
     at_cluster: Command, cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("NODE_ID", "LISTEN", "DATA_DIR", "INITIAL_NODES"):
         monkeypatch.setenv(f"KVSTORE_{name}", "of the node")
     address = cluster.endpoints.split(",")[1]
     with monkeypatch.context() as patch:
-        patch.setattr(words, "run", None)  # nobody may call it
+        patch.setattr(words, "run", None)  # the full client must not run
         asked = [at_cluster("health"), at_cluster("health", address)]
     assert [each.code for each in asked] == [0, 0]
     assert asked[1].err == f"kvstore: {address} serves\n"
@@ -180,13 +180,15 @@ def test_a_container_asks_its_own_node_whether_it_serves(
         [],
     ],
 )
-def test_all_else_goes_the_usual_way(typed: list[str], command: Command) -> None:
+def test_other_command_lines_fall_back_to_the_full_client(
+    typed: list[str], command: Command
+) -> None:
     with pytest.raises(NeedsFullClient) as failure:
         run_fast_path(typed)
-    assert failure.value.__cause__ is None, "it has asked no node"
+    assert failure.value.__cause__ is None, "the fallback must come before any request to a node"
 
 
-def test_an_error_on_the_usual_way_does_not_name_the_other(
+def test_errors_of_the_full_client_are_not_chained_to_the_fallback_exception(
     command: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     handled: list[object] = []
@@ -222,7 +224,7 @@ def test_formats_and_limits_are_those_of_the_client() -> None:
         {"if_revision": 7, "if_value": b"old", "ttl_ms": 1, "returns_previous": True},
     ],
 )
-def test_changes_are_encoded_as_the_client_does(options: dict[str, Any]) -> None:
+def test_mutations_are_encoded_as_the_client_encodes_them(options: dict[str, Any]) -> None:
     short = short_wire.SingleWrite(short_wire.PUT, b"value")
     vars(short).update(options)
     usual = change.Mutation(change.Action.PUT, b"value", **options)

@@ -1,4 +1,4 @@
-"""Short commands read shared options as all others do, or leave them to the usual way."""
+"""The fast path reads shared options like other commands, or falls back to the full client."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.certs import Certs
 
 @pytest.fixture
 def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: Command) -> Path:
-    """The user's file; `command` has cleared the variables."""
+    """The user's config file; `command` has cleared the environment variables."""
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     (tmp_path / "kvstore").mkdir()
     return tmp_path / "kvstore" / "client.toml"
@@ -29,7 +29,7 @@ def encrypted(tmp_path: Path) -> dict[str, str]:
     return {"endpoints": "127.0.0.1:1", "tls-ca": str(Certs(tmp_path).files().ca)}
 
 
-def test_they_know_all_shared_options() -> None:
+def test_the_fast_path_knows_all_shared_options() -> None:
     assert [f"--{name}" for name in SHARED_OPTIONS] == list(session._SHARED_OPTIONS)
 
 
@@ -75,14 +75,14 @@ def test_variables_override_the_file_as_for_other_commands(
         b'timeout = "500ms"',
     ],
 )
-def test_other_files_go_the_usual_way(file: Path, text: bytes) -> None:
+def test_unusual_config_files_fall_back_to_the_full_client(file: Path, text: bytes) -> None:
     file.write_bytes(text)
     with pytest.raises(NeedsFullClient):
         read_shared_options({})
 
 
 @pytest.mark.parametrize("name", ["TOKEN", "TLS_CA", "CLIENT_CONFIG", "ENDPOINT"])
-def test_so_do_variables_that_may_be_mistakes(
+def test_possibly_mistaken_variables_fall_back_to_the_full_client(
     name: str, file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(f"KVSTORE_{name}", "x")
@@ -90,14 +90,14 @@ def test_so_do_variables_that_may_be_mistakes(
         seed_nodes_of(read_shared_options({}))
 
 
-def test_only_a_token_is_sent_as_one(encrypted: dict[str, str]) -> None:
+def test_only_a_well_formed_token_is_sent(encrypted: dict[str, str]) -> None:
     token = new_token()
     assert seed_nodes_of(encrypted | {"token": f"{token}\n"}).token == token
     with pytest.raises(NeedsFullClient, match="no token"):
         seed_nodes_of(encrypted | {"token-file": encrypted["tls-ca"]})
 
 
-def test_a_pipe_is_left_for_the_usual_way_to_read(encrypted: dict[str, str]) -> None:
+def test_a_token_pipe_is_left_unread_for_the_full_client(encrypted: dict[str, str]) -> None:
     """As in `--token-file <(pass kvstore)`: it can be read only once."""
     reading, writing = os.pipe()
     with open(reading, "rb") as pipe:

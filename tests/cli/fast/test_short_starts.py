@@ -1,4 +1,4 @@
-"""Short commands start and end fast: they load little, and do not tidy up."""
+"""Short commands start and exit fast: they import few modules, and skip interpreter cleanup."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_a_short_command_loads_no_slow_or_compiled_module(cluster: LocalCluster)
         "main(['put', 'short-start', '1', '--ttl', '5m']);"
         "print(*sys.modules.keys() - before, file=sys.stderr)"
     )
-    # A node that is slow sends the command the usual way.
+    # A slow node makes the command fall back to the full client.
     for _ in range(10):
         loaded = set(python("-c", code, endpoints=cluster.endpoints).stderr.decode().split())
         if "kvstore.cli.run" not in loaded:
@@ -42,7 +42,7 @@ def test_a_short_command_loads_no_slow_or_compiled_module(cluster: LocalCluster)
 
 
 @pytest.mark.process
-def test_a_short_command_has_written_all_when_its_process_ends(cluster: LocalCluster) -> None:
+def test_a_short_command_flushes_its_output_before_it_exits(cluster: LocalCluster) -> None:
     def kvstore(*arguments: str) -> tuple[int, bytes, bytes]:
         done = python("-c", PROGRAM, *arguments, endpoints=cluster.endpoints)
         return done.returncode, done.stdout, done.stderr
@@ -58,6 +58,6 @@ def test_a_short_command_has_written_all_when_its_process_ends(cluster: LocalClu
     assert (code, printed, said.count(b"\n")) == (6, b"", 1)
 
 
-def test_other_commands_end_as_any_program_does() -> None:
+def test_other_commands_run_atexit_handlers() -> None:
     code = f"import atexit; atexit.register(print, 'tidied up'); {PROGRAM}"
     assert python("-c", code, "--version").stdout.endswith(b"tidied up\n")

@@ -48,7 +48,7 @@ def other_cluster() -> Iterator[LocalCluster]:
 
 @pytest.fixture
 def empty(other_cluster: LocalCluster) -> Iterator[LocalCluster]:
-    """It holds no keys, before and after."""
+    """A cluster that is empty before and after the test."""
     yield other_cluster
     with Client(other_cluster.endpoints, timeout_s=20) as kv:
         kv.delete_range(start="")
@@ -72,8 +72,7 @@ def some_backup(tmp_path: Path) -> Path:
 async def back_up_and_kill(
     cluster: LocalCluster, path: Path, data: dict[bytes, bytes], per_partition: bool
 ) -> None:
-    """Puts `data`, and backs up; kills the leader of the first partition as soon as some of that is
-    there."""
+    """Writes `data` and backs it up, killing the leader of partition 0 after the first chunk."""
     async with AsyncClient(cluster.endpoints, timeout_s=20) as kv:
         await kv.put_many(data)
         leader = (await kv.status()).partitions[0].leader
@@ -100,7 +99,7 @@ async def back_up_and_kill(
     ],
     ids=["snapshot", "per partition"],
 )
-def test_a_backup_goes_on_when_the_leader_is_killed_and_all_comes_back(
+def test_a_backup_survives_a_killed_leader_and_restores_all_data(
     per_partition: bool,
     warning: bytes,
     command: Command,
@@ -122,7 +121,7 @@ def test_a_backup_goes_on_when_the_leader_is_killed_and_all_comes_back(
     assert data_of(empty) == data
 
 
-def test_a_backup_says_what_is_in_it(
+def test_a_backup_reports_its_contents(
     at_cluster: Command, cluster: LocalCluster, tmp_path: Path
 ) -> None:
     with Client(cluster.endpoints, timeout_s=20) as kv:
@@ -180,7 +179,7 @@ def test_an_existing_file_is_replaced_only_by_force(
 
 
 def has_connected(pid: int) -> bool:
-    """Whether the process has all that it loads behind it, and talks to a node."""
+    """Whether the process has finished its imports and connected to a node."""
     rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
     connections = {f"socket:[{row[9]}]" for row in rows if row[3] == "01"}
     return not connections.isdisjoint(open_files(pid))
@@ -208,7 +207,7 @@ def test_ctrl_c_leaves_no_file_and_says_so(
     assert os.listdir(tmp_path) == []
 
 
-def test_a_restore_brings_back_what_was_there(
+def test_a_restore_recreates_the_backed_up_keys(
     command: Command, empty: LocalCluster, some_backup: Path
 ) -> None:
     finished = command("restore", str(some_backup), *at(empty), "--verify")
@@ -218,7 +217,7 @@ def test_a_restore_brings_back_what_was_there(
     assert data_of(empty) == SOME
 
 
-def test_a_cluster_that_is_not_empty_is_left_as_it_is(
+def test_a_restore_refuses_a_cluster_that_is_not_empty(
     command: Command, empty: LocalCluster, some_backup: Path
 ) -> None:
     with Client(empty.endpoints) as kv:
@@ -254,7 +253,7 @@ def test_an_interrupted_restore_is_resumed(
     assert b"300 were there already" in finished.out
 
 
-def test_a_bad_file_changes_nothing(
+def test_a_corrupt_backup_restores_nothing(
     command: Command, empty: LocalCluster, some_backup: Path
 ) -> None:
     bad = bytearray(some_backup.read_bytes())
@@ -269,7 +268,7 @@ def test_a_bad_file_changes_nothing(
     assert "it is damaged" in one_sentence(checked)
 
 
-def test_a_value_that_the_cluster_does_not_take_is_named_before_anything_is_written(
+def test_an_oversized_value_is_reported_before_anything_is_restored(
     command: Command, at_cluster: Command, empty: LocalCluster, tmp_path: Path
 ) -> None:
     path = tmp_path / "large.backup"
@@ -308,7 +307,9 @@ def test_wrong_usage_is_exit_code_2(
     assert sentence in one_sentence(finished)
 
 
-def test_nobody_there_leaves_no_file(command: Command, tmp_path: Path) -> None:
+def test_a_backup_of_an_unreachable_cluster_leaves_no_file(
+    command: Command, tmp_path: Path
+) -> None:
     path = tmp_path / "a.backup"
     finished = command("--endpoints", "127.0.0.1:1", "--timeout", "0.2", "backup", str(path))
     assert finished.code == 3
@@ -316,7 +317,7 @@ def test_nobody_there_leaves_no_file(command: Command, tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == []
 
 
-def test_a_restore_that_ends_early_says_how_to_go_on(
+def test_a_failed_restore_says_how_to_resume(
     command: Command, empty: LocalCluster, some_backup: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def put_some(importer: Importer, client: AsyncClient) -> None:

@@ -92,7 +92,7 @@ async def test_each_section_keeps_revisions_and_the_restore_gives_new_ones(
         assert (record.value, record.version, record.mod_revision) == (b"3", 1, 1)
 
 
-async def test_keys_that_ended_since_the_backup_are_not_missed(tmp_path: Path) -> None:
+async def test_verification_tolerates_keys_that_expired_since_the_backup(tmp_path: Path) -> None:
     path = tmp_path / "a"
     async with running(1, 2) as source, running(1, 3) as target:
         await put_all(source, some(20))
@@ -114,7 +114,7 @@ async def test_keys_that_ended_since_the_backup_are_not_missed(tmp_path: Path) -
             assert not (await summarize_cluster(kv)).matches_after_expiry(in_file)
 
 
-async def test_a_cluster_with_a_key_anywhere_is_not_restored_into() -> None:
+async def test_a_restore_refuses_a_cluster_with_a_key_in_any_partition() -> None:
     async with running(1, 4) as cluster:
         async with client_of(cluster) as kv:
             await require_empty_cluster(kv)
@@ -131,7 +131,7 @@ def some(count: int) -> Data:
     return {b"key-%04d" % number: b"%d" % number for number in range(count)}
 
 
-async def test_what_an_interrupted_restore_left_is_completed(tmp_path: Path) -> None:
+async def test_an_interrupted_restore_is_completed(tmp_path: Path) -> None:
     data = some(200)
     path = tmp_path / "a"
     async with running(1, 3) as source, running(1, 2) as target:
@@ -147,7 +147,7 @@ async def test_what_an_interrupted_restore_left_is_completed(tmp_path: Path) -> 
                 partition.data.clear()
 
 
-async def test_a_resumed_restore_puts_no_chunk_again_that_is_there(tmp_path: Path) -> None:
+async def test_a_resumed_restore_skips_chunks_that_are_present(tmp_path: Path) -> None:
     path = tmp_path / "a"
     async with running(1, 1) as cluster:
         await put_all(cluster, some(6))  # two rows to a chunk
@@ -166,7 +166,7 @@ async def test_a_resumed_restore_puts_no_chunk_again_that_is_there(tmp_path: Pat
         ({b"foreign": b"1"}, "the cluster has 21 keys, and 20 of them are in"),
     ],
 )
-async def test_a_cluster_with_anything_else_is_not_resumed(
+async def test_resuming_refuses_a_cluster_with_other_keys_or_values(
     tmp_path: Path, strange: Data, refusal: str
 ) -> None:
     path = tmp_path / "a"
@@ -186,7 +186,7 @@ async def test_a_cluster_with_anything_else_is_not_resumed(
         (8, 3, None),
     ],
 )
-async def test_a_cluster_that_does_not_take_all_is_told_before_anything_is_written(
+async def test_the_size_limits_of_the_cluster_are_checked_before_anything_is_written(
     tmp_path: Path, key_bytes_max: int, value_bytes_max: int, refusal: str | None
 ) -> None:
     path = tmp_path / "a"
@@ -201,7 +201,7 @@ async def test_a_cluster_that_does_not_take_all_is_told_before_anything_is_writt
             check_backup(path, limits)
 
 
-async def test_a_file_that_goes_bad_under_the_restore_ends_it(tmp_path: Path) -> None:
+async def test_corruption_found_during_a_restore_aborts_it(tmp_path: Path) -> None:
     path = tmp_path / "a"
     async with running(1, 1) as source, running(1, 1) as target:
         await put_all(source, some(40))
@@ -211,7 +211,7 @@ async def test_a_file_that_goes_bad_under_the_restore_ends_it(tmp_path: Path) ->
         path.write_bytes(bad)
         with pytest.raises(CorruptionError, match="it is damaged"):
             await restore(target, path)
-        assert target.data.items() < some(40).items(), "only what was checked has been put"
+        assert target.data.items() < some(40).items(), "only verified chunks were written"
 
 
 async def test_a_backup_that_fails_leaves_no_file(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""How rows are put: which of them travel, and what is said of one that does not get there."""
+"""The importer: which rows it sends, and how it reports a row that fails."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
 
 class Store:
-    """Keeps what is put, after a turn of the loop. Refuses the value b"bad", and loses the answer
-    for b"lost" as often as `losses` says."""
+    """A fake client that records puts after a short delay. It rejects the value b"bad", and loses
+    the response for b"lost" `losses` times."""
 
     def __init__(self, losses: int = 0) -> None:
         self.puts: list[tuple[bytes, bytes, float | None]] = []
@@ -43,7 +43,7 @@ def run(store: Store, rows: Iterable[Row]) -> Importer:
     return importer
 
 
-def test_of_many_rows_of_one_key_the_last_stays_and_few_travel() -> None:
+def test_rows_of_the_same_key_are_coalesced_and_the_last_wins() -> None:
     store = Store()
     rows = [Row(b"a", b"%d" % number) for number in range(5000)]
     assert run(store, [*rows, Row(b"b", b"1", 5000)]).done == 5001
@@ -52,7 +52,7 @@ def test_of_many_rows_of_one_key_the_last_stays_and_few_travel() -> None:
     assert len(store.puts) < 500
 
 
-def test_an_error_says_where_the_row_stands_and_all_rows_before_it_are_put() -> None:
+def test_an_error_names_the_line_and_all_earlier_rows_are_written() -> None:
     store = Store()
     rows = [Row(b"%d" % number, b"1", 0, number) for number in range(1, 100)]
     with pytest.raises(InvalidArgument, match=r"^a, line 100, key b: it is bad$"):
@@ -60,7 +60,7 @@ def test_an_error_says_where_the_row_stands_and_all_rows_before_it_are_put() -> 
     assert {key for key, _value, _ttl in store.puts} == {row.key for row in rows}
 
 
-def test_a_put_without_an_answer_is_made_again_and_not_for_ever() -> None:
+def test_a_put_without_a_response_is_retried_a_limited_number_of_times() -> None:
     rows = [Row(b"a", b"1"), Row(b"b", b"lost", 0, 2)]
     store = Store(losses=2)
     assert run(store, rows).done == 2
@@ -69,7 +69,7 @@ def test_a_put_without_an_answer_is_made_again_and_not_for_ever() -> None:
         run(Store(losses=100), rows)
 
 
-def test_a_row_is_put_however_long_the_next_one_is_in_coming() -> None:
+def test_a_row_is_written_without_waiting_for_the_next_one() -> None:
     store = Store()
 
     def rows() -> Iterator[Row]:
@@ -80,7 +80,7 @@ def test_a_row_is_put_however_long_the_next_one_is_in_coming() -> None:
     assert run(store, rows()).done == 3001
 
 
-def test_an_error_waits_for_nobody_who_writes_into_the_pipe() -> None:
+def test_an_error_is_raised_without_waiting_for_more_input() -> None:
     is_over = threading.Event()
 
     def rows() -> Iterator[Row]:

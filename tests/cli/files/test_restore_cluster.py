@@ -80,7 +80,7 @@ def fence_of(kv: Client[bytes]) -> Fence:
         return lock.fence
 
 
-def test_tokens_keep_growing_and_nothing_of_the_old_cluster_is_believed(
+def test_fencing_tokens_grow_across_a_restore_and_old_tokens_and_cursors_are_rejected(
     command: Command, tmp_path: Path
 ) -> None:
     path = tmp_path / "a.backup"
@@ -110,7 +110,9 @@ def test_tokens_keep_growing_and_nothing_of_the_old_cluster_is_believed(
             former = present
 
 
-def test_programs_with_their_own_tokens_can_keep_them(command: Command, tmp_path: Path) -> None:
+def test_accept_old_fences_keeps_external_fencing_tokens_valid(
+    command: Command, tmp_path: Path
+) -> None:
     write_file(tmp_path / "a.backup", {b"a": b"1"})
     with LocalCluster(nodes=1, partitions=1) as new, Client(new.endpoints, timeout_s=30) as kv:
         restore(command, new, tmp_path / "a.backup", "--accept-old-fences")
@@ -171,7 +173,7 @@ def test_an_admin_restores_users_and_the_cluster_keeps_its_own(secure: Secure) -
         assert "token is unknown" in new.run("get", "app/a", token=old_web).err
 
 
-def test_keys_need_no_admin_and_what_is_left_out_is_said(secure: Secure) -> None:
+def test_keys_need_no_admin_and_skipped_users_are_reported(secure: Secure) -> None:
     without, whole = secure.folder / "without", secure.folder / "whole"
     token = secure.user("ops", "--read", "", "--write", "app/")
     secure.done("put", "app/a", "1")
@@ -191,7 +193,7 @@ def test_keys_need_no_admin_and_what_is_left_out_is_said(secure: Secure) -> None
     assert "the backup has no users and roles" in secure.done("restore", without).err
 
 
-def test_a_node_certificate_brings_back_the_users_who_restore_the_keys(secure: Secure) -> None:
+def test_a_node_certificate_restores_the_users_who_then_restore_the_keys(secure: Secure) -> None:
     path = secure.folder / "a.backup"
     token = secure.user("ada", "--read", "", "--write", "", "--admin")
     secure.done("put", "a", "1")
@@ -229,7 +231,7 @@ def test_a_user_can_neither_exhaust_revisions_nor_disturb_watches_and_locks(secu
     asyncio.run(attempt())
 
 
-def test_a_restored_token_cannot_take_the_place_of_another_users(secure: Secure) -> None:
+def test_a_restored_user_cannot_take_over_the_token_of_another_user(secure: Secure) -> None:
     token = secure.user("app", "--read", "app/")
 
     async def restore_twin() -> Access:

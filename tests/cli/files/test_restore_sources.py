@@ -1,4 +1,4 @@
-"""Backups that come packed, or through a pipe: what `kvstore restore --check` makes of them."""
+"""`kvstore restore --check` on compressed and piped backups."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DATA = {b"key%d" % number: b"value" * 100 for number in range(50)}
 
 @pytest.fixture
 def whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> bytes:
-    """A backup; copies go to a folder of their own."""
+    """The bytes of a valid backup. Temporary copies go to a separate folder."""
     (tmp_path / "copies").mkdir()
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "copies"))
     write_file(tmp_path / "a.backup", DATA)
@@ -27,7 +27,7 @@ def whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> bytes:
 
 
 @pytest.mark.parametrize("pack", [gzip.compress, lzma.compress])
-def test_a_packed_backup_is_read(
+def test_a_compressed_backup_is_read(
     command: Command, tmp_path: Path, whole: bytes, pack: Callable[[bytes], bytes]
 ) -> None:
     path = tmp_path / "packed.backup"
@@ -51,7 +51,7 @@ def test_standard_input_is_read(
 
 
 @pytest.mark.parametrize("valid_bytes", [0, 16, 500, None])
-def test_wrong_data_are_refused_before_they_are_unpacked(
+def test_invalid_data_is_refused_before_the_rest_is_decompressed(
     command: Command, tmp_path: Path, whole: bytes, valid_bytes: int | None
 ) -> None:
     """The archive is cut short after 64 MiB of zeros, and the command does not get that far."""

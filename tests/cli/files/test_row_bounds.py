@@ -21,7 +21,7 @@ from tests.cli.files.test_row_layouts import read, refusal, there_and_back
 from tests.support.fuzzing import run
 
 
-def test_a_short_run_of_the_fuzzer() -> None:
+def test_fuzzed_files_are_read_or_refused() -> None:
     outcomes = run(fuzz.case, range(300))
     assert 10 < outcomes["read"] < 290
 
@@ -30,7 +30,7 @@ def test_indented_json_takes_linear_time(tmp_path: Path) -> None:
     text = json.dumps({"data": [{"id": n, "name": "x" * 20} for n in range(10_000)]}, indent=2)
     began_s = time.process_time()
     assert "jq .data prints its rows" in refusal(tmp_path / "a.json", text)
-    assert time.process_time() - began_s < 5  # a minute if each line has the object parsed again
+    assert time.process_time() - began_s < 5  # a minute if parsing restarts at each line
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ def test_a_dump_of_etcd_is_read_as_a_stream(tmp_path: Path) -> None:
         assert file.position_bytes < 1 << 20
 
 
-def test_xz_may_have_several_streams_but_not_ask_for_gigabytes(tmp_path: Path) -> None:
+def test_xz_may_have_several_streams_but_not_a_huge_dictionary(tmp_path: Path) -> None:
     header, row = (lzma.compress(each, preset=0) for each in (b"key,value\n", b"a,1\n"))
     assert read(tmp_path / "a.xz", header + bytes(4) + row + bytes(8)) == {"a": "1"}
     greedy = bytearray(header)
@@ -102,7 +102,7 @@ def test_messages_do_not_grow_with_the_file(tmp_path: Path) -> None:
     ],
     ids=["backtracking", "depth", "surrogate", "columns"],
 )
-def test_an_export_refuses_what_would_exhaust_it(
+def test_an_export_refuses_pathological_keys_values_and_layouts(
     tmp_path: Path, layout: FileLayout, key: bytes, value: bytes, what: str
 ) -> None:
     with (

@@ -1,4 +1,4 @@
-"""Files of records as people save them; what is no file; what becomes of the file that is there."""
+"""Import and export files: encodings, pipes and other non-files, and replacing existing files."""
 
 from __future__ import annotations
 
@@ -49,14 +49,14 @@ def test_every_unicode_encoding_is_read(tmp_path: Path, encoding: str) -> None:
     assert read(path) == ROWS
 
 
-def test_joined_files_may_each_have_a_byte_order_mark(tmp_path: Path) -> None:
+def test_concatenated_files_may_each_have_a_byte_order_mark(tmp_path: Path) -> None:
     path = tmp_path / "rows.jsonl"
     path.write_bytes("".join(f"\ufeff{line}\n" for line in TEXT.splitlines()).encode())
     assert read(path) == ROWS
 
 
 @pytest.mark.parametrize("name", ["ROWS.JSONL", "rows.json", "rows.jsonl.GZ", "rows.ndjson"])
-def test_what_a_file_holds_counts_and_not_its_name(tmp_path: Path, name: str) -> None:
+def test_the_format_is_detected_from_the_content_not_the_name(tmp_path: Path, name: str) -> None:
     path = tmp_path / name
     for data in (TEXT.encode(), gzip.compress(TEXT.encode())):
         path.write_bytes(data)
@@ -95,7 +95,9 @@ def test_arrays_and_objects_on_several_lines_are_read(tmp_path: Path, text: str)
         (b'{"key": "a", "value": "1", "ttl_ms": true}', "line 1: ttl_ms is True"),
     ],
 )
-def test_a_wrong_file_names_the_line_and_the_cause(tmp_path: Path, data: bytes, what: str) -> None:
+def test_an_invalid_file_is_reported_with_line_and_cause(
+    tmp_path: Path, data: bytes, what: str
+) -> None:
     path = tmp_path / "rows.jsonl"
     path.write_bytes(data)
     with pytest.raises(ConfigurationError) as caught:
@@ -110,7 +112,7 @@ def test_standard_input_is_read(standard_input: Callable[[bytes], None]) -> None
         assert list(read_rows(file)) == ROWS
 
 
-def test_what_the_process_was_given_open_needs_no_suffix(tmp_path: Path) -> None:
+def test_an_inherited_file_descriptor_needs_no_suffix(tmp_path: Path) -> None:
     with (tmp_path / "rows").open("w+b") as file:
         given = Path(f"/dev/fd/{file.fileno()}")
         with row_writer(given) as writer:
@@ -136,7 +138,7 @@ def test_records_pass_through_a_pipe_of_any_name(tmp_path: Path) -> None:
     assert pipe.is_fifo()
 
 
-def test_the_file_behind_a_link_is_written_and_keeps_its_mode(tmp_path: Path) -> None:
+def test_the_target_of_a_symlink_is_written_and_keeps_its_mode(tmp_path: Path) -> None:
     target = tmp_path / "there" / "real.jsonl"
     target.parent.mkdir()
     target.write_text("old")
@@ -181,7 +183,7 @@ def test_a_file_appears_only_when_it_is_complete(tmp_path: Path) -> None:
     assert pairs(path) == [(b"key", b"value")]
 
 
-def test_empty_lines_are_passed_over_and_the_last_needs_no_end(tmp_path: Path) -> None:
+def test_blank_lines_are_skipped_and_the_last_needs_no_newline(tmp_path: Path) -> None:
     path = tmp_path / "rows.jsonl"
     path.write_text('\n{"key": "a", "value": "1"}\n  \n{"value": "2", "key": {"base64": "/w=="}}')
     assert pairs(path) == [(b"a", b"1"), (b"\xff", b"2")]
@@ -199,7 +201,7 @@ def test_empty_lines_are_passed_over_and_the_last_needs_no_end(tmp_path: Path) -
         ('{"key": "a", "value": {"base64": "?"}}', "value is not valid base64"),
     ],
 )
-def test_a_wrong_line_is_named_with_its_file_and_number(
+def test_an_invalid_line_is_reported_with_its_file_and_number(
     tmp_path: Path, line: str, what: str
 ) -> None:
     path = tmp_path / "rows.jsonl"
@@ -210,7 +212,7 @@ def test_a_wrong_line_is_named_with_its_file_and_number(
 
 
 @pytest.mark.parametrize(("suffix", "pack"), [(".gz", gzip.compress), (".xz", lzma.compress)])
-def test_a_damaged_archive_is_named(tmp_path: Path, suffix: str, pack: object) -> None:
+def test_a_corrupt_archive_is_reported(tmp_path: Path, suffix: str, pack: object) -> None:
     assert callable(pack)
     whole = pack(b'{"key": "a", "value": "1"}\n' * 5000)
     for name, data in (("cut", whole[:-12]), ("flipped", whole[:40] + b"\x55" * 8 + whole[48:])):
@@ -220,12 +222,12 @@ def test_a_damaged_archive_is_named(tmp_path: Path, suffix: str, pack: object) -
             pairs(path)
 
 
-def test_a_name_that_says_no_format_is_refused(tmp_path: Path) -> None:
+def test_an_export_file_name_with_an_unknown_suffix_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match="does not tell the format: end it in"):
         written(tmp_path / "rows.txt", [])
 
 
-def test_every_record_of_the_example_is_there() -> None:
+def test_the_example_file_has_6000_distinct_keys() -> None:
     rows = pairs(Path(__file__).parents[3] / "examples" / "debian-packages.jsonl.xz")
     assert len(rows) == 6000
     assert len({key for key, _value in rows}) == 6000

@@ -1,4 +1,4 @@
-"""Files with fields of their own, as spreadsheets, databases and people save them."""
+"""Files with custom fields, as spreadsheets, databases and people save them."""
 
 from __future__ import annotations
 
@@ -77,11 +77,11 @@ def test_fields_become_keys_and_values(
     ],
     ids=["excel", "mac", "unicode-text", "semicolons", "bars", "spaces", "sep", "empty"],
 )
-def test_the_ways_to_save_cells_are_told_by_their_contents(tmp_path: Path, data: bytes) -> None:
+def test_csv_dialects_are_detected_from_the_content(tmp_path: Path, data: bytes) -> None:
     assert read(tmp_path / "cities.txt", data, key="id", value="city") == BY_ID
 
 
-def test_another_encoding_has_to_be_named(tmp_path: Path) -> None:
+def test_a_non_unicode_encoding_must_be_specified(tmp_path: Path) -> None:
     data = CITIES.encode("windows-1252")
     found = refusal(tmp_path / "cities.csv", data, key="id", value="city")
     header = "Größe\n1".encode("windows-1252")
@@ -97,7 +97,7 @@ def test_without_a_header_columns_have_numbers(tmp_path: Path) -> None:
     assert read(path, "a\t1\nb\t2\n", header=False, key="2", value="1") == {"1": "a", "2": "b"}
 
 
-def test_values_that_are_no_text_are_json_and_nan_is_null(tmp_path: Path) -> None:
+def test_non_string_values_become_json_and_nan_becomes_null(tmp_path: Path) -> None:
     line = '{"id": 7, "_id": {"$oid": "5f"}, "score": NaN, "tags": ["ä", 1.50], "on": true}'
     path = tmp_path / "a.json"
     assert read(path, line, key="id", value="tags") == {"7": '["ä", 1.5]'}
@@ -132,7 +132,7 @@ def test_values_that_are_no_text_are_json_and_nan_is_null(tmp_path: Path) -> Non
         ('{"id": null}', {"key": "id"}, "line 1: id is empty, and the key needs it"),
     ],
 )
-def test_a_wrong_row_is_named_with_what_to_do(
+def test_an_invalid_row_is_reported_with_advice(
     tmp_path: Path, data: str, layout: dict[str, Any], what: str
 ) -> None:
     assert refusal(tmp_path / "a", data, **layout).startswith(what)
@@ -148,12 +148,12 @@ def test_a_wrong_row_is_named_with_what_to_do(
         ({"format": FileFormat.JSON, "header": False}, "a file of JSON has neither a header nor"),
     ],
 )
-def test_what_cannot_be_is_refused(tmp_path: Path, layout: dict[str, Any], what: str) -> None:
+def test_an_invalid_layout_is_refused(tmp_path: Path, layout: dict[str, Any], what: str) -> None:
     assert refusal(tmp_path / "a.csv", CITIES, **layout).startswith(what)
 
 
 @pytest.mark.parametrize("size", [1, 2, 7])
-def test_a_piece_may_end_anywhere_in_a_row(
+def test_a_chunk_may_end_anywhere_in_a_row(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
     monkeypatch.setattr(row_reader, "_CHUNK_CHARACTERS", size)
@@ -189,7 +189,7 @@ PIECES = [
     key=st.sampled_from([None, "a", "1"]),
 )
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_whatever_a_file_holds_it_is_read_or_refused(
+def test_any_file_is_read_or_refused(
     tmp_path: Path, data: bytes, kind: FileFormat | None, header: bool, key: str | None
 ) -> None:
     (tmp_path / "a").write_bytes(data)
@@ -209,7 +209,7 @@ def test_a_large_array_on_one_line_is_read_as_a_stream(tmp_path: Path) -> None:
         assert sum(1 for _ in rows) == 9998
 
 
-# --- what export writes, import reads
+# --- export and import round trips
 
 BYTES = st.binary(max_size=9) | st.text(max_size=9).map(str.encode)
 TRICKY = (
@@ -248,7 +248,7 @@ def there_and_back(path: Path, rows: dict[bytes, bytes], layout: FileLayout) -> 
 )
 @given(rows=st.dictionaries(BYTES.filter(bool), BYTES))
 @settings(max_examples=20, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_an_import_takes_what_an_export_wrote(
+def test_export_and_import_round_trip(
     tmp_path: Path, kind: FileFormat, layout: dict[str, Any], rows: dict[bytes, bytes]
 ) -> None:
     rows |= {each: each for each in TRICKY}
@@ -257,7 +257,9 @@ def test_an_import_takes_what_an_export_wrote(
 
 @pytest.mark.parametrize("name", ["a.csv", "a.tsv.gz"])
 @pytest.mark.parametrize("first", TRICKY)
-def test_so_it_does_without_a_header(tmp_path: Path, name: str, first: bytes) -> None:
+def test_export_and_import_round_trip_without_a_header(
+    tmp_path: Path, name: str, first: bytes
+) -> None:
     path, rows = tmp_path / name, {first: b"", b"b": b"2"}
     assert there_and_back(path, rows, FileLayout(header=False)) == rows
     assert there_and_back(path, rows, FileLayout(header=False, delimiter="b")) == rows
@@ -268,7 +270,9 @@ def test_so_it_does_without_a_header(tmp_path: Path, name: str, first: bytes) ->
 
 
 @pytest.mark.parametrize("kind", FileFormat)
-def test_keys_are_taken_apart_and_rows_unfolded(tmp_path: Path, kind: FileFormat) -> None:
+def test_an_export_splits_keys_and_json_values_into_fields(
+    tmp_path: Path, kind: FileFormat
+) -> None:
     rows = {b"city/{CH}/\xff/1": b"a", b"city/{FR}/2": b"b"}
     layout = FileLayout(format=kind, key="city/{{{country}}}/{id}", value="name")
     assert there_and_back(tmp_path / "a", rows, layout) == rows
@@ -280,7 +284,7 @@ def test_keys_are_taken_apart_and_rows_unfolded(tmp_path: Path, kind: FileFormat
     assert {row.key: row.value for row in rows_of(path, layout)} == rows
 
 
-def test_the_columns_of_objects_are_all_their_fields_and_those_of_the_key(tmp_path: Path) -> None:
+def test_exported_columns_are_the_key_fields_and_all_object_fields(tmp_path: Path) -> None:
     path, layout = tmp_path / "a.csv", FileLayout(key="u/{id}")
     with row_writer(path, layout) as writer:
         writer.write(b"u/1", b'{"name": "Ada", "age": 36}')
@@ -303,7 +307,7 @@ def test_the_columns_of_objects_are_all_their_fields_and_those_of_the_key(tmp_pa
         ),
     ],
 )
-def test_what_a_file_cannot_hold_is_named(
+def test_a_row_that_the_file_cannot_represent_is_reported(
     tmp_path: Path, rows: list[tuple[Any, ...]], layout: dict[str, Any], what: str
 ) -> None:
     def export() -> None:

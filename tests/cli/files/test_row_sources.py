@@ -85,7 +85,7 @@ def test_a_dump_of_consul_is_decoded_and_may_get_a_prefix(tmp_path: Path) -> Non
         ("consul", [each | {"flags": 42} for each in CONSUL], "flags, which are not imported"),
     ],
 )
-def test_what_an_import_leaves_out_is_said_once(
+def test_what_an_import_omits_is_reported_once(
     command: Command, tmp_path: Path, name: str, dump: object, warning: str
 ) -> None:
     (tmp_path / "dump").write_text(json.dumps(dump))
@@ -94,7 +94,7 @@ def test_what_an_import_leaves_out_is_said_once(
 
 
 @pytest.mark.parametrize(("name", "dump"), [("etcd", ETCD), ("etcd", KVS[:1]), ("consul", CONSUL)])
-def test_without_the_format_nothing_is_decoded_and_the_format_is_named(
+def test_a_dump_is_not_decoded_without_the_format_option_which_is_suggested(
     command: Command, tmp_path: Path, name: str, dump: object
 ) -> None:
     path = tmp_path / "dump.json"
@@ -124,7 +124,7 @@ def test_without_the_format_nothing_is_decoded_and_the_format_is_named(
         ),
     ],
 )
-def test_another_file_is_no_dump(tmp_path: Path, dump: DumpFormat, text: str, what: str) -> None:
+def test_an_invalid_dump_is_refused(tmp_path: Path, dump: DumpFormat, text: str, what: str) -> None:
     assert refusal(tmp_path / "a", text, dump=dump).startswith(what)
 
 
@@ -175,7 +175,7 @@ def test_a_null_value_of_a_dump_is_empty(tmp_path: Path, dump: DumpFormat, entry
 
 
 @pytest.mark.parametrize("delimiter", ['"', "\n"])
-def test_a_reserved_character_is_no_delimiter(delimiter: str) -> None:
+def test_a_reserved_character_is_refused_as_delimiter(delimiter: str) -> None:
     with pytest.raises(ConfigurationError, match="double quotes enclose cells, and line breaks"):
         FileLayout(delimiter=delimiter)
 
@@ -206,7 +206,7 @@ def test_quoted_cells_of_tsv_may_have_several_lines(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("header", [True, False])
-def test_exported_tsv_is_never_in_doubt(tmp_path: Path, header: bool) -> None:
+def test_exported_tsv_is_never_ambiguous(tmp_path: Path, header: bool) -> None:
     rows = {b"1": b"a\n2\tb", b"2": b"a\t\n2\tb", b"3": b"a\t\n\n2\tb\t"}
     assert there_and_back(tmp_path / "a.tsv", rows, FileLayout(header=header)) == rows
 
@@ -262,7 +262,7 @@ def test_an_export_for_spreadsheets_has_no_formulas_and_loses_nothing(
     assert capsys.readouterr().err.count("import it with --spreadsheet") == 1
 
 
-def test_names_of_columns_are_no_formulas_either(tmp_path: Path) -> None:
+def test_column_names_are_escaped_for_spreadsheets_too(tmp_path: Path) -> None:
     path, layout = tmp_path / "a.csv", FileLayout(key="id", spreadsheet=True)
     with row_writer(path, layout) as writer:
         writer.write(b"1", b'{"id": "1", "=1+1": "=2"}')

@@ -1,4 +1,4 @@
-"""import, export and backups with real nodes: what arrives on the other side."""
+"""Import, export and backup with real nodes."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_ttls_survive_export_and_import(
     assert session is not None
     assert other is not None
     assert name.expiry_ms == 0
-    # The clock of a partition is read up to 5 s late, and the test takes its time.
+    # The clock of a partition is read up to 5 s late, and the test itself takes time.
     assert abs(other.expiry_ms - session.expiry_ms) < 120_000
     assert [json.loads(line).keys() for line in file.read_text().splitlines()] == [
         {"key", "value"},
@@ -44,7 +44,7 @@ def test_ttls_survive_export_and_import(
     ]
 
 
-async def test_an_export_writes_what_a_key_is_by_now(cluster: LocalCluster) -> None:
+async def test_an_export_writes_the_current_value_and_ttl_of_a_key(cluster: LocalCluster) -> None:
     async with AsyncClient(cluster.endpoints, timeout_s=20) as kv:
         await kv.put("left/a", "1", ttl=HOUR_MS / 1000)
         record = await kv.get_record("left/a")
@@ -78,9 +78,7 @@ async def test_nodes_of_an_earlier_release_give_a_file_without_ttls(
     assert capsys.readouterr().err == said
 
 
-def test_an_export_of_keys_that_end_meanwhile_ends_well(
-    at_cluster: Command, cluster: LocalCluster
-) -> None:
+def test_an_export_succeeds_while_keys_expire(at_cluster: Command, cluster: LocalCluster) -> None:
     with Client(cluster.endpoints, timeout_s=20) as kv:
         kv.put("ending/a", "1", ttl=0.3)
     finished = at_cluster("export", "-", "--prefix", "ending/")
@@ -88,7 +86,7 @@ def test_an_export_of_keys_that_end_meanwhile_ends_well(
     assert all(json.loads(line)["ttl_ms"] <= HOUR_MS for line in finished.out.splitlines())
 
 
-def test_standard_output_takes_the_records_and_the_summary_goes_elsewhere(
+def test_an_export_to_stdout_prints_its_summary_to_stderr(
     at_cluster: Command, cluster: LocalCluster
 ) -> None:
     with Client(cluster.endpoints, timeout_s=20) as kv:
@@ -99,13 +97,13 @@ def test_standard_output_takes_the_records_and_the_summary_goes_elsewhere(
 
 
 @pytest.mark.parametrize("name", ["export", "backup"])
-def test_a_full_disk_is_named(at_cluster: Command, name: str) -> None:
+def test_a_full_disk_is_reported(at_cluster: Command, name: str) -> None:
     finished = at_cluster(name, "/dev/full")
     assert finished.code == 2
     assert finished.err == "kvstore: /dev/full: No space left on device\n"
 
 
-def test_a_key_that_is_too_long_is_named_shortly_with_its_line(
+def test_an_oversized_key_is_reported_truncated_with_its_line(
     at_cluster: Command, tmp_path: Path
 ) -> None:
     file = tmp_path / "long.jsonl"

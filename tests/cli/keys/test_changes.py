@@ -1,4 +1,4 @@
-"""Writes with conditions, sums, appends and lifetimes on the command line."""
+"""Conditional writes, increments, appends and TTLs on the command line."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def expiry_ms(background: Background, key: bytes) -> int:
     return decode_record(cluster.partitions[cluster.partition_of(key)].data[key]).expiry_ms
 
 
-def test_what_is_left_of_a_ttl_is_printed(kvstore: Command) -> None:
+def test_ttl_prints_the_remaining_time(kvstore: Command) -> None:
     stdout(kvstore, "put", "mortal", "x", "--ttl", "2m")
     stdout(kvstore, "put", "immortal", "x")
     assert stdout(kvstore, "ttl", "mortal") == b"120.000\n"
@@ -38,7 +38,7 @@ def test_what_is_left_of_a_ttl_is_printed(kvstore: Command) -> None:
     assert (absent.code, one_sentence(absent)) == (1, "there is no key absent")
 
 
-def test_a_condition_that_does_not_hold_is_exit_code_6(kvstore: Command) -> None:
+def test_a_failed_condition_is_exit_code_6(kvstore: Command) -> None:
     revision = stdout(kvstore, "put", "k", "1", "--if-absent").decode().strip()
     for arguments in (
         ("put", "k", "2", "--if-absent"),
@@ -58,7 +58,7 @@ def test_a_condition_that_does_not_hold_is_exit_code_6(kvstore: Command) -> None
     assert (gone.code, "does not exist" in one_sentence(gone)) == (6, True)
 
 
-def test_the_value_before_is_printed_where_that_is_asked_for(kvstore: Command) -> None:
+def test_the_previous_value_is_printed_on_request(kvstore: Command) -> None:
     assert stdout(kvstore, "put", "k", "one", "--previous") == b""
     assert stdout(kvstore, "put", "k", "two", "--previous") == b"one"
     said = as_json(kvstore, "put", "k", "three", "--previous")
@@ -88,7 +88,7 @@ def test_ttls_have_units(kvstore: Command, background: Background) -> None:
     assert expiry_ms(background, b"k") == 1_000_000 + 86_400_000
 
 
-def test_a_touch_of_no_key_is_exit_code_1(kvstore: Command) -> None:
+def test_a_touch_of_a_missing_key_is_exit_code_1(kvstore: Command) -> None:
     finished = kvstore("touch", "absent", "--ttl", "5")
     assert (finished.code, one_sentence(finished)) == (1, "there is no key absent")
     assert "no" in kvstore("--output", "table", "touch", "absent", "--no-ttl").out.decode()
@@ -117,7 +117,7 @@ def test_appends_print_the_length(kvstore: Command, monkeypatch: pytest.MonkeyPa
     assert stdout(kvstore, "get", "k") == b"ab\xffcd"
 
 
-def test_several_keys_are_printed_in_the_order_that_was_asked_for(kvstore: Command) -> None:
+def test_several_keys_are_printed_in_the_requested_order(kvstore: Command) -> None:
     for key in "abc":
         stdout(kvstore, "put", key, key.upper())
     assert stdout(kvstore, "get", "c", "a", "c") == b"c\tC\na\tA\n"
@@ -144,7 +144,7 @@ def test_several_keys_are_printed_in_the_order_that_was_asked_for(kvstore: Comma
         (("get", "a", ""), "key has 0 bytes"),
     ],
 )
-def test_what_breaks_a_limit_is_exit_code_5_and_changes_nothing(
+def test_exceeding_a_limit_is_exit_code_5_and_sends_nothing(
     kvstore: Command, background: Background, arguments: tuple[str, ...], words: str
 ) -> None:
     finished = kvstore(*arguments)

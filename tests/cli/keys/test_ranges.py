@@ -14,7 +14,7 @@ pytestmark = pytest.mark.process
 
 
 class Terminal(io.StringIO):
-    """A user who types."""
+    """A standard input that claims to be a terminal."""
 
     def isatty(self) -> bool:
         return True
@@ -22,7 +22,7 @@ class Terminal(io.StringIO):
 
 @pytest.fixture
 def filled(at_cluster: Command, request: pytest.FixtureRequest) -> str:
-    """The prefix of nine keys, of this test only."""
+    """Writes nine keys under a prefix unique to this test, and returns the prefix."""
     prefix = f"ranges/{request.node.name}/"
     for number in range(9):
         at_cluster("put", f"{prefix}{number}", str(number))
@@ -38,13 +38,15 @@ def test_a_scan_in_reverse_begins_with_the_last_key(at_cluster: Command, filled:
     assert keys(finished.out) == ["8\t8", "7\t7", "6\t6", "5\t5"]
 
 
-def test_a_consistent_scan_prints_what_another_prints(at_cluster: Command, filled: str) -> None:
+def test_a_consistent_scan_prints_the_same_as_a_plain_scan(
+    at_cluster: Command, filled: str
+) -> None:
     usual = at_cluster("scan", "--prefix", filled)
     assert at_cluster("scan", "--prefix", filled, "--consistent") == usual
 
 
 @pytest.mark.parametrize("direction", [(), ("--reverse",)])
-def test_a_scan_goes_on_at_the_cursor_that_another_printed(
+def test_a_scan_resumes_from_a_printed_cursor(
     at_cluster: Command, filled: str, direction: tuple[str, ...]
 ) -> None:
     line = ("scan", "--keys-only", "--prefix", filled, "--limit", "3", "--print-cursor")
@@ -75,7 +77,7 @@ def test_keys_are_counted(at_cluster: Command, filled: str) -> None:
     assert "9" in at_cluster("--output", "table", "count", "--prefix", filled).out.decode()
 
 
-def test_a_prefix_is_deleted_without_a_question(at_cluster: Command, filled: str) -> None:
+def test_a_prefix_is_deleted_without_confirmation(at_cluster: Command, filled: str) -> None:
     finished = at_cluster("delete-range", "--prefix", filled, "--start", f"{filled}3")
     assert (finished.code, finished.out) == (0, b"deleted 6 keys\n")
     assert at_cluster("count", "--prefix", filled).out == b"3\n"
@@ -84,7 +86,7 @@ def test_a_prefix_is_deleted_without_a_question(at_cluster: Command, filled: str
     assert at_cluster("count", "--prefix", filled).out == b"0\n"
 
 
-def test_a_range_without_a_prefix_is_deleted_when_the_user_says_so(
+def test_a_range_without_a_prefix_is_deleted_only_after_confirmation(
     at_cluster: Command, filled: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     line = ("delete-range", "--start", f"{filled}2", "--end", f"{filled}5")
@@ -100,7 +102,7 @@ def test_a_range_without_a_prefix_is_deleted_when_the_user_says_so(
     assert at_cluster("count", "--prefix", filled).out == b"6\n"
 
 
-def test_a_pattern_of_a_shell_is_no_prefix(at_cluster: Command, filled: str) -> None:
+def test_a_glob_pattern_as_prefix_gets_a_hint(at_cluster: Command, filled: str) -> None:
     for command in ("scan", "count", "delete-range"):
         finished = at_cluster(command, "--prefix", f"{filled}*")
         assert finished.err.endswith(f"did you mean --prefix {filled}?\n")

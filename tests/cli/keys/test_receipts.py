@@ -1,4 +1,4 @@
-"""--receipt: by whom a command was answered, and levels of several keys and of scans."""
+"""--receipt shows which node served a command; consistency levels of multi-key gets and scans."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ WRITES = (
 
 
 def said(text: str) -> list[dict[str, str]]:
-    """The receipts on standard error."""
-    # Loops of one process share gRPC's wake-up socket, and one may complain of the other.
+    """Parses the receipts printed on standard error."""
+    # Event loops in one process share gRPC's wake-up socket, which may cause unrelated messages.
     said_so = "kvstore: receipt: "
     lines = [line for line in text.splitlines() if line.startswith(said_so)]
     bare = (line.removeprefix(said_so) for line in lines)
     return [dict(part.split(" ") for part in line.split(", ")) for line in bare]
 
 
-def test_every_write_has_one(kvstore: Command, background: Background) -> None:
+def test_every_write_has_a_receipt(kvstore: Command, background: Background) -> None:
     cluster = background.cluster
     number = cluster.partition_of(b"k")
     for arguments in WRITES:
@@ -49,7 +49,7 @@ def test_every_write_has_one(kvstore: Command, background: Background) -> None:
         assert "receipt" not in kvstore(*arguments).err
 
 
-def test_a_condition_that_does_not_hold_has_one_too(kvstore: Command) -> None:
+def test_a_failed_condition_has_a_receipt(kvstore: Command) -> None:
     finished = kvstore("put", "k", "1", "--if-revision", "9", "--receipt")
     assert finished.code == 6
     assert "the condition does not hold" in finished.err
@@ -57,14 +57,14 @@ def test_a_condition_that_does_not_hold_has_one_too(kvstore: Command) -> None:
     assert receipt["revision"] == "0"
 
 
-def test_a_table_has_no_column_for_it(kvstore: Command) -> None:
+def test_a_table_has_no_receipt_column(kvstore: Command) -> None:
     finished = kvstore("put", "k", "1", "--receipt", "--output", "table")
     assert "receipt" not in finished.out.decode()
     assert len(said(finished.err)) == 1
 
 
 @pytest.mark.parametrize("command_line", [("get",), ("scan",), ("scan", "--keys-only")])
-def test_several_keys_and_scans_are_of_a_level_and_have_one_of_each_partition(
+def test_multi_key_gets_and_scans_honor_the_level_and_have_a_receipt_per_partition(
     kvstore: Command, background: Background, command_line: tuple[str, ...]
 ) -> None:
     keys = [f"key-{number}" for number in range(20)]
@@ -95,7 +95,7 @@ def test_several_keys_and_scans_are_of_a_level_and_have_one_of_each_partition(
     assert kinds >= (reads if command_line == ("get",) else scans)
 
 
-def test_a_count_has_one_of_each_partition(kvstore: Command, background: Background) -> None:
+def test_a_count_has_a_receipt_per_partition(kvstore: Command, background: Background) -> None:
     finished = kvstore("count", "--receipt")
     assert finished.out == b"0\n"
     counted = [int(receipt["partition"]) for receipt in said(finished.err)]

@@ -18,7 +18,7 @@ def printer() -> ScanPrinter:
     return ScanPrinter(Output.SIMPLE, lambda *_: None, keys_only=True, is_buffered=True)
 
 
-async def test_the_event_loop_goes_on_while_the_reader_of_a_pipe_pauses(
+async def test_a_full_pipe_does_not_block_the_event_loop(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     reading, writing = os.pipe()
@@ -29,7 +29,7 @@ async def test_the_event_loop_goes_on_while_the_reader_of_a_pipe_pauses(
             rows.add(b"%06d" % number, b"")
         draining = asyncio.create_task(rows.drain())
         await asyncio.wait((draining,), timeout=0.1)
-        assert not draining.done()  # the pipe is full, and this test goes on
+        assert not draining.done()  # the pipe is full, yet the loop still runs
         found: list[bytes] = []
         reads = threading.Thread(target=lambda: found.extend(reader))
         reads.start()
@@ -40,7 +40,7 @@ async def test_the_event_loop_goes_on_while_the_reader_of_a_pipe_pauses(
     assert found == [b"%06d\n" % number for number in range(ROWS)]
 
 
-async def test_a_file_takes_all_at_once(capsysbinary: pytest.CaptureFixture[bytes]) -> None:
+async def test_all_rows_are_written_to_a_file(capsysbinary: pytest.CaptureFixture[bytes]) -> None:
     rows = printer()
     for _ in range(ROWS):
         rows.add(b"key", b"")
@@ -49,7 +49,7 @@ async def test_a_file_takes_all_at_once(capsysbinary: pytest.CaptureFixture[byte
     assert capsysbinary.readouterr().out == b"key\n" * ROWS
 
 
-async def test_a_scan_that_draws_tables_ends_at_once_when_it_is_interrupted(
+async def test_a_scan_with_table_output_can_be_cancelled_promptly(
     capsysbinary: pytest.CaptureFixture[bytes],
 ) -> None:
     rows = ScanPrinter(Output.TABLE, lambda *_: None, keys_only=True, is_buffered=False)

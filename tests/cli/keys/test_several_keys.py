@@ -27,14 +27,14 @@ def _keys(kvstore: Command) -> None:
         ("none --output json", 1, b'{"key": "none", "exists": false}\n'),
     ],
 )
-def test_exists_answers_for_each_key(
+def test_exists_prints_a_result_for_each_key(
     kvstore: Command, line: str, code: int, printed: bytes
 ) -> None:
     finished = kvstore("exists", *line.split())
     assert (finished.code, finished.out, finished.err) == (code, printed, "")
 
 
-def test_delete_takes_several_keys_and_counts_each_once(kvstore: Command) -> None:
+def test_delete_accepts_several_keys_and_counts_each_once(kvstore: Command) -> None:
     finished = kvstore("delete", "a", "empty", "a", "--output", "json")
     assert (finished.code, json.loads(finished.out)) == (0, {"keys": 2, "deleted": 2})
     assert kvstore("exists", "a", "empty").out == b"no\nno\n"

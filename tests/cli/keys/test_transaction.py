@@ -1,4 +1,4 @@
-"""kvstore txn: all or none, on the command line and in the shell."""
+"""`kvstore txn`: atomic transactions on the command line and in the shell."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ TAKE = (
 )
 
 
-def test_one_branch_or_the_other_is_done(kvstore: Command, background: Background) -> None:
+def test_the_condition_selects_the_then_or_else_branch(
+    kvstore: Command, background: Background
+) -> None:
     first = kvstore("txn", *TAKE)
     assert (first.code, first.err) == (0, "")
     branch, revision = first.out.decode().splitlines()
@@ -30,7 +32,7 @@ def test_one_branch_or_the_other_is_done(kvstore: Command, background: Backgroun
     assert background.cluster.data == {b"{7}/lock": b"it is me"}
 
 
-def test_every_operation_says_what_it_gives(kvstore: Command) -> None:
+def test_every_operation_prints_its_result(kvstore: Command) -> None:
     operations = (
         *("put {a} 5", "increment {a} --by -7 --initial 1", "append {a} 0", "get {a}"),
         *("touch {a} --no-ttl", "touch {a}/none --ttl=5m", "delete {a}", "get {a}"),
@@ -59,7 +61,7 @@ def test_every_operation_says_what_it_gives(kvstore: Command) -> None:
     assert "-20" in table
 
 
-def test_conditions_have_to_hold_all(kvstore: Command) -> None:
+def test_all_conditions_must_hold(kvstore: Command) -> None:
     revision = kvstore("put", "{a}", "b").out.decode().strip()
     holding = (
         *("exists {a}", "absent {a}/none", "value {a} == b", "value {a} > a", "version {a} < 2"),
@@ -116,7 +118,7 @@ def test_a_refused_operation_undoes_the_others(kvstore: Command, background: Bac
         (("--then", f"increment a --by {1 << 63}"), "by is 9223372036854775808", 5),
     ],
 )
-def test_what_makes_no_sense_is_one_sentence_and_nothing_is_sent(
+def test_an_invalid_transaction_is_a_one_line_error_and_nothing_is_sent(
     kvstore: Command,
     background: Background,
     arguments: tuple[str, ...],
@@ -129,7 +131,7 @@ def test_what_makes_no_sense_is_one_sentence_and_nothing_is_sent(
     assert background.cluster.calls == 0
 
 
-def test_the_shell_has_it_with_help_and_completion(
+def test_the_shell_supports_txn_with_help_and_completion(
     kvstore: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lines = b"txn --then 'put {a} \"b c\"' --then 'get {a}'\nhelp txn\nhelp\n"

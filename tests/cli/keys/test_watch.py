@@ -1,4 +1,4 @@
-"""`kvstore watch` as people and scripts use it: at a terminal's end, in pipes, and cut off."""
+"""`kvstore watch` as people and scripts use it: interactively, in pipes, and interrupted."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def next_line(watching: subprocess.Popen[str]) -> str:
 
 
 def next_command(err: str) -> list[str]:
-    """The arguments of the command that goes on."""
+    """Returns the arguments of the resume command that the watch printed."""
     said = one_sentence_of(err)
     assert said.startswith("to resume: kvstore watch --cursor ")
     return shlex.split(said.removeprefix("to resume: kvstore watch "))
@@ -54,7 +54,7 @@ def one_sentence_of(err: str) -> str:
     return err.removeprefix("kvstore: ").strip()
 
 
-def test_each_change_is_a_line_and_comes_at_once_also_in_a_pipe(
+def test_each_event_is_printed_as_a_line_immediately_even_in_a_pipe(
     watch: Watch, kvstore: Command
 ) -> None:
     kvstore("put", "user/0", "there")
@@ -70,7 +70,7 @@ def test_each_change_is_a_line_and_comes_at_once_also_in_a_pipe(
         assert next_line(watching) == line
 
 
-def test_ctrl_c_ends_it_and_it_says_how_to_go_on(watch: Watch, kvstore: Command) -> None:
+def test_ctrl_c_stops_a_watch_and_prints_how_to_resume(watch: Watch, kvstore: Command) -> None:
     kvstore("put", "a", "1")
     watching = watch("--snapshot", "--keys-only")
     assert next_line(watching) == "put\ta"
@@ -83,7 +83,7 @@ def test_ctrl_c_ends_it_and_it_says_how_to_go_on(watch: Watch, kvstore: Command)
     assert (finished.code, finished.out) == (0, b"put\ta\ndelete\ta\n")
 
 
-def test_sigterm_ends_it_well_however_often_it_comes(watch: Watch, kvstore: Command) -> None:
+def test_a_repeated_sigterm_stops_a_watch_cleanly(watch: Watch, kvstore: Command) -> None:
     kvstore("put", "a", "1")
     watching = watch("a", "--snapshot")
     next_line(watching)
@@ -94,9 +94,7 @@ def test_sigterm_ends_it_well_however_often_it_comes(watch: Watch, kvstore: Comm
     assert next_command(err)
 
 
-def test_it_notices_that_its_reader_has_gone_though_nothing_changes(
-    watch: Watch, kvstore: Command
-) -> None:
+def test_an_idle_watch_notices_a_closed_pipe(watch: Watch, kvstore: Command) -> None:
     kvstore("put", "a", "1")
     watching = watch("--snapshot")
     next_line(watching)
@@ -123,7 +121,7 @@ def test_json_names_the_fields_as_other_commands_do(kvstore: Command) -> None:
     assert three["partition"] == one["partition"]
 
 
-def test_replaced_values_are_a_column_of_their_own(kvstore: Command) -> None:
+def test_previous_values_get_their_own_column(kvstore: Command) -> None:
     kvstore("put", "a", "1")
     cursor = next_command(kvstore("watch", "--snapshot", "--limit", "1").err)
     kvstore("put", "a", "2")
@@ -134,7 +132,9 @@ def test_replaced_values_are_a_column_of_their_own(kvstore: Command) -> None:
     assert table.splitlines()[-2].split()[:2] == ["delete", "a"]
 
 
-def test_changes_that_are_gone_are_said_to_be(kvstore: Command, background: Background) -> None:
+def test_a_cursor_into_trimmed_history_is_reported(
+    kvstore: Command, background: Background
+) -> None:
     cursor = next_command(kvstore("watch", "--limit", "0").err)
     kvstore("put", "a", "1")
     kvstore("put", "a", "2")
@@ -145,7 +145,7 @@ def test_changes_that_are_gone_are_said_to_be(kvstore: Command, background: Back
     assert one_sentence(finished).endswith("Begin again with kvstore watch --snapshot")
 
 
-def test_a_pattern_is_said_to_be_none(kvstore: Command) -> None:
+def test_a_glob_pattern_as_prefix_gets_a_hint(kvstore: Command) -> None:
     finished = kvstore("watch", "--prefix", "user/*", "--limit", "0")
     assert finished.err.splitlines()[0].endswith("use --prefix user/")
 
@@ -160,7 +160,7 @@ def test_a_pattern_is_said_to_be_none(kvstore: Command) -> None:
         (("--limit", "-1"), 2, "--limit"),
     ],
 )
-def test_what_cannot_be_watched_is_refused(
+def test_invalid_watch_arguments_are_refused(
     kvstore: Command, arguments: tuple[str, ...], code: int, problem: str
 ) -> None:
     finished = kvstore("watch", *arguments)

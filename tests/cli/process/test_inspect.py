@@ -1,4 +1,4 @@
-"""inspect: the data directory of a stopped node, whole and damaged, and not a byte changed."""
+"""`kvstore inspect` reads the data directory of a stopped node, intact or corrupt, read-only."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ BATCHES = [
 
 
 def make(path: Path) -> list[list[LogPosition]]:
-    """A data directory as a node leaves it; returns where each batch stands."""
+    """Creates a stopped node's data directory, and returns the log positions of each batch."""
     files = SystemFileSystem()
     directory = DataDirectory.open(str(path), NodeId("n1"), files, os.getpid(), Random(1))
     directory.record_identity("c1", ReplicaId(2))
@@ -122,7 +122,7 @@ def template(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, list[list[
 
 @pytest.fixture
 def data(template: tuple[Path, list[list[LogPosition]]], tmp_path: Path) -> Path:
-    """A copy of the directory, of which nothing may be changed but by the test."""
+    """A copy of the data directory, which only the test may modify."""
     path = tmp_path / "data"
     shutil.copytree(template[0], path)
     return path
@@ -175,7 +175,7 @@ def damage(path: Path, byte: int) -> None:
 
 
 def append(data: Path, *records: LogRecord) -> None:
-    """Goes on with the log as a node would."""
+    """Appends records to the commit log as a node would."""
     log = CommitLog.open(
         SystemFileSystem(), str(data / "log"), OPTIONS, lambda record, position: None
     )
@@ -183,10 +183,10 @@ def append(data: Path, *records: LogRecord) -> None:
     log.close()
 
 
-# Whole
+# Intact directories
 
 
-def test_identity_formats_segments_and_groups_are_told(inspect: Inspect) -> None:
+def test_identity_formats_segments_and_groups_are_printed(inspect: Inspect) -> None:
     lines = inspect().splitlines()
     assert lines[0] == f"{inspect.path}: node n1, replica 2 of cluster c1, format 2"
     assert lines[1] == "commit log format 1: 2 segments, 0 spare, 0.0 MiB"
@@ -198,7 +198,7 @@ def test_identity_formats_segments_and_groups_are_told(inspect: Inspect) -> None
     ]
 
 
-def test_json_has_all_of_it(inspect: Inspect) -> None:
+def test_json_output_has_all_fields(inspect: Inspect) -> None:
     found = inspect.json()
     assert found["node"] == "n1"
     assert (found["cluster_id"], found["replica_id"]) == ("c1", 2)
@@ -230,7 +230,7 @@ def test_a_compacted_log_begins_after_its_bounds(inspect: Inspect) -> None:
     assert [int(row[0]) for row in rows] == [5, 6]
 
 
-def test_a_log_that_was_compacted_whole_has_no_entries(inspect: Inspect) -> None:
+def test_a_fully_compacted_log_has_no_entries(inspect: Inspect) -> None:
     append(
         inspect.path,
         bounds(PARTITION, 6, 3),
@@ -247,13 +247,13 @@ def test_a_log_that_begins_above_its_bounds_is_damaged(inspect: Inspect) -> None
     assert "group 8: the commit log's entries begin at 5" in str(found["findings"])
 
 
-def test_a_table_has_the_same_cells(inspect: Inspect) -> None:
+def test_table_output_shows_segments_and_groups(inspect: Inspect) -> None:
     text = inspect("--output", "table")
     assert "0000000000000002.segment" in text
     assert "applied" in text
 
 
-def test_entries_are_those_that_a_start_would_find(inspect: Inspect) -> None:
+def test_listed_entries_exclude_those_that_a_later_leader_overwrote(inspect: Inspect) -> None:
     rows = [line.split("\t") for line in inspect("--entries", "3").splitlines()]
     assert [(int(row[0]), int(row[1]), row[2]) for row in rows] == [
         (1, 1, "normal"),
@@ -274,7 +274,7 @@ def test_entries_are_those_that_a_start_would_find(inspect: Inspect) -> None:
     assert int(rows[2][3]) == len(put(3, 3, *"abcdef").data)
 
 
-def test_an_order_about_the_history_is_named() -> None:
+def test_a_watch_history_command_is_described() -> None:
     order = encode_command(bytes([OperationKind.HISTORY]), [b""], [b"order"])
     row = _entry_record(Entry(Index(1), Term(1), EntryKind.NORMAL, order), PARTITION)
     assert row["what"] == "what to keep for watchers"
@@ -299,7 +299,7 @@ def test_entries_as_json_are_one_object_a_line(inspect: Inspect) -> None:
     assert found[3]["what"] == "voters 1 2 3"
 
 
-def test_entries_as_a_table(inspect: Inspect) -> None:
+def test_entries_can_be_printed_as_a_table(inspect: Inspect) -> None:
     assert "membership" in inspect("--entries", "3", "--output", "table")
 
 
@@ -320,13 +320,15 @@ def test_a_directory_in_use_is_refused_in_one_sentence(command: Command, data: P
     assert command("inspect", str(data)).code == 0
 
 
-def test_a_node_can_start_after_a_look_at_its_directory(inspect: Inspect) -> None:
+def test_a_node_can_open_its_directory_after_an_inspection(inspect: Inspect) -> None:
     inspect()
     DataDirectory.open(str(inspect.path), NodeId("n1"), SystemFileSystem(), 1, Random(1)).close()
 
 
 @pytest.mark.parametrize("name", ["", "absent", "file"])
-def test_what_is_no_data_directory_is_refused(command: Command, tmp_path: Path, name: str) -> None:
+def test_a_path_that_is_not_a_data_directory_is_refused(
+    command: Command, tmp_path: Path, name: str
+) -> None:
     (tmp_path / "file").write_text("text")
     finished = command("inspect", str(tmp_path / name))
     assert "is not a node's data directory" in one_sentence(finished)
@@ -334,12 +336,12 @@ def test_what_is_no_data_directory_is_refused(command: Command, tmp_path: Path, 
     assert sorted(os.listdir(tmp_path)) == ["file"]
 
 
-def test_the_folder_around_the_data_directory_is_a_near_miss(command: Command, data: Path) -> None:
+def test_the_parent_of_a_data_directory_gets_a_hint(command: Command, data: Path) -> None:
     assert one_sentence(command("inspect", str(data.parent))).endswith(f": name {data}")
 
 
 @pytest.mark.parametrize("group", ["", "x", "-1", "1.5", "²"])
-def test_what_is_no_group_is_refused(command: Command, data: Path, group: str) -> None:
+def test_an_invalid_group_is_refused(command: Command, data: Path, group: str) -> None:
     finished = command("inspect", str(data), f"--entries={group}")
     assert "it must be a partition's number or meta" in one_sentence(finished)
     assert finished.code == 2
@@ -361,7 +363,7 @@ def test_a_newer_format_is_refused(command: Command, data: Path) -> None:
 # Damage
 
 
-def test_a_torn_end_is_told_and_left(
+def test_a_torn_tail_is_reported_as_harmless_and_not_truncated(
     inspect: Inspect, template: tuple[Path, list[list[LogPosition]]]
 ) -> None:
     last = template[1][-1][-1]
@@ -375,7 +377,7 @@ def test_a_torn_end_is_told_and_left(
     assert "Harmless" in text
 
 
-def test_an_end_that_had_been_on_stable_storage_is_damage(
+def test_a_corrupt_tail_that_had_been_synced_is_damage(
     inspect: Inspect, template: tuple[Path, list[list[LogPosition]]]
 ) -> None:
     last = template[1][-1][-1]
@@ -385,7 +387,7 @@ def test_an_end_that_had_been_on_stable_storage_is_damage(
     assert "as the file synced shows" in finding["problem"]
 
 
-def test_damage_is_told_with_file_and_byte_and_exit_code_1(
+def test_damage_is_reported_with_file_and_offset_and_exit_code_1(
     inspect: Inspect, template: tuple[Path, list[list[LogPosition]]]
 ) -> None:
     place = template[1][1][1]
@@ -436,14 +438,14 @@ def test_state_ahead_of_its_log_is_damage(inspect: Inspect) -> None:
     assert "applied 7 entries" in inspect.json(code=1)["findings"][0]["problem"]
 
 
-def test_what_is_left_of_a_group_that_the_node_has_left_is_no_damage(inspect: Inspect) -> None:
+def test_leftover_state_of_a_group_that_the_node_has_left_is_not_damage(inspect: Inspect) -> None:
     """Its log is void, and the next start deletes its state."""
     append(inspect.path, *member_epoch_records(PARTITION, MemberEpoch(MemberId(2), has_left=True)))
     group = inspect.json()["groups"][1]
     assert (group["term"], group["first_index"], group["last_index"]) == (0, None, None)
 
 
-def test_a_group_that_the_node_came_back_to_begins_anew(inspect: Inspect) -> None:
+def test_a_group_that_the_node_rejoined_starts_with_a_new_log(inspect: Inspect) -> None:
     member = member_of(ReplicaId(2), 7)
     append(
         inspect.path,
@@ -466,7 +468,7 @@ def test_a_damaged_engine_is_damage_and_the_log_is_shown(inspect: Inspect) -> No
     assert found["groups"][0]["last_index"] == 2
 
 
-def test_data_that_are_given_up_are_shown_with_the_reason(inspect: Inspect) -> None:
+def test_data_marked_as_damaged_is_shown_with_the_reason(inspect: Inspect) -> None:
     path = str(inspect.path)
     directory = DataDirectory.open(path, NodeId("n1"), SystemFileSystem(), 1, Random(1))
     directory.mark_damaged("a checksum is wrong")
@@ -475,7 +477,7 @@ def test_data_that_are_given_up_are_shown_with_the_reason(inspect: Inspect) -> N
     assert "marked as damaged, and not used any more: a checksum is wrong" in notes
 
 
-def test_a_node_that_has_not_come_far_is_no_damage(command: Command, tmp_path: Path) -> None:
+def test_a_directory_without_log_or_engine_is_not_damage(command: Command, tmp_path: Path) -> None:
     DataDirectory.open(str(tmp_path / "d"), NodeId("n1"), SystemFileSystem(), 1, Random(1)).close()
     finished = command("inspect", str(tmp_path / "d"))
     assert finished.code == 0
@@ -487,7 +489,7 @@ def test_a_node_that_has_not_come_far_is_no_damage(command: Command, tmp_path: P
 # The file system it uses
 
 
-def test_a_read_only_file_system_changes_nothing_whatever_is_asked(data: Path) -> None:
+def test_a_read_only_file_system_rejects_every_modification(data: Path) -> None:
     files = ReadOnlyFileSystem()
     path = str(data / "IDENTITY")
     before = state_of(data)

@@ -39,12 +39,12 @@ def bad(tmp_path: Path) -> str:
 
 
 def hard_history() -> History:
-    """One whose search is long: compare-and-set in circles, with one too many."""
+    """Returns a history with a long search: cycles of compare-and-set, with one too many."""
     rows = ["0-1 put a", *["0-99 cas a b", "0-99 cas b c", "0-99 cas c a"] * 40]
     return History(operations(*rows, *["0-99 cas a c"] * 20, *["0-99 cas c b"] * 20))
 
 
-def test_a_good_history_is_fine(command: Command, good: str) -> None:
+def test_a_linearizable_history_passes(command: Command, good: str) -> None:
     finished = command("verify", good)
     assert finished.code == ExitCode.DONE
     assert finished.out.decode().splitlines() == [
@@ -54,7 +54,7 @@ def test_a_good_history_is_fine(command: Command, good: str) -> None:
     assert finished.err == ""
 
 
-def test_a_last_line_that_is_torn_is_left_out_and_said(command: Command, good: str) -> None:
+def test_a_torn_last_line_is_skipped_and_reported(command: Command, good: str) -> None:
     content = Path(good).read_bytes()
     Path(good).write_bytes(content[:-20])
     finished = command("verify", good)
@@ -74,7 +74,9 @@ def test_a_torn_line_before_the_last_is_refused_by_its_number(command: Command, 
     assert "line 2: not JSON" in one_sentence(finished)
 
 
-def test_a_bad_one_shows_the_operations_that_cannot_be_ordered(command: Command, bad: str) -> None:
+def test_a_violation_shows_the_operations_that_cannot_be_ordered(
+    command: Command, bad: str
+) -> None:
     finished = command("verify", bad)
     assert finished.code == ExitCode.NO
     assert finished.out.decode().splitlines() == [
@@ -90,14 +92,14 @@ def test_a_bad_one_shows_the_operations_that_cannot_be_ordered(command: Command,
     assert "--svg FILE draws" in finished.err
 
 
-def test_a_table_is_drawn_when_asked_for(command: Command, bad: str) -> None:
+def test_a_violation_can_be_printed_as_a_table(command: Command, bad: str) -> None:
     finished = command("verify", bad, "--output", "table")
     assert finished.code == ExitCode.NO
     assert "───" in finished.out.decode()
     assert 'put "k": "b"' in finished.out.decode()
 
 
-def test_json_says_all_of_it(command: Command, bad: str) -> None:
+def test_json_output_has_the_verdict_and_all_findings(command: Command, bad: str) -> None:
     finished = command("verify", bad, "--output", "json")
     told = json.loads(finished.out)
     assert finished.code == ExitCode.NO
@@ -114,7 +116,9 @@ def test_json_says_all_of_it(command: Command, bad: str) -> None:
     assert [each.client for each in History.parse(lines, "h").operations] == [0, 1, 2]
 
 
-def test_a_drawing_goes_into_a_file(command: Command, bad: str, tmp_path: Path) -> None:
+def test_a_counterexample_is_drawn_to_an_svg_file(
+    command: Command, bad: str, tmp_path: Path
+) -> None:
     svg = tmp_path / "bad.svg"
     finished = command("verify", bad, "--svg", str(svg))
     assert finished.code == ExitCode.NO
@@ -150,7 +154,7 @@ def test_a_history_is_read_from_standard_input(
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-32"])
-def test_a_history_may_be_in_any_unicode(
+def test_a_history_may_be_in_any_unicode_encoding(
     command: Command, good: str, tmp_path: Path, encoding: str
 ) -> None:
     saved = tmp_path / "history"
@@ -158,16 +162,14 @@ def test_a_history_may_be_in_any_unicode(
     assert command("verify", str(saved)).out == command("verify", good).out
 
 
-def test_a_history_that_is_no_text_is_refused_in_plain_words(
-    command: Command, tmp_path: Path
-) -> None:
+def test_a_binary_history_is_refused_with_advice(command: Command, tmp_path: Path) -> None:
     (tmp_path / "history").write_bytes(b"\x82\x83\x84\x85\n")
     said = one_sentence(command("verify", str(tmp_path / "history")))
     assert said.endswith("line 1: not UTF-8; save the file as UTF-8")
 
 
 @pytest.mark.parametrize("pack", [gzip.compress, lzma.compress])
-def test_a_history_may_be_packed(
+def test_a_history_may_be_compressed(
     command: Command, good: str, tmp_path: Path, pack: Callable[[bytes], bytes]
 ) -> None:
     packed = tmp_path / "history"
@@ -177,7 +179,7 @@ def test_a_history_may_be_packed(
     assert "its compressed data is damaged" in one_sentence(command("verify", str(packed)))
 
 
-def test_what_cannot_be_read_is_said_in_one_sentence(
+def test_an_unreadable_history_is_a_one_line_error(
     command: Command, good: str, tmp_path: Path
 ) -> None:
     missing = command("verify", str(tmp_path / "none"))
@@ -193,20 +195,20 @@ def test_what_cannot_be_read_is_said_in_one_sentence(
 
 
 @pytest.mark.parametrize("seconds", ["0", "-1", "nan", "1e9"])
-def test_a_time_limit_is_a_time(command: Command, good: str, seconds: str) -> None:
+def test_an_invalid_timeout_is_refused(command: Command, good: str, seconds: str) -> None:
     finished = command("verify", good, "--timeout", seconds)
     assert finished.code == ExitCode.USAGE
     assert "timeout is" in one_sentence(finished)
 
 
-def test_a_search_that_is_out_of_time_is_undecided(command: Command, tmp_path: Path) -> None:
+def test_a_search_that_times_out_is_undecided(command: Command, tmp_path: Path) -> None:
     finished = command("verify", file_of(tmp_path, hard_history()), "--timeout", "0.001")
     assert finished.code == ExitCode.UNDECIDED
     assert finished.out.startswith(b"undecided")
     assert b"fine" not in finished.out
 
 
-def test_the_timeout_of_other_commands_is_not_the_judge_s(
+def test_verify_ignores_the_timeout_variable_but_honors_the_output_variable(
     command: Command, good: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KVSTORE_TIMEOUT", "0.000000001")
@@ -219,7 +221,7 @@ def test_an_empty_history_is_undecided(command: Command, tmp_path: Path) -> None
     assert command("verify", file_of(tmp_path, History())).code == ExitCode.UNDECIDED
 
 
-def test_the_total_of_a_bank_may_be_told(command: Command, tmp_path: Path) -> None:
+def test_the_bank_total_is_derived_or_can_be_given(command: Command, tmp_path: Path) -> None:
     read = Operation(1, OpKind.BALANCES, b"b", 0, OpOutcome.OK, 1, outputs=(b"4", b"5"))
     path = file_of(tmp_path, History([read]))
     derived = command("verify", path)
@@ -252,7 +254,7 @@ def test_the_directory_of_a_chaos_run_gets_its_report(command: Command, tmp_path
 
 
 def interrupted(monkeypatch: pytest.MonkeyPatch, times: int) -> None:
-    """Ctrl-C is pressed, so often, while the first key is judged."""
+    """Raises SIGINT `times` times while the first key is being checked."""
 
     def press_and_decide(asked: Sequence[Operation], limits: SearchLimits) -> SearchResult:
         for _ in range(times):
@@ -262,7 +264,7 @@ def interrupted(monkeypatch: pytest.MonkeyPatch, times: int) -> None:
     monkeypatch.setattr("kvstore.proof.judge.judge.check_linearizable", press_and_decide)
 
 
-def test_ctrl_c_ends_it_with_what_was_found(
+def test_ctrl_c_stops_verify_and_prints_the_partial_result(
     command: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = signal.getsignal(signal.SIGINT)
@@ -280,7 +282,7 @@ def test_ctrl_c_does_not_hide_a_violation(
     assert command("verify", bad).code == ExitCode.NO
 
 
-def test_a_second_ctrl_c_ends_it_at_once(
+def test_a_second_ctrl_c_stops_verify_immediately(
     command: Command, bad: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     interrupted(monkeypatch, times=2)

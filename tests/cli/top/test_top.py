@@ -23,7 +23,7 @@ ALL_UP = "All is well"
 
 @pytest.fixture
 def terminal(background: Background) -> Iterator[LiveTerminal]:
-    """A shell whose kvstore asks a fake cluster."""
+    """A shell in which kvstore connects to a fake cluster."""
     with shell({"KVSTORE_ENDPOINTS": ",".join(background.cluster.endpoints)}) as terminal:
         yield terminal
 
@@ -42,10 +42,10 @@ def test_quitting_leaves_the_terminal_as_it_was(terminal: LiveTerminal, key: str
     text = terminal.shows(f"\nended: 0\n{PROMPT}")
     assert (terminal.is_alternate, terminal.has_cursor) == (False, True)
     assert terminal.modes == modes
-    assert text.strip().count("\n") == 2  # the command, and these two: nothing of the view
+    assert text.strip().count("\n") == 2  # the command and these two lines; nothing of the view
 
 
-def test_it_fills_the_terminal_whatever_its_size(terminal: LiveTerminal) -> None:
+def test_top_fills_a_terminal_of_any_size(terminal: LiveTerminal) -> None:
     terminal.type(f"{TOP}\r")
     for columns, lines in ((80, 24), (132, 50), (200, 24), (30, 8), (80, 24)):
         terminal.resize(columns, lines)
@@ -65,7 +65,7 @@ def test_only_lines_that_changed_are_sent_again(terminal: LiveTerminal) -> None:
     assert b"\x1b[2J" not in again
 
 
-def test_nodes_that_die_and_come_back_and_all_of_them(
+def test_top_shows_nodes_going_down_and_coming_back(
     terminal: LiveTerminal, background: Background
 ) -> None:
     terminal.type(f"{TOP}\r")
@@ -96,7 +96,7 @@ def test_ctrl_z_gives_the_terminal_back_until_fg(terminal: LiveTerminal) -> None
     terminal.shows(lambda _text: not terminal.is_alternate and terminal.modes == modes)
 
 
-def test_keys_come_from_the_terminal_though_standard_input_is_closed(
+def test_keystrokes_come_from_the_terminal_even_if_standard_input_is_closed(
     terminal: LiveTerminal,
 ) -> None:
     terminal.type(f"{TOP} <&-; echo ended: $?\r")
@@ -108,7 +108,7 @@ def test_keys_come_from_the_terminal_though_standard_input_is_closed(
     terminal.shows("ended: 0")
 
 
-def test_who_asks_an_unreachable_cluster_gets_a_sentence_and_no_view(command: Command) -> None:
+def test_an_unreachable_cluster_is_a_one_line_error(command: Command) -> None:
     finished = command("top", "--endpoints", "127.0.0.1:1", "--timeout", "1")
     assert finished.code == 3
     assert "127.0.0.1:1" in one_sentence(finished)
@@ -124,7 +124,7 @@ def test_a_pipe_gets_one_record_after_each_interval(kvstore: Command) -> None:
     assert looks[0]["at"] < looks[1]["at"] < looks[2]["at"]
     assert [node["state"] for node in looks[0]["nodes"]] == ["up"] * 3
     assert looks[0]["state"] == ALL_UP
-    assert looks[0]["reads"] is None  # the fake nodes do not tell, as those of 0.1.0
+    assert looks[0]["reads"] is None  # like 0.1.0, the fake nodes report no metrics
 
 
 async def put_often(cluster: LocalCluster, key: bytes) -> None:
@@ -133,11 +133,11 @@ async def put_often(cluster: LocalCluster, key: bytes) -> None:
 
 
 @pytest.mark.process
-def test_real_nodes_tell_what_they_do_and_which_keys_are_hot(
+def test_top_shows_the_metrics_and_hot_keys_of_real_nodes(
     at_cluster: Command, cluster: LocalCluster
 ) -> None:
     key = b"top/\x1b[2J"
-    asyncio.run(put_often(cluster, key))  # more often than what other tests do there
+    asyncio.run(put_often(cluster, key))  # hotter than the keys of other tests
     look = json.loads(at_cluster("top", "--once", "--by", "writes", "--output", "json").out)
     assert key.decode() in [each["key"] for each in look["hot_keys"]]
     assert [node["node"] for node in look["nodes"]] == ["n1", "n2", "n3"]

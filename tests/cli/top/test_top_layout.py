@@ -1,4 +1,4 @@
-"""The picture of `kvstore top`, for terminals of all sizes and keys of all kinds."""
+"""The screen layout of `kvstore top`, for terminals of all sizes and keys of all kinds."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def text_of(look: TopFrame, width: int, height: int) -> str:
 @pytest.mark.parametrize("height", [1, 2, 10, 24, 60, 200])
 @pytest.mark.parametrize("width", [1, 2, 40, 80, 100, 140, 400])
 @pytest.mark.parametrize(("nodes", "partitions"), [(1, 1), (3, 16), (64, 1024)])
-def test_it_fills_every_terminal_exactly(
+def test_a_frame_fills_every_terminal_exactly(
     width: int, height: int, nodes: int, partitions: int
 ) -> None:
     keys = (b"plain", "漢字".encode() * 300, b"\xff" * 4096, "e\u0301".encode() * 50)
@@ -85,13 +85,13 @@ def test_80_columns_are_enough_for_all_figures_of_a_node() -> None:
     ],
     ids=["escape", "c1", "controls", "invisible", "no-text", "text"],
 )
-def test_what_is_not_for_looking_at_is_escaped(key: bytes, shown: str) -> None:
+def test_unprintable_characters_in_keys_are_escaped(key: bytes, shown: str) -> None:
     lines = render_frame(look(keys=(key,)), 80, 24)
     assert all(line.text.isprintable() for line in lines)
     assert shown in text_of(look(keys=(key,)), 80, 24)
 
 
-def test_of_many_nodes_those_in_trouble_come_first() -> None:
+def test_unhealthy_nodes_are_listed_first_among_many() -> None:
     lines = render_frame(look(nodes=64, down="n50"), 80, 24, "q quit")
     rows = [line for line in lines if line.text.startswith("n")]
     assert rows[1].text.split()[:2] == ["n50", "down"]
@@ -99,7 +99,7 @@ def test_of_many_nodes_those_in_trouble_come_first() -> None:
     assert "58 more nodes" in text_of(look(nodes=64, down="n50"), 80, 24)
 
 
-def test_an_unanswered_look_says_why_and_shows_no_old_figures() -> None:
+def test_a_failed_poll_shows_no_stale_figures() -> None:
     unanswered = replace(look(), problem="refused", reads=None, refused_per_s=None)
     text = text_of(unanswered, 80, 24)
     assert "reads -" in text

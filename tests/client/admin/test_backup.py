@@ -1,4 +1,4 @@
-"""Reading a partition for a backup: whole and of one moment, or begun anew, or an error."""
+"""The backup of a partition is complete and consistent, or else it restarts or fails."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ Chunks = list[admin_pb2.BackupChunk]
 
 
 async def filled(cluster: FakeCluster, kv: AsyncClient, count: int = 7) -> dict[bytes, bytes]:
-    """What partition 0 holds."""
+    """Writes `count` keys to partition 0 and returns them with their values."""
     data = {key: b"value of " + key for key in cluster.keys_of(0, count)}
     for key, value in data.items():
         await kv.put(key, value)
@@ -43,7 +43,7 @@ async def events_of(kv: AsyncClient, partition: int = 0, timeout_s: float = 5.0)
 
 
 def data_of(events: list[object]) -> dict[bytes, bytes]:
-    """What the rows since the last start hold."""
+    """Returns the keys and values in the rows after the last `SectionStart`."""
     found: dict[bytes, bytes] = {}
     for event in events:
         if isinstance(event, SectionStart):
@@ -59,7 +59,7 @@ def kinds(events: list[object]) -> list[type]:
 
 
 def once(fault: Backup) -> Backup:
-    """`fault`, then honest answers; at whichever node."""
+    """Returns a handler that runs `fault` once, at the leader, and otherwise responds correctly."""
     faults = [fault]
 
     async def answer(node: FakeNode, partition: FakePartition, context: Context) -> None:
@@ -70,7 +70,7 @@ def once(fault: Backup) -> Backup:
 
 
 def changed(change: Callable[[Chunks], object]) -> Backup:
-    """Sends what `change` leaves of the chunks, and ends well."""
+    """Returns a handler that sends the chunks as modified by `change`, and ends with OK."""
 
     async def answer(_node: FakeNode, partition: FakePartition, context: Context) -> None:
         chunks = partition.chunks()
@@ -134,7 +134,7 @@ def forget_rows(chunks: Chunks) -> None:
     ],
     ids=["flipped", "swapped", "emptied", "lost", "cut short", "repeated", "of two moments"],
 )
-async def test_what_did_not_arrive_as_it_was_sent_is_begun_anew(
+async def test_a_damaged_chunk_stream_restarts_the_backup_of_the_partition(
     cluster: FakeCluster, kv: AsyncClient, change: Callable[[Chunks], object]
 ) -> None:
     data = await filled(cluster, kv)
@@ -146,7 +146,7 @@ async def test_what_did_not_arrive_as_it_was_sent_is_begun_anew(
     assert data_of(events) == data
 
 
-async def test_a_first_chunk_that_is_not_one_is_no_start(
+async def test_a_first_chunk_without_a_position_is_retried_without_a_restart_event(
     cluster: FakeCluster, kv: AsyncClient
 ) -> None:
     data = await filled(cluster, kv)
@@ -156,7 +156,7 @@ async def test_a_first_chunk_that_is_not_one_is_no_start(
     assert data_of(events) == data
 
 
-async def test_when_the_leader_dies_another_begins_anew(
+async def test_the_backup_restarts_at_the_new_leader_when_the_leader_dies(
     cluster: FakeCluster, kv: AsyncClient
 ) -> None:
     data = await filled(cluster, kv)
@@ -165,7 +165,7 @@ async def test_when_the_leader_dies_another_begins_anew(
         for chunk in partition.chunks()[:2]:
             await context.write(chunk)
         cluster.lead_all(2)
-        partition.data.pop(min(data))  # the other's state is a later one
+        partition.data.pop(min(data))  # the new leader has a later state
         partition.revision += 1
         await asyncio.shield(asyncio.ensure_future(node.stop()))
 
@@ -180,7 +180,7 @@ async def test_when_the_leader_dies_another_begins_anew(
     assert cluster.nodes[2].backups == [0]
 
 
-async def test_whoever_does_not_lead_sends_nothing_and_the_leader_is_found(
+async def test_the_backup_finds_the_leader_without_a_restart_event(
     cluster: FakeCluster, kv: AsyncClient
 ) -> None:
     data = await filled(cluster, kv)
@@ -191,7 +191,7 @@ async def test_whoever_does_not_lead_sends_nothing_and_the_leader_is_found(
     assert data_of(events) == data
 
 
-async def test_a_node_that_falls_silent_is_left(
+async def test_a_stalled_backup_stream_is_cancelled_and_restarted(
     cluster: FakeCluster, kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     data = await filled(cluster, kv)
@@ -213,7 +213,7 @@ async def test_a_node_that_falls_silent_is_left(
     await asyncio.wait_for(left.wait(), 5)
 
 
-async def test_a_partition_that_always_breaks_off_is_given_up(
+async def test_the_backup_fails_after_too_many_restarts_of_a_partition(
     cluster: FakeCluster, kv: AsyncClient
 ) -> None:
     await filled(cluster, kv)
@@ -240,7 +240,9 @@ async def test_a_node_with_too_many_backups_is_waited_for_until_the_deadline(
         await events_of(kv, timeout_s=2)
 
 
-async def test_nobody_there_is_unavailable(cluster: FakeCluster, kv: AsyncClient) -> None:
+async def test_the_backup_raises_unavailable_if_all_nodes_are_down(
+    cluster: FakeCluster, kv: AsyncClient
+) -> None:
     await filled(cluster, kv)
     for node in cluster.nodes.values():
         await node.stop()
@@ -248,7 +250,9 @@ async def test_nobody_there_is_unavailable(cluster: FakeCluster, kv: AsyncClient
         await events_of(kv, timeout_s=0.5)
 
 
-async def test_a_node_without_backups_is_named(cluster: FakeCluster, kv: AsyncClient) -> None:
+async def test_the_error_names_a_node_that_does_not_implement_backups(
+    cluster: FakeCluster, kv: AsyncClient
+) -> None:
     async def unknown(_node: FakeNode, _partition: FakePartition, context: Context) -> None:
         await context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
 
@@ -257,12 +261,12 @@ async def test_a_node_without_backups_is_named(cluster: FakeCluster, kv: AsyncCl
         await events_of(kv)
 
 
-async def test_there_are_only_so_many_partitions(kv: AsyncClient) -> None:
+async def test_a_partition_number_out_of_range_is_rejected(kv: AsyncClient) -> None:
     with pytest.raises(InvalidArgument, match="partition is 4; there are 4"):
         await events_of(kv, 4)
 
 
-async def test_who_leaves_early_leaves_no_call_behind(
+async def test_closing_the_backup_early_cancels_its_rpc(
     cluster: FakeCluster, kv: AsyncClient
 ) -> None:
     await filled(cluster, kv)

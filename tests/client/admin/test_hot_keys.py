@@ -1,4 +1,4 @@
-"""Partitions that carry far more than their share, and what helps."""
+"""Finding hot keys and hot partitions, and the advice on them."""
 
 from __future__ import annotations
 
@@ -34,12 +34,14 @@ def hot(key: bytes, per_s: float) -> HotKey:
         ([], True, "none of its keys stands out"),
     ],
 )
-def test_advice(keys: list[HotKey], is_read: bool, said: str) -> None:
+def test_the_advice_depends_on_which_keys_are_hot(
+    keys: list[HotKey], is_read: bool, said: str
+) -> None:
     assert said in advice_on(keys, 100, is_read=is_read)
 
 
 class Nodes:
-    """Nodes that say which keys are hot. One is down."""
+    """Fake nodes that report their hot keys. Those beyond the given responses are down."""
 
     def __init__(self, *answers: dict[bytes, float]) -> None:
         self._answers = list(answers)
@@ -58,27 +60,27 @@ class Nodes:
 
 
 class Denying(Nodes):
-    """Nodes that do not tell this user."""
+    """Fake nodes that deny the user permission."""
 
     async def call(self, *_asked: object) -> pb.HotKeysResponse:
         trailers = {OUTCOME_KEY: Outcome.DEFINITE.value, REASON_KEY: PERMISSION_DENIED_REASON}
         raise CallFailed(Code.PERMISSION_DENIED, "you may not", trailers)
 
 
-async def test_a_key_that_is_hot_on_several_nodes_is_named_once() -> None:
+async def test_the_rates_of_a_key_that_is_hot_on_several_nodes_are_summed() -> None:
     nodes = cast("Any", Nodes({b"a": 10, b"b": 30}, {b"a": 25}))
     found = await fetch_hot_keys(nodes, MAP, "reads", 1, 1.0)
     partition = partition_of_hash(key_hash(b"a"), PARTITIONS)
     assert found == (HotKey(b"a", PartitionId(partition), 35, 0.25 * 35 / 32.5),)
 
 
-async def test_without_any_answer_there_is_a_reason() -> None:
+async def test_fetching_hot_keys_reports_why_if_no_node_responds() -> None:
     with pytest.raises(Unavailable, match="no node reports its hot keys: down"):
         await fetch_hot_keys(cast("Any", Nodes()), MAP, "reads", 1, 1.0)
 
 
 @pytest.mark.parametrize(("by", "limit"), [("size", 10), ("reads", 0), ("reads", 65)])
-async def test_a_wrong_question_is_refused(by: Any, limit: int) -> None:
+async def test_fetching_hot_keys_rejects_a_bad_criterion_or_limit(by: Any, limit: int) -> None:
     with pytest.raises(InvalidArgument, match="it must be"):
         await fetch_hot_keys(cast("Any", Nodes()), MAP, by, limit, 1.0)
 
@@ -98,7 +100,7 @@ async def test_a_partition_with_four_times_its_share_is_a_hot_spot() -> None:
     assert "near_cache_bytes" in spot.advice
 
 
-async def test_a_user_who_may_not_know_keys_still_hears_of_the_partition() -> None:
+async def test_a_user_without_permission_sees_the_hot_partition_but_not_its_keys() -> None:
     (spot,) = await find_hot_spots(cast("Any", Denying()), MAP, groups({3: 150}), 1.0)
     assert (spot.partition, spot.keys) == (3, ())
     assert "may not" in spot.advice
@@ -107,7 +109,7 @@ async def test_a_user_who_may_not_know_keys_still_hears_of_the_partition() -> No
 
 
 @pytest.mark.parametrize("rates", [{}, {3: 30}, dict.fromkeys(range(PARTITIONS), 0) | {3: 50}])
-async def test_others_are_none_and_nobody_is_asked(rates: dict[int, float]) -> None:
+async def test_even_or_low_load_is_no_hot_spot_and_queries_no_node(rates: dict[int, float]) -> None:
     nodes = Nodes()
     assert await find_hot_spots(cast("Any", nodes), MAP, groups(rates), 1.0) == ()
     assert not nodes.calls

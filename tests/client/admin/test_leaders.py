@@ -1,4 +1,4 @@
-"""Leaders are gathered and spread by whoever leads the meta group, and then waited for."""
+"""The client asks the meta leader to gather or spread leaders, and waits for the transfers."""
 
 from __future__ import annotations
 
@@ -37,7 +37,8 @@ def failing(code: Code, details: str, outcome: str = "definite") -> Answer:
 
 
 class Nodes:
-    """Three of them; n1 leads the meta group at first. `answers` are used up before honest ones."""
+    """Three fake nodes; n1 leads the meta group at first. They use up the scripted responses, and
+    then respond correctly."""
 
     def __init__(self, *answers: Answer, follow_after_s: float = 1.0) -> None:
         self.map: ClusterMap = map_of(3, 6)
@@ -94,7 +95,7 @@ class Nodes:
         return run(asking())
 
 
-def test_the_leader_of_the_meta_group_is_asked_and_the_leaders_waited_for() -> None:
+def test_gathering_leaders_calls_the_meta_leader_and_waits_for_the_transfers() -> None:
     nodes = Nodes()
     placement = nodes.gather()
     assert nodes.asked == ["n1"]
@@ -102,7 +103,7 @@ def test_the_leader_of_the_meta_group_is_asked_and_the_leaders_waited_for() -> N
     assert placement.unsettled == ()
 
 
-def test_what_has_not_followed_in_time_is_said() -> None:
+def test_partitions_whose_leader_has_not_moved_in_time_are_reported_as_unsettled() -> None:
     placement = Nodes(follow_after_s=60.0).gather()
     assert placement.preferred == ("n2",) * 6
     pairs = list(enumerate(placement.leaders))
@@ -110,7 +111,7 @@ def test_what_has_not_followed_in_time_is_said() -> None:
     assert placement.unsettled
 
 
-def test_a_refusal_for_now_is_tried_again_at_the_next_leader() -> None:
+def test_a_transient_rejection_is_retried_at_the_new_meta_leader() -> None:
     nodes = Nodes()
 
     def hand_over(_request: pb.PreferLeadersRequest) -> pb.PreferLeadersResponse:
@@ -148,7 +149,7 @@ def test_a_refusal_for_now_is_tried_again_at_the_next_leader() -> None:
         ),
     ],
 )
-def test_what_is_not_answered_well_says_whether_it_may_hold(
+def test_a_failed_leader_placement_reports_whether_it_may_have_taken_effect(
     answer: Answer, error: type[KVStoreError], sentence: str
 ) -> None:
     with pytest.raises(error, match=sentence):

@@ -1,4 +1,4 @@
-"""A change of the cluster's shape is asked of one node after another, and its progress is told."""
+"""Reshape requests go to one node after another, and a drain reports its progress."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Answer = Callable[[], pb.ReshapeResponse]
 
 
 SLOW_S = 0.6 * TIMEOUT_S
-"""More than the share of any of three nodes."""
+"""Longer than the share of the timeout that each of three nodes gets."""
 
 
 def failing(code: Code, details: str, outcome: str = "definite") -> Answer:
@@ -42,7 +42,7 @@ hanging = failing(Code.DEADLINE_EXCEEDED, "no answer", "unknown")
 
 
 class Nodes:
-    """Three of them, which give these answers in turn; the last one for ever."""
+    """Three fake nodes that give the scripted responses in turn, and repeat the last forever."""
 
     def __init__(self, *answers: Answer, answer_s: float = ANSWER_S) -> None:
         self.answer_s = answer_s
@@ -66,7 +66,7 @@ class Nodes:
         return SimpleNamespace(call=call)
 
     def remove(self, change: Any = "remove") -> bool:
-        """Asks them to remove n2."""
+        """Requests the removal of n2."""
 
         async def ask() -> bool:
             reshaping = ReshapeCall(cast("ConnectionPool", self), newest_map, TIMEOUT_S)
@@ -87,20 +87,20 @@ def test_a_node_that_hangs_leaves_time_for_the_others() -> None:
     assert Nodes(hanging, hanging, done()).remove() is True
 
 
-def test_the_first_answer_counts_even_if_all_nodes_are_slow() -> None:
+def test_the_first_response_counts_even_if_all_nodes_are_slow() -> None:
     nodes = Nodes(done(), answer_s=SLOW_S)
     assert nodes.remove() is True
-    assert len(nodes.asked) == 2, "the third one would have been asked after the answer"
+    assert len(nodes.asked) == 2, "the response came before the third node's turn"
 
 
-def test_a_change_names_the_map_that_it_has_seen_and_is_made_again_for_a_newer_one() -> None:
-    """Else a late request might undo a later change. Moves of partitions change the map, too."""
+def test_a_reshape_request_carries_its_map_epoch_and_is_retried_with_a_newer_one() -> None:
+    """Otherwise a late request might undo a later change. Partition moves change the map too."""
     nodes = Nodes(lambda: pb.ReshapeResponse(newest_epoch=7), done())
     assert nodes.remove() is True
     assert [asked.seen_epoch for asked in nodes.asked] == [map_of(3).epoch, 7]
 
 
-def test_whoever_can_answers() -> None:
+def test_a_reshape_request_goes_to_the_next_node_if_one_is_unavailable() -> None:
     nodes = Nodes(failing(Code.UNAVAILABLE, "no leader"), done(is_done=False))
     assert nodes.remove() is False
     expected = pb.ReshapeRequest(
@@ -109,14 +109,14 @@ def test_whoever_can_answers() -> None:
     assert nodes.asked == [expected, expected]
 
 
-def test_a_change_that_there_is_not_is_refused_before_anybody_is_asked() -> None:
+def test_an_unknown_kind_of_change_is_rejected_before_any_request() -> None:
     nodes = Nodes(done())
     with pytest.raises(InvalidArgument, match="change is 'shrink'; it must be one of"):
         nodes.remove("shrink")
     assert nodes.asked == []
 
 
-def test_nodes_of_an_older_release_are_named_where_no_other_answers() -> None:
+def test_the_error_names_a_node_of_an_older_release_if_no_other_node_responds() -> None:
     older = failing(Code.UNIMPLEMENTED, "there is no method Reshape here", "unknown")
     assert Nodes(older, older, done()).remove()
     with pytest.raises(Unavailable, match=r"; node n3 runs an older release: upgrade it; nothing"):
@@ -124,7 +124,7 @@ def test_nodes_of_an_older_release_are_named_where_no_other_answers() -> None:
 
 
 @pytest.mark.parametrize("code", [Code.INVALID_ARGUMENT, Code.FAILED_PRECONDITION])
-def test_a_refusal_ends_it(code: Code) -> None:
+def test_a_rejected_reshape_request_is_not_retried(code: Code) -> None:
     nodes = Nodes(failing(code, "too few nodes"))
     with pytest.raises(InvalidArgument, match=r"^too few nodes$"):
         nodes.remove()
@@ -138,7 +138,7 @@ def test_a_refusal_ends_it(code: Code) -> None:
         ("unknown", OutcomeUnknown, "no leader. The change may have taken effect"),
     ],
 )
-def test_without_an_answer_it_says_whether_it_may_hold(
+def test_a_failed_reshape_reports_whether_it_may_have_taken_effect(
     outcome: str, error: type[KVStoreError], said: str
 ) -> None:
     with pytest.raises(error, match=said):
@@ -146,13 +146,15 @@ def test_without_an_answer_it_says_whether_it_may_hold(
 
 
 def status_with(partitions: int, waiting: str = "", *, votes: bool = False) -> ClusterStatus:
-    """The status of a cluster in which n4 holds so much."""
+    """Returns the status of a cluster in which n4 holds `partitions` partitions."""
     own = NodeShape("", 1, True, votes, partitions, 0, 0.0, waiting)
     shape = Shape({NodeId("n4"): own}, False, 1, False, "")
     return cast("ClusterStatus", SimpleNamespace(shape=shape))
 
 
-def test_a_drain_tells_how_much_is_left_and_for_how_long(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_drain_progress_reports_the_remaining_partitions_and_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     now = SimpleNamespace(s=100.0)
     monkeypatch.setattr(
         "kvstore.client.admin.draining.time", SimpleNamespace(monotonic=lambda: now.s)

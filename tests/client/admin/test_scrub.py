@@ -1,4 +1,4 @@
-"""Which comparison counts as the one that was asked for."""
+"""Which scrub result the client accepts as the result of its request."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ AGREED, DIVERGED = pb.SCRUB_OUTCOME_AGREED, pb.SCRUB_OUTCOME_DIVERGED
 
 
 class Leader:
-    """The first node of three leads the group. Each time that it is asked to begin it compares the
-    states, as of the next index, and finds the next of `outcomes`."""
+    """Three fake nodes, of which the first leads the group. Each request to begin a scrub compares
+    the replicas at the next index, and yields the next of `outcomes`."""
 
     def __init__(self, *outcomes: pb.ScrubOutcome, lost_answers: int = 0) -> None:
         self.map: ClusterMap = map_of(3, 1)
@@ -81,12 +81,12 @@ class Leader:
         return found
 
 
-def test_a_comparison_of_before_is_not_taken_for_the_one_that_was_asked_for() -> None:
+def test_the_result_of_an_earlier_scrub_is_not_mistaken_for_the_requested_one() -> None:
     found = Leader(DIVERGED).scrub()
     assert (found.verdict, found.index) == (ScrubVerdict.DIVERGED, 30)
 
 
-def test_the_comparison_that_was_asked_for_counts_although_the_leaders_answer_was_lost() -> None:
-    """Asked again, it would compare what has been mended meanwhile, and agree."""
+def test_the_requested_scrub_counts_although_the_leaders_response_was_lost() -> None:
+    """A second scrub would compare data that was repaired meanwhile, and find no divergence."""
     found = Leader(DIVERGED, AGREED, lost_answers=1).scrub()
     assert (found.verdict, found.index) == (ScrubVerdict.DIVERGED, 30)

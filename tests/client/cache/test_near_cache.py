@@ -1,4 +1,4 @@
-"""The near cache: which reads it answers, and that none is older than its level allows."""
+"""The near cache: which reads it serves, and that none is staler than its level allows."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SESSION = Consistency.SESSION
 
 
 class Clock:
-    """That of a client, which a test may move."""
+    """A clock for a client, which a test can advance."""
 
     def __init__(self) -> None:
         self.ahead_s = 0.0
@@ -68,20 +68,20 @@ def stream_of(kv: AsyncClient) -> InvalidationStream:
 
 
 async def is_hit(kv: AsyncClient, key: bytes | str, level: Level = SESSION) -> bool:
-    """Whether a read of `key` is answered by the cache."""
+    """Reads `key` and returns whether the cache served the read."""
     before = hits(kv)
     await kv.get(key, consistency=level)
     return hits(kv) > before
 
 
 async def cached(kv: AsyncClient, key: bytes | str, level: Level = SESSION) -> None:
-    """Reads `key` until the cache answers."""
+    """Reads `key` until the cache serves it."""
     async with asyncio.timeout(10):
         while not await is_hit(kv, key, level):
             await asyncio.sleep(0.001)
 
 
-async def test_a_key_that_was_read_is_read_again_without_a_node(
+async def test_a_cached_key_is_read_without_a_call_to_a_node(
     near: AsyncClient, cluster: FakeCluster
 ) -> None:
     await near.put("key", "value")
@@ -105,9 +105,11 @@ async def test_a_client_sees_its_own_writes_at_once(near: AsyncClient) -> None:
     assert await near.get("key", consistency="session") is None
 
 
-async def test_writes_of_others_are_heard_of(near: AsyncClient, kv: AsyncClient) -> None:
+async def test_writes_of_other_clients_invalidate_cached_keys(
+    near: AsyncClient, kv: AsyncClient
+) -> None:
     await cached(near, "key")
-    assert await near.get("key", consistency="session") is None, "that it is missing is kept, too"
+    assert await near.get("key", consistency="session") is None, "a missing key is cached, too"
     for value in (b"1", b"2", None):
         await (kv.delete("key") if value is None else kv.put("key", value))
         async with asyncio.timeout(near_cache.STREAM_SILENCE_S_MAX / 2):
@@ -115,7 +117,9 @@ async def test_writes_of_others_are_heard_of(near: AsyncClient, kv: AsyncClient)
                 await asyncio.sleep(0)
 
 
-async def test_a_session_never_goes_back_behind_a_token(near: AsyncClient, kv: AsyncClient) -> None:
+async def test_a_cached_session_read_is_never_older_than_a_merged_token(
+    near: AsyncClient, kv: AsyncClient
+) -> None:
     for number in range(50):
         await cached(near, "key")
         await kv.put("key", str(number))
@@ -135,7 +139,7 @@ async def test_linearizable_reads_and_receipts_come_from_nodes(
     assert cluster.calls == calls + 4
 
 
-async def test_a_cached_read_has_a_receipt_that_later_reads_do_not_go_behind(
+async def test_a_cache_hit_has_a_receipt_and_advances_the_session_floor(
     near: AsyncClient, kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     one, other = cluster.keys_of(1, 2)
@@ -160,7 +164,7 @@ async def test_a_cached_read_has_a_receipt_that_later_reads_do_not_go_behind(
     assert near.index_of(one) == revision + 1
 
 
-async def test_a_stale_read_is_answered_while_the_partition_was_heard_of_recently_enough(
+async def test_a_stale_read_hits_the_cache_only_within_its_staleness_bound(
     near: AsyncClient, cluster: FakeCluster, clock: Clock
 ) -> None:
     for node in cluster.nodes.values():
@@ -172,12 +176,12 @@ async def test_a_stale_read_is_answered_while_the_partition_was_heard_of_recentl
     clock.ahead_s += 4.0
     assert await is_hit(near, other, Stale(5.0))
     assert not await is_hit(near, other, Stale(4.1)), "its receipt said 0.4 s"
-    assert await is_hit(near, other, Stale(4.1)), "that was asked for anew"
+    assert await is_hit(near, other, Stale(4.1)), "the previous read refreshed the entry"
     clock.ahead_s += 4.7
     assert not await is_hit(near, one, Stale(5.0))
 
 
-async def test_an_answer_that_a_change_overtakes_is_not_kept(
+async def test_a_read_result_that_a_change_overtakes_is_not_cached(
     near: AsyncClient, kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await cached(near, "key")
@@ -200,12 +204,12 @@ async def test_an_answer_that_a_change_overtakes_is_not_kept(
     stream = stream_of(near)
     await until(lambda: stream.partitions[partition].revision == revision)
     may_answer.set()
-    assert (await reading).value is None, "it was read before"
+    assert (await reading).value is None, "the read preceded the write"
     assert not await is_hit(near, "key")
     assert await near.get("key", consistency="session") == b"new"
 
 
-async def test_changes_are_remembered_for_a_while_only_and_then_answers_are_not_kept(
+async def test_a_read_result_older_than_the_remembered_changes_is_not_cached(
     near: AsyncClient, kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(near_stream, "CHANGES_MAX", 4)
@@ -224,7 +228,7 @@ async def test_changes_are_remembered_for_a_while_only_and_then_answers_are_not_
     assert not await is_hit(near, "key")
 
 
-async def test_keys_that_expire_are_not_kept(near: AsyncClient, cluster: FakeCluster) -> None:
+async def test_keys_with_a_ttl_are_not_cached(near: AsyncClient, cluster: FakeCluster) -> None:
     await cached(near, "key")
     revision = await near.put("key", "value", ttl=60)
     partition = cluster.partition_of(b"key")
@@ -233,7 +237,9 @@ async def test_keys_that_expire_are_not_kept(near: AsyncClient, cluster: FakeClu
         assert not await is_hit(near, "key")
 
 
-async def test_what_is_asked_of_a_ttl_is_no_value(near: AsyncClient, cluster: FakeCluster) -> None:
+async def test_the_result_of_a_ttl_query_is_not_cached_as_the_value(
+    near: AsyncClient, cluster: FakeCluster
+) -> None:
     await cached(near, "key")
     revision = await near.put("key", "value")
     partition = cluster.partition_of(b"key")
@@ -242,7 +248,9 @@ async def test_what_is_asked_of_a_ttl_is_no_value(near: AsyncClient, cluster: Fa
     assert await near.get("key", consistency="session") == b"value"
 
 
-async def test_views_of_a_client_share_its_cache(near: AsyncClient) -> None:
+async def test_prefixed_and_codec_clients_share_the_cache_of_their_parent(
+    near: AsyncClient,
+) -> None:
     await near.put("app/key", '{"a":1}')
     view = near.prefixed("app/").with_codec(Codec.JSON)
     await cached(near, "app/key")
@@ -253,13 +261,13 @@ async def test_views_of_a_client_share_its_cache(near: AsyncClient) -> None:
 
 
 async def held_up(node: FakeNode, request: pb.EventsRequest, _: Context) -> pb.EventsResponse:
-    """Tells of no changes."""
+    """An Events handler that hangs and reports no changes."""
     await node.release.wait()
     return pb.EventsResponse()
 
 
 @pytest.mark.parametrize("level", [SESSION, Stale(1.0)])
-async def test_what_a_client_knows_of_a_partition_counts_before_the_stream_tells_it(
+async def test_a_newer_read_of_a_partition_bypasses_entries_while_the_stream_lags(
     near: AsyncClient, kv: AsyncClient, cluster: FakeCluster, clock: Clock, level: Level
 ) -> None:
     one, other = cluster.keys_of(1, 2)
@@ -283,7 +291,7 @@ async def test_what_a_client_knows_of_a_partition_counts_before_the_stream_tells
     assert await near.get(one, consistency=level) == b"new"
 
 
-async def test_writes_to_keys_that_it_does_not_follow_hold_it_up_for_a_moment_only(
+async def test_the_stream_catches_up_quickly_after_writes_to_uncached_keys(
     near: AsyncClient, cluster: FakeCluster
 ) -> None:
     one, other = cluster.keys_of(1, 2)
@@ -297,7 +305,7 @@ async def test_writes_to_keys_that_it_does_not_follow_hold_it_up_for_a_moment_on
             await near.put(other, "x")
 
 
-async def test_nothing_is_answered_while_the_stream_is_interrupted(
+async def test_the_cache_serves_nothing_while_the_stream_is_interrupted(
     near: AsyncClient, cluster: FakeCluster
 ) -> None:
     await cached(near, "key")
@@ -312,7 +320,7 @@ def is_live(kv: AsyncClient, partition: int) -> bool:
     return stream_of(kv).partitions[partition].last_update_s > 0
 
 
-async def test_nothing_is_answered_when_the_stream_is_silent(
+async def test_the_cache_serves_nothing_after_the_stream_was_silent_for_too_long(
     near: AsyncClient, clock: Clock
 ) -> None:
     await cached(near, "key")
@@ -320,7 +328,7 @@ async def test_nothing_is_answered_when_the_stream_is_silent(
     assert not await is_hit(near, "key")
 
 
-async def test_after_a_gap_in_the_history_it_begins_anew(
+async def test_the_cache_starts_over_after_a_gap_in_the_history(
     near: AsyncClient, kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "1")
@@ -337,7 +345,7 @@ async def test_after_a_gap_in_the_history_it_begins_anew(
     assert await near.get("key", consistency="session") == b"2"
 
 
-async def test_a_cluster_without_history_is_named_as_the_problem(
+async def test_the_cache_status_reports_a_cluster_without_history(
     near: AsyncClient, cluster: FakeCluster
 ) -> None:
     for partition in cluster.partitions:
@@ -353,7 +361,7 @@ async def test_a_cluster_without_history_is_named_as_the_problem(
     assert not await is_hit(near, "key")
 
 
-async def test_a_loop_of_hits_leaves_the_event_loop_to_others(near: AsyncClient) -> None:
+async def test_a_loop_of_cache_hits_yields_to_the_event_loop(near: AsyncClient) -> None:
     await cached(near, "key")
     had_their_turn = asyncio.Event()
     asyncio.get_running_loop().call_soon(had_their_turn.set)
@@ -363,7 +371,7 @@ async def test_a_loop_of_hits_leaves_the_event_loop_to_others(near: AsyncClient)
         assert hits(near) <= before + near_cache.HITS_IN_A_ROW_MAX + 1
 
 
-async def test_it_holds_no_more_than_it_may(cluster: FakeCluster, clock: Clock) -> None:
+async def test_the_cache_stays_within_its_size_limit(cluster: FakeCluster, clock: Clock) -> None:
     async with opened(cluster, clock, 100_000) as kv:
         await cached(kv, "key")
         for number in range(300):
@@ -375,7 +383,7 @@ async def test_it_holds_no_more_than_it_may(cluster: FakeCluster, clock: Clock) 
     assert 0 < status.keys < 70
 
 
-def test_threads_read_from_it_without_a_switch(background: Background) -> None:
+def test_the_sync_client_reads_from_the_near_cache(background: Background) -> None:
     with Client(background.cluster.endpoints, near_cache_bytes=1 << 20) as kv:
         status = kv.near_cache_status
         for number in range(100):
@@ -389,7 +397,7 @@ def test_threads_read_from_it_without_a_switch(background: Background) -> None:
         kv.get("key", consistency="session")
 
 
-async def test_a_closed_client_answers_nothing(near: AsyncClient) -> None:
+async def test_a_closed_client_serves_no_cached_reads(near: AsyncClient) -> None:
     await cached(near, "key")
     await near.aclose()
     with pytest.raises(ClientClosed):
@@ -397,16 +405,16 @@ async def test_a_closed_client_answers_nothing(near: AsyncClient) -> None:
 
 
 @pytest.mark.parametrize("size_bytes", [-1, 1.5, "64MB", True, 1 << 60])
-async def test_its_size_is_a_number_of_bytes(cluster: FakeCluster, size_bytes: object) -> None:
+async def test_an_invalid_cache_size_is_rejected(cluster: FakeCluster, size_bytes: object) -> None:
     with pytest.raises(InvalidArgument, match="near_cache_bytes"):
         AsyncClient(cluster.endpoints, near_cache_bytes=size_bytes)  # type: ignore[arg-type]
 
 
-async def test_a_client_has_none_unless_it_is_asked_for(kv: AsyncClient) -> None:
+async def test_the_near_cache_is_off_by_default(kv: AsyncClient) -> None:
     assert kv.near_cache_status() is None
 
 
-async def test_a_change_counts_as_read_once_a_watch_has_given_it(
+async def test_a_change_advances_the_session_once_a_watch_has_delivered_it(
     near: AsyncClient, kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await kv.put("a", "old")
@@ -415,7 +423,7 @@ async def test_a_change_counts_as_read_once_a_watch_has_given_it(
     async with near.watch("a") as changes:
         await kv.put("a", "new")
         await changes.wait(10)
-        assert await is_hit(near, "a"), "a change that nobody has taken does not count"
+        assert await is_hit(near, "a"), "an undelivered change does not count"
         assert (await anext(changes)).value == b"new"
         assert await near.get("a", consistency=SESSION) == b"new"
         assert await is_hit(near, "a")

@@ -1,4 +1,4 @@
-"""Prefixes that stand for the keys which a near cache follows."""
+"""The set of prefixes that covers the keys which a near cache watches."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ KEYS = st.binary(min_size=1, max_size=4)
 
 
 @given(st.lists(KEYS, max_size=200), KEYS)
-def test_they_cover_all_keys_that_were_added_and_are_few(keys: list[bytes], other: bytes) -> None:
+def test_a_bounded_number_of_prefixes_covers_all_added_keys(
+    keys: list[bytes], other: bytes
+) -> None:
     prefixes = PrefixSet()
     for key in keys:
         prefixes.add(key)
@@ -23,7 +25,7 @@ def test_they_cover_all_keys_that_were_added_and_are_few(keys: list[bytes], othe
     assert prefixes.covers(other) == within
 
 
-def test_keys_of_one_kind_soon_have_one_prefix_and_others_keep_theirs() -> None:
+def test_similar_keys_merge_into_one_prefix_and_unrelated_keys_keep_their_own() -> None:
     prefixes = PrefixSet()
     for number in range(1000):
         prefixes.add(b"user/%d/name" % number)

@@ -1,4 +1,4 @@
-"""Reads by level: whom they go to, what they say of themselves, and what sessions remember."""
+"""Reads by consistency level: their routing, their receipts, and session tokens."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def nodes_asked(cluster: FakeCluster, kind: int) -> list[int]:
 
 
 def bounds(cluster: FakeCluster, kind: int) -> list[int]:
-    """Of all sections of that kind."""
+    """Returns the minimum index or staleness bound of every section of that kind."""
     return [
         decode_level_read(body)[0]
         for node in cluster.nodes.values()
@@ -36,7 +36,7 @@ def bounds(cluster: FakeCluster, kind: int) -> list[int]:
     ]
 
 
-# --- what is asked of whom
+# --- routing
 
 
 async def test_linearizable_reads_go_to_the_leader_alone_and_open_no_other_lane(
@@ -62,7 +62,7 @@ async def test_session_and_stale_reads_are_spread_over_all_replicas(
     assert [node.sections(kind) for node in cluster.nodes.values()] == [3, 3, 3]
 
 
-async def test_reads_that_are_asked_for_together_travel_together_but_not_with_other_levels(
+async def test_concurrent_reads_are_batched_per_consistency_level(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "value")
@@ -79,7 +79,7 @@ async def test_reads_that_are_asked_for_together_travel_together_but_not_with_ot
     assert bounds(cluster, STALE) == [5000], "the strictest bound serves all"
 
 
-async def test_whoever_is_behind_is_passed_over_for_a_while(
+async def test_a_lagging_replica_is_skipped_for_a_while(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "value")
@@ -93,7 +93,7 @@ async def test_whoever_is_behind_is_passed_over_for_a_while(
 
 
 @pytest.mark.parametrize("level", LEVELS)
-async def test_where_all_are_behind_the_leader_serves(
+async def test_the_leader_serves_the_read_if_all_followers_lag(
     kv: AsyncClient, cluster: FakeCluster, level: Consistency | Stale
 ) -> None:
     await kv.put("key", "value")
@@ -106,7 +106,7 @@ async def test_where_all_are_behind_the_leader_serves(
 
 
 @pytest.mark.parametrize("level", LEVELS)
-async def test_a_node_that_is_gone_costs_a_read_no_more_than_a_try_elsewhere(
+async def test_session_and_stale_reads_fail_over_from_a_stopped_follower(
     kv: AsyncClient, cluster: FakeCluster, level: Consistency | Stale
 ) -> None:
     await kv.put("key", "value")
@@ -119,7 +119,7 @@ async def test_a_node_that_is_gone_costs_a_read_no_more_than_a_try_elsewhere(
         assert await kv.get("key", consistency=level) == b"value"
 
 
-async def test_a_node_that_hangs_is_passed_over_after_one_call(
+async def test_a_node_that_hangs_is_skipped_after_one_call(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "value")
@@ -132,7 +132,7 @@ async def test_a_node_that_hangs_is_passed_over_after_one_call(
     assert hung.sections(SESSION) == 1
 
 
-async def test_reads_go_on_through_followers_while_nobody_leads(
+async def test_followers_serve_session_reads_while_the_leader_is_down(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "value")
@@ -141,7 +141,7 @@ async def test_reads_go_on_through_followers_while_nobody_leads(
         assert await kv.get("key", consistency="session") == b"value"
 
 
-async def test_what_nobody_can_serve_ends_with_an_error_that_says_why(
+async def test_a_read_that_no_replica_can_serve_reports_why(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     for node in cluster.nodes.values():
@@ -153,7 +153,7 @@ async def test_what_nobody_can_serve_ends_with_an_error_that_says_why(
 # --- receipts
 
 
-async def test_a_receipt_says_by_whom_and_from_which_state(
+async def test_a_read_receipt_names_the_node_and_the_state_that_served_it(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     revision = await kv.put("key", "value")
@@ -166,7 +166,7 @@ async def test_a_receipt_says_by_whom_and_from_which_state(
         assert receipt.age_s == (0.007 if isinstance(level, Stale) else None)
 
 
-async def test_a_read_of_nothing_has_a_receipt_too(kv: AsyncClient) -> None:
+async def test_a_read_of_a_missing_key_has_a_receipt_too(kv: AsyncClient) -> None:
     answer = await kv.read("nothing", consistency="session")
     assert (answer.record, answer.value) == (None, None)
     assert answer.receipt.index == 1
@@ -175,7 +175,7 @@ async def test_a_read_of_nothing_has_a_receipt_too(kv: AsyncClient) -> None:
 # --- sessions
 
 
-async def test_a_session_read_asks_for_all_that_the_client_has_written_or_read(
+async def test_a_session_read_requires_the_highest_index_the_client_has_written_or_read(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.get("key", consistency="session")
@@ -191,7 +191,7 @@ async def test_a_session_read_asks_for_all_that_the_client_has_written_or_read(
     assert max(bounds(cluster, SESSION)) == partition.revision + 1
 
 
-async def test_a_token_takes_a_session_to_another_client(
+async def test_a_token_transfers_a_session_to_another_client(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     revision = await kv.put("key", "value")
@@ -206,7 +206,9 @@ async def test_a_token_takes_a_session_to_another_client(
     assert sorted(bounds(cluster, SESSION)) == [0, revision + 1]
 
 
-async def test_a_token_never_takes_a_session_back(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_merging_an_older_token_does_not_move_the_session_back(
+    kv: AsyncClient, cluster: FakeCluster
+) -> None:
     await kv.put("key", "1")
     old = kv.token()
     await kv.put("key", "2")
@@ -215,7 +217,7 @@ async def test_a_token_never_takes_a_session_back(kv: AsyncClient, cluster: Fake
     assert kv.token() == new
 
 
-async def test_tokens_that_are_not_of_this_cluster_or_damaged_are_refused(
+async def test_foreign_and_damaged_tokens_are_rejected(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "1")
@@ -264,7 +266,7 @@ async def test_a_token_is_confirmed_by_followers_while_nobody_leads(
         assert second.index_of(b"key") == revision + 1
 
 
-async def test_who_keeps_account_alone_names_the_index(
+async def test_min_index_overrides_the_floor_of_a_session_read(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "1")
@@ -276,7 +278,7 @@ async def test_who_keeps_account_alone_names_the_index(
         await kv.read("key", consistency="session", min_index=-1)
 
 
-async def test_nobody_waits_for_an_index_that_only_others_name(
+async def test_reads_with_an_unreachable_index_do_not_block_other_session_reads(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "1")
@@ -298,7 +300,9 @@ async def test_nobody_waits_for_an_index_that_only_others_name(
 # --- arguments
 
 
-async def test_levels_that_say_too_little_are_refused(kv: AsyncClient) -> None:
+async def test_invalid_consistency_levels_and_staleness_bounds_are_rejected(
+    kv: AsyncClient,
+) -> None:
     for bad, why in (
         ("stale", "say how old"),
         (Consistency.STALE, "say how old"),

@@ -1,4 +1,4 @@
-"""Levels of reads of many keys and of scans: by whom they are served, and what they ask for."""
+"""Consistency levels of `get_many` and scans: which replicas serve them, with which bounds."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ READS = (many, scanned)
 
 
 def asked(cluster: FakeCluster, kinds: tuple[int, ...]) -> dict[int, list[tuple[int, int]]]:
-    """Partition and bound of the sections of these kinds, by node."""
+    """Returns the partition and the bound of each section of these kinds, by node."""
     return {
         node.replica: [
             (partition, split_bound(body)[0])
@@ -54,7 +54,7 @@ def asked(cluster: FakeCluster, kinds: tuple[int, ...]) -> dict[int, list[tuple[
 
 @pytest.mark.parametrize("read", READS)
 @pytest.mark.parametrize("level", LEVELS)
-async def test_they_are_spread_over_all_replicas(
+async def test_session_and_stale_multi_key_reads_are_spread_over_all_replicas(
     filled: AsyncClient, cluster: FakeCluster, read: Any, level: Any
 ) -> None:
     for _ in range(6):
@@ -65,16 +65,16 @@ async def test_they_are_spread_over_all_replicas(
 
 @pytest.mark.parametrize("read", READS)
 @pytest.mark.parametrize("level", LEVELS)
-async def test_whoever_is_behind_says_so_and_others_are_asked(
+async def test_multi_key_reads_fall_back_to_the_leader_if_followers_lag(
     filled: AsyncClient, cluster: FakeCluster, read: Any, level: Any
 ) -> None:
     for node in cluster.nodes.values():
         node.is_behind = True
-    assert await read(filled, level) == 40, "the leader of each partition lacks nothing"
+    assert await read(filled, level) == 40, "the leader of a partition never lags"
 
 
 @pytest.mark.parametrize("read", READS)
-async def test_they_go_on_while_a_node_is_gone(
+async def test_multi_key_reads_continue_while_a_node_is_down(
     filled: AsyncClient, cluster: FakeCluster, read: Any
 ) -> None:
     await cluster.nodes[2].stop()
@@ -83,7 +83,7 @@ async def test_they_go_on_while_a_node_is_gone(
 
 
 @pytest.mark.parametrize("read", READS)
-async def test_what_nobody_can_serve_says_why(
+async def test_a_multi_key_read_that_no_replica_can_serve_reports_why(
     filled: AsyncClient, cluster: FakeCluster, read: Any
 ) -> None:
     for node in cluster.nodes.values():
@@ -94,7 +94,7 @@ async def test_what_nobody_can_serve_says_why(
 
 
 @pytest.mark.parametrize("read", READS)
-async def test_a_session_asks_of_each_partition_for_what_it_has_seen_of_it(
+async def test_a_multi_key_session_read_sends_the_floor_of_each_partition(
     filled: AsyncClient, cluster: FakeCluster, read: Any
 ) -> None:
     await read(filled, "session")
@@ -116,11 +116,11 @@ async def test_a_session_scan_never_goes_back_from_one_page_to_the_next(
         for number, bound in found:
             bounds.setdefault(number, []).append(bound)
     for number, each in enumerate(cluster.partitions):
-        assert max(bounds[number]) == each.revision + 1, "what the page before was from"
+        assert max(bounds[number]) == each.revision + 1, "the index of the previous page"
 
 
 @pytest.mark.parametrize("read", READS)
-async def test_who_keeps_account_alone_names_an_index_of_each_partition(
+async def test_seen_sets_the_minimum_index_of_each_partition(
     filled: AsyncClient, cluster: FakeCluster, read: Any
 ) -> None:
     await read(filled, Seen({1: 3, 2: 1}))
@@ -128,9 +128,7 @@ async def test_who_keeps_account_alone_names_an_index_of_each_partition(
     assert seen == {(0, 0), (1, 3), (2, 1), (3, 0)}
 
 
-async def test_receipts_are_what_an_account_is_kept_of(
-    filled: AsyncClient, cluster: FakeCluster
-) -> None:
+async def test_seen_can_be_built_from_receipts(filled: AsyncClient, cluster: FakeCluster) -> None:
     receipts: list[Receipt] = []
     await filled.get_many(KEYS, receipts=receipts)
     account = Seen({each.partition: each.index for each in receipts})
@@ -139,21 +137,23 @@ async def test_receipts_are_what_an_account_is_kept_of(
 
 
 @pytest.mark.parametrize("read", READS)
-async def test_linearizable_ones_go_to_leaders_alone(
+async def test_linearizable_multi_key_reads_go_only_to_leaders(
     filled: AsyncClient, cluster: FakeCluster, read: Any
 ) -> None:
     assert await read(filled, "linearizable") == 40
     assert not any(asked(cluster, (*READ_LEVELS, *SCAN_LEVELS)).values())
 
 
-async def test_a_consistent_scan_has_no_lesser_level(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_a_consistent_scan_rejects_weaker_consistency_levels(
+    kv: AsyncClient, cluster: FakeCluster
+) -> None:
     for level in (*LEVELS, Seen({})):
         with pytest.raises(InvalidArgument, match="consistent is given together with consistency="):
             kv.scan(consistent=True, consistency=level)
     assert len([each async for each in kv.scan(consistent=True, consistency="linearizable")]) == 0
 
 
-async def test_what_is_no_level_is_refused_before_anything_is_sent(
+async def test_an_invalid_consistency_level_is_rejected_before_anything_is_sent(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     bad: Any
@@ -174,7 +174,7 @@ async def test_what_is_no_level_is_refused_before_anything_is_sent(
     assert cluster.calls == 0
 
 
-def test_the_client_for_threads_has_them(background: Background) -> None:
+def test_the_sync_client_supports_all_levels_for_multi_key_reads(background: Background) -> None:
     with Client(background.cluster.endpoints) as kv:
         kv.put_many(dict.fromkeys(KEYS, "value"))
         for level in (*LEVELS, Seen({}), Consistency.LINEARIZABLE):

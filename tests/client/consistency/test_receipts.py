@@ -1,4 +1,4 @@
-"""Receipts: every answer says by whom it was given and where it stands, to those who ask."""
+"""Receipts, which tell a caller which node served an operation, and from which state."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ WRITES: dict[str, tuple[tuple[Any, ...], dict[str, Any]]] = {
 
 
 def of_state(cluster: FakeCluster, key: bytes) -> Receipt:
-    """What a linearizable answer that is given now says."""
+    """Returns the receipt that a linearizable operation on `key` would get now."""
     number = cluster.partition_of(key)
     partition = cluster.partitions[number]
     leader, revision = cluster.nodes[partition.leader].name, partition.revision
@@ -37,7 +37,7 @@ def of_state(cluster: FakeCluster, key: bytes) -> Receipt:
 
 
 @pytest.mark.parametrize("name", WRITES)
-async def test_a_write_of_any_kind_gives_one(
+async def test_every_kind_of_write_returns_a_receipt(
     kv: AsyncClient, cluster: FakeCluster, name: str
 ) -> None:
     arguments, options = WRITES[name]
@@ -47,7 +47,7 @@ async def test_a_write_of_any_kind_gives_one(
 
 
 @pytest.mark.parametrize("name", WRITES)
-def test_the_client_for_threads_gives_the_same(background: Background, name: str) -> None:
+def test_the_sync_client_returns_the_same_receipts(background: Background, name: str) -> None:
     arguments, options = WRITES[name]
     receipts: list[Receipt] = []
     with Client(background.cluster.endpoints) as kv:
@@ -55,7 +55,7 @@ def test_the_client_for_threads_gives_the_same(background: Background, name: str
     assert receipts == [of_state(background.cluster, b"key")]
 
 
-async def test_a_refusal_by_the_partition_gives_one_too(
+async def test_a_write_whose_condition_fails_returns_a_receipt_too(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     receipts: list[Receipt] = []
@@ -64,7 +64,7 @@ async def test_a_refusal_by_the_partition_gives_one_too(
     assert receipts == [of_state(cluster, b"key")]
 
 
-async def test_only_who_asks_is_given_one_where_several_travel_together(
+async def test_batched_writes_add_their_receipt_once_to_each_list(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "0")
@@ -74,7 +74,7 @@ async def test_only_who_asks_is_given_one_where_several_travel_together(
     assert asked == [[of_state(cluster, b"key")]] * 2, "a list is given the receipt once"
 
 
-async def test_a_write_that_is_sent_again_gives_the_one_of_its_answer(
+async def test_a_retried_write_returns_only_the_receipt_of_the_final_response(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "0")
@@ -84,7 +84,9 @@ async def test_a_write_that_is_sent_again_gives_the_one_of_its_answer(
     assert receipts == [of_state(cluster, b"key")]
 
 
-async def test_a_write_that_fails_gives_none(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_a_write_rejected_as_invalid_returns_no_receipt(
+    kv: AsyncClient, cluster: FakeCluster
+) -> None:
     for node in cluster.nodes.values():
         node.always = fake.every_section(kv_pb2.SECTION_STATUS_INVALID, "a rule")
     receipts: list[Receipt] = []
@@ -93,10 +95,10 @@ async def test_a_write_that_fails_gives_none(kv: AsyncClient, cluster: FakeClust
     assert receipts == []
 
 
-async def test_a_list_of_receipts_is_split_with_the_section_that_it_waits_in(
+async def test_writes_split_over_several_sections_each_get_their_own_receipt(
     kv: AsyncClient, cluster: FakeCluster, patient: None
 ) -> None:
-    """Each write fills most of a section: they are cut apart, and sent one after another."""
+    """Each write fills most of a section, so they are split up and sent one after another."""
     receipts: list[list[Receipt]] = [[] for _ in range(5)]
     values = [bytes((1 << 20) - 1)] * 5
     await asyncio.gather(
@@ -108,7 +110,7 @@ async def test_a_list_of_receipts_is_split_with_the_section_that_it_waits_in(
 
 
 @pytest.mark.parametrize("level", [Consistency.LINEARIZABLE, Consistency.SESSION, Stale(5.0)])
-async def test_many_keys_give_one_of_each_partition(
+async def test_multi_key_operations_return_one_receipt_per_partition(
     kv: AsyncClient, cluster: FakeCluster, level: Any
 ) -> None:
     keys = [f"key-{number}" for number in range(40)]
@@ -127,7 +129,7 @@ async def test_many_keys_give_one_of_each_partition(
 
 @pytest.mark.parametrize("scan", ["scan", "scan_keys", "scan_records"])
 @pytest.mark.parametrize("level", ["linearizable", "session", Stale(5.0)])
-async def test_a_scan_gives_one_of_each_page(
+async def test_a_scan_returns_one_receipt_per_page(
     kv: AsyncClient, cluster: FakeCluster, scan: str, level: Any
 ) -> None:
     await kv.put_many({f"key-{number}": "v" for number in range(40)})
@@ -141,7 +143,7 @@ async def test_a_scan_gives_one_of_each_page(
     assert {each.level for each in receipts} == {"stale" if isinstance(level, Stale) else level}
 
 
-async def test_a_consistent_scan_and_a_count_give_them_too(
+async def test_a_consistent_scan_and_a_count_return_receipts_too(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put_many({f"key-{number}": "v" for number in range(40)})
@@ -154,7 +156,7 @@ async def test_a_consistent_scan_and_a_count_give_them_too(
     assert sorted(each.partition for each in counted) == [0, 1, 2, 3]
 
 
-async def test_receipts_are_a_list(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_the_receipts_argument_must_be_a_list(kv: AsyncClient, cluster: FakeCluster) -> None:
     bad: Any = ()
     words = "receipts must be a list to append to, or None, not tuple"
     for name, (arguments, options) in WRITES.items():
@@ -169,8 +171,10 @@ async def test_receipts_are_a_list(kv: AsyncClient, cluster: FakeCluster) -> Non
     assert cluster.calls == 0
 
 
-async def test_what_nobody_asks_for_is_not_noted(kv: AsyncClient, cluster: FakeCluster) -> None:
-    """The hot path leaves what a section says of its place unread."""
+async def test_the_next_section_does_not_inherit_the_request_for_a_receipt(
+    kv: AsyncClient, cluster: FakeCluster
+) -> None:
+    """The hot path does not decode the position in a response unless a receipt is requested."""
     await asyncio.gather(*(kv.put("key", str(number)) for number in range(9)))
     await kv.put("key", "last", receipts=[])
     queue = dispatcher_of(kv).writes.queues[cluster.partition_of(b"key")]

@@ -1,4 +1,4 @@
-"""Whatever happens to calls: what was acknowledged is applied once, the rest at most once."""
+"""Under any faults, an acknowledged write is applied once, and any other at most once."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from tests.client.memory_world import Fate, World
 
 
 class Appending:
-    """Callers that append words of their own to few keys, and what became of each."""
+    """Appends a unique word per caller to a few keys, and records the outcome of each append."""
 
     def __init__(self, world: World) -> None:
         self.world = world
         self.done: dict[bytes, int] = {}
-        """How long the value was with the word, as its caller was told."""
+        """The length that `append` returned for each acknowledged word."""
         self.not_done: set[bytes] = set()
         self.unknown: set[bytes] = set()
 
@@ -60,9 +60,9 @@ class Appending:
 
 
 callers = st.tuples(
-    st.floats(0, 2),  # when
-    st.sampled_from([0.05, 0.5, 3.0, 60.0]),  # patience, in seconds
-    st.booleans(),  # what it does then: cancel, or let the deadline pass
+    st.floats(0, 2),  # start time, in seconds
+    st.sampled_from([0.05, 0.5, 3.0, 60.0]),  # timeout, in seconds
+    st.booleans(),  # whether the caller cancels at the timeout, or lets the deadline pass
 )
 
 
@@ -94,7 +94,7 @@ def test_each_acknowledged_write_is_applied_once_and_each_unknown_one_at_most_on
 
 
 def check_request_ids(world: World) -> None:
-    """No stamp ever named two commands, and no two partitions share a session."""
+    """Checks that no request id names two commands, and no two partitions share a session."""
     bodies: dict[tuple[bytes, int], bytes] = {}
     partitions: dict[bytes, int] = {}
     for request in world.sent:
@@ -155,7 +155,7 @@ def test_thousands_of_forced_retries_count_nothing_twice(
     assert sum(each.sessions.repeated for each in world.cluster.partitions) >= forced
 
 
-def test_the_state_machine_keeps_little_for_a_client_that_writes_much() -> None:
+def test_the_state_machine_keeps_few_results_for_a_client_that_writes_a_lot() -> None:
     random = Random(3)
     fates = iter(random.choices([Fate.ANSWERED, Fate.LOST, Fate.REFUSED], [8, 1, 1], k=4000))
     world = World(fates)

@@ -27,7 +27,7 @@ CALLS: dict[str, tuple[Call, object]] = {
 
 
 async def keep_busy(call: Coroutine[Any, Any, object], turns: int) -> object:
-    """What `call` comes to when the loop stands still after as many turns of it."""
+    """Returns the result of `call`, blocking the event loop after `turns` iterations."""
     asked = asyncio.ensure_future(call)
     for _ in range(turns):
         await asyncio.sleep(0)
@@ -37,7 +37,7 @@ async def keep_busy(call: Coroutine[Any, Any, object], turns: int) -> object:
 
 @pytest.mark.parametrize("turns", [1, 20], ids=["not sent", "answered"])
 @pytest.mark.parametrize("name", CALLS)
-async def test_what_only_the_program_keeps_back_is_done(
+async def test_an_operation_delayed_only_by_a_blocked_event_loop_succeeds(
     background: Background, name: str, turns: int
 ) -> None:
     call, result = CALLS[name]
@@ -46,13 +46,15 @@ async def test_what_only_the_program_keeps_back_is_done(
         assert await keep_busy(call(kv), turns) == result
 
 
-async def test_the_first_call_is_done_too(background: Background) -> None:
+async def test_the_first_operation_succeeds_despite_a_blocked_event_loop(
+    background: Background,
+) -> None:
     async with AsyncClient(background.cluster.endpoints, timeout_s=TIMEOUT_S) as kv:
         assert await keep_busy(kv.increment("new"), 5) == 1
 
 
 @pytest.mark.parametrize("consistent", [False, True])
-async def test_a_scan_goes_on_when_its_reader_has_kept_the_loop_busy(
+async def test_a_scan_continues_after_its_reader_has_blocked_the_event_loop(
     background: Background, *, consistent: bool
 ) -> None:
     background.cluster.page_keys_max = 5
@@ -63,11 +65,13 @@ async def test_a_scan_goes_on_when_its_reader_has_kept_the_loop_busy(
         async for key in kv.scan_keys(consistent=consistent):
             found.append(key)
             if len(found) in (1, 50):
-                block(BUSY_S)  # as one that writes to a full pipe
+                block(BUSY_S)  # like a reader that writes to a full pipe
         assert found == keys
 
 
-async def test_what_the_cluster_keeps_back_ends_soon_after(background: Background) -> None:
+async def test_a_write_to_a_hung_node_times_out_soon_after_the_event_loop_unblocks(
+    background: Background,
+) -> None:
     node = background.cluster.lead_all(1)
     async with AsyncClient(node.address, timeout_s=TIMEOUT_S) as kv:
         await kv.put("key", "1", timeout_s=20)

@@ -1,4 +1,4 @@
-"""What each kind of failure leads to, now that a write may be sent again."""
+"""Exactly-once writes: how the client retries after each kind of failure, and what it reports."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ KEY = b"key"
 def attempt(
     world: World, do: Callable[[AsyncClient], Awaitable[object]]
 ) -> tuple[KVStoreError | None, float]:
-    """How `do` ended, and how long it took, in seconds of the client's clock."""
+    """Runs `do`, and returns its error, if any, and its duration in virtual seconds."""
     ended: list[tuple[KVStoreError | None, float]] = []
 
     async def main() -> None:
@@ -53,7 +53,7 @@ def put(timeout_s: float = 5.0) -> Callable[[AsyncClient], Awaitable[object]]:
     return lambda kv: kv.put(KEY, "value", timeout_s=timeout_s)
 
 
-# --- tables
+# --- outcomes by sequence of faults
 
 
 @pytest.mark.parametrize(
@@ -78,7 +78,7 @@ def put(timeout_s: float = 5.0) -> Callable[[AsyncClient], Awaitable[object]]:
     ],
     ids=str,
 )
-def test_what_passes_is_not_seen_and_the_write_is_applied_once(
+def test_transient_failures_are_hidden_and_the_write_is_applied_once(
     fates: list[Fate],
 ) -> None:
     world = World(iter(fates))
@@ -100,7 +100,7 @@ def test_what_passes_is_not_seen_and_the_write_is_applied_once(
         ([Fate.REFUSED], [Fate.NOT_RECEIVED, Fate.REFUSED], OutcomeUnknown),
     ],
 )
-def test_what_lasts_until_the_deadline_is_definite_unless_any_try_is_in_doubt(
+def test_a_failure_lasting_until_the_deadline_is_definite_unless_an_attempt_is_in_doubt(
     first: list[Fate], then: list[Fate], error: type[KVStoreError]
 ) -> None:
     world = World(chain(first, cycle(then)))
@@ -129,7 +129,7 @@ def test_what_lasts_until_the_deadline_is_definite_unless_any_try_is_in_doubt(
     ],
     ids=str,
 )
-def test_what_ends_a_write_before_its_deadline(
+def test_a_permanent_failure_ends_a_write_before_its_deadline(
     fates: list[Fate], error: type[KVStoreError], words: str
 ) -> None:
     world = World(iter(fates), nodes=1)
@@ -166,14 +166,14 @@ def test_a_new_leader_costs_a_second_although_the_old_one_hangs() -> None:
     assert partition.revision == 1
 
 
-def test_each_try_has_more_time_than_the_one_before_up_to_the_deadline() -> None:
+def test_the_timeout_of_each_attempt_doubles_up_to_the_deadline() -> None:
     world = World(repeat(Fate.HANGS), nodes=1)
     attempt(world, put(20.0))
     assert world.timeouts_s[:3] == [pytest.approx(2 * 2**number, rel=0.01) for number in range(3)]
     assert world.timeouts_s[3] == pytest.approx(20 - 2 - 4 - 8, abs=0.2)
 
 
-def test_a_large_write_has_more_time() -> None:
+def test_a_large_write_gets_a_longer_attempt_timeout() -> None:
     world = World(iter([]))
 
     async def write(kv: AsyncClient) -> None:
@@ -183,8 +183,8 @@ def test_a_large_write_has_more_time() -> None:
     assert world.timeouts_s == [pytest.approx(5.0, rel=0.01)]
 
 
-def test_a_partition_that_is_kept_back_by_another_goes_on() -> None:
-    """The answer to its first section is held up; all others are not."""
+def test_writes_to_a_partition_continue_while_an_earlier_write_hangs() -> None:
+    """Only the response to the first section is delayed."""
     world = World(iter([Fate.HANGS]))
 
     async def write(kv: AsyncClient) -> None:
@@ -203,7 +203,7 @@ def test_a_partition_that_is_kept_back_by_another_goes_on() -> None:
 # --- callers
 
 
-def test_a_write_in_doubt_is_not_sent_again_when_its_caller_is_gone() -> None:
+def test_a_write_in_doubt_is_not_retried_after_its_caller_cancels() -> None:
     world = World(iter([Fate.UNKNOWN] * 3))
 
     async def write(kv: AsyncClient) -> None:
@@ -221,7 +221,7 @@ def test_a_write_in_doubt_is_not_sent_again_when_its_caller_is_gone() -> None:
     assert (request_id.sequence, request_id.lowest) == (2, 2)
 
 
-def test_a_forgotten_session_is_followed_by_one_that_says_when_it_began() -> None:
+def test_an_expired_session_is_replaced_by_one_that_carries_its_opening_index() -> None:
     world = World(iter([Fate.ANSWERED, Fate.FORGOTTEN]))
     partition = world.cluster.partitions[world.cluster.partition_of(KEY)]
 
@@ -238,9 +238,9 @@ def test_a_forgotten_session_is_followed_by_one_that_says_when_it_began() -> Non
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_a_write_that_two_leaders_refused_is_no_expired_session(seed: int) -> None:
-    """The old one hangs until it does not lead any more. The new one has forgotten sessions, so
-    that it does not know a new one. Which of them answers first depends on the seed."""
+def test_a_write_that_two_leaders_rejected_does_not_raise_session_expired(seed: int) -> None:
+    """The old leader hangs until it has lost leadership. The new one has expired sessions, so it
+    rejects the new session as unknown. The seed decides which of them responds first."""
     world = World(iter([Fate.ANSWERED, Fate.SLOW, Fate.SLOW]), seed)
     partition = world.cluster.partitions[world.cluster.partition_of(KEY)]
 
@@ -267,12 +267,12 @@ def test_two_clients_never_write_under_the_same_identity() -> None:
     assert len(world.cluster.partitions[world.cluster.partition_of(KEY)].sessions.by_client) == 3
 
 
-def test_without_a_source_of_chance_a_client_draws_from_the_system() -> None:
-    """Else processes that fork would write under one identity."""
+def test_a_client_uses_system_randomness_by_default() -> None:
+    """Otherwise forked processes would write under the same client id."""
     assert isinstance(AsyncClient()._core.random, SystemRandom)
 
 
-def test_a_forged_token_has_no_write_applied_twice() -> None:
+def test_a_forged_token_cannot_cause_a_write_to_be_applied_twice() -> None:
     world = World(iter([Fate.LOST_AND_FORGOTTEN]))
     partition = world.cluster.partition_of(KEY)
 
@@ -288,7 +288,7 @@ def test_a_forged_token_has_no_write_applied_twice() -> None:
 # --- over real connections
 
 
-async def test_what_was_sent_to_a_leader_that_hangs_goes_to_the_new_one_and_is_applied_once(
+async def test_a_write_sent_to_a_hung_leader_goes_to_the_new_one_and_is_applied_once(
     cluster: FakeCluster,
 ) -> None:
     old = cluster.lead_all(1)

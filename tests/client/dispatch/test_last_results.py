@@ -35,7 +35,9 @@ async def test_closing_releases_the_result_and_changes_no_key(
 
 
 @pytest.mark.parametrize("calls_before", [0, 2 * WARM_UP_CALLS], ids=["event loop", "own socket"])
-def test_the_client_for_threads_releases_it_too(background: Background, calls_before: int) -> None:
+def test_closing_the_sync_client_releases_the_result_too(
+    background: Background, calls_before: int
+) -> None:
     with Client(background.cluster.endpoints) as kv:
         for _ in range(calls_before + 1):
             kv.put("job", LARGE)
@@ -55,7 +57,7 @@ async def test_closing_sends_nothing_if_a_later_write_has_released_it(
     assert cluster.calls == calls
 
 
-async def test_closing_ends_although_the_leader_does_not_answer(
+async def test_closing_completes_although_the_leader_does_not_respond(
     cluster: FakeCluster, kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(last_results, "RELEASE_TIMEOUT_S", 0.05)

@@ -27,7 +27,7 @@ from tests.client.fake_cluster import FakeCluster, until
 KEYS = [b"key-%03d" % number for number in range(400)]
 
 
-async def test_what_was_asked_for_as_text_is_found_as_text(kv: AsyncClient) -> None:
+async def test_multi_key_results_can_be_looked_up_by_str_or_bytes(kv: AsyncClient) -> None:
     revisions = await kv.put_many({"é": "1", "b": "2"})
     found = await kv.get_many(["é", "b", "c"])
     assert found["é"] == found["é".encode()] == found.get("é") == b"1"
@@ -42,7 +42,7 @@ async def test_what_was_asked_for_as_text_is_found_as_text(kv: AsyncClient) -> N
         found["c"]
 
 
-async def test_what_was_put_is_got_in_the_order_that_is_asked_for(kv: AsyncClient) -> None:
+async def test_put_many_and_get_many_return_keys_in_request_order(kv: AsyncClient) -> None:
     revisions = await kv.put_many({key: key for key in KEYS})
     assert list(revisions) == KEYS
     assert all(revisions.values())
@@ -51,7 +51,7 @@ async def test_what_was_put_is_got_in_the_order_that_is_asked_for(kv: AsyncClien
 
 
 @pytest.mark.usefixtures("patient")
-async def test_they_travel_in_few_calls(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_put_many_and_get_many_need_few_calls(kv: AsyncClient, cluster: FakeCluster) -> None:
     await kv.put("connected", "")
     before = cluster.calls
     await kv.put_many(dict.fromkeys(KEYS, "value"))
@@ -59,20 +59,20 @@ async def test_they_travel_in_few_calls(kv: AsyncClient, cluster: FakeCluster) -
     assert cluster.calls - before <= 4 * len(cluster.nodes)
 
 
-async def test_nothing_asked_for_is_nothing_done(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_an_empty_batch_sends_nothing(kv: AsyncClient, cluster: FakeCluster) -> None:
     assert await kv.put_many({}) == {}
     assert await kv.get_many([]) == {}
     assert cluster.calls == 0
 
 
-async def test_they_may_have_a_ttl(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_put_many_accepts_a_ttl(kv: AsyncClient, cluster: FakeCluster) -> None:
     revisions = await kv.put_many({"a": "1", "b": "2"}, ttl=5)
     record = await kv.get_record("a")
     assert record is not None
     assert (record.mod_revision, record.expiry_ms) == (revisions[b"a"], 1_005_000)
 
 
-async def test_more_than_the_queue_holds_goes_in_parts(
+async def test_a_batch_larger_than_the_outbox_is_sent_in_parts(
     kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(many, "QUEUED_BYTES_MAX", 2000)
@@ -81,7 +81,7 @@ async def test_more_than_the_queue_holds_goes_in_parts(
     assert len(await kv.get_many(KEYS)) == len(KEYS)
 
 
-async def test_a_partition_that_fails_leaves_the_others_done(
+async def test_put_many_writes_the_other_partitions_if_one_fails(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.get("connected")
@@ -108,7 +108,7 @@ async def test_a_key_that_may_have_been_written_makes_the_outcome_unknown(
     assert caught.value.outcome is Outcome.UNKNOWN
 
 
-async def test_reads_raise_what_kept_a_key_from_being_read(
+async def test_get_many_raises_the_error_of_a_failed_partition(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put_many(dict.fromkeys(KEYS, "value"))
@@ -118,7 +118,7 @@ async def test_reads_raise_what_kept_a_key_from_being_read(
 
 
 @pytest.mark.usefixtures("patient")
-async def test_where_the_queue_is_full_the_rest_is_refused_and_named(
+async def test_put_many_reports_the_keys_that_a_full_outbox_rejected(
     kv: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await kv.put("connected", "")
@@ -132,7 +132,7 @@ async def test_where_the_queue_is_full_the_rest_is_refused_and_named(
     assert set(cluster.data) == {b"connected", *caught.value.done}
 
 
-async def test_a_cancelled_call_leaves_nothing_waiting(
+async def test_a_cancelled_put_many_abandons_its_in_flight_sections(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("connected", "")
@@ -169,7 +169,7 @@ async def test_a_cancelled_call_logs_nothing_about_keys_that_had_failed(
 
 
 @pytest.mark.usefixtures("patient")
-async def test_the_event_loop_does_nothing_for_each_key(kv: AsyncClient) -> None:
+async def test_multi_key_operations_schedule_no_callback_per_key(kv: AsyncClient) -> None:
     items = dict.fromkeys(KEYS, "value")
     await kv.put_many(items)
     loop = asyncio.get_running_loop()
@@ -190,7 +190,7 @@ async def test_the_event_loop_does_nothing_for_each_key(kv: AsyncClient) -> None
         ({"a": "1", 5: "2"}, "key must be bytes or str, not int"),
     ],
 )
-async def test_one_wrong_key_or_value_and_nothing_is_sent(
+async def test_put_many_sends_nothing_if_one_key_or_value_is_invalid(
     kv: AsyncClient, cluster: FakeCluster, items: dict[str, str], words: str
 ) -> None:
     with pytest.raises(InvalidArgument, match=words):
@@ -199,13 +199,15 @@ async def test_one_wrong_key_or_value_and_nothing_is_sent(
 
 
 @pytest.mark.parametrize("keys", ["key", b"key", None, 5])
-async def test_keys_are_several(kv: AsyncClient, cluster: FakeCluster, keys: list[str]) -> None:
+async def test_get_many_rejects_a_single_key_or_a_non_iterable(
+    kv: AsyncClient, cluster: FakeCluster, keys: list[str]
+) -> None:
     with pytest.raises(InvalidArgument, match="keys must be a list"):
         await kv.get_many(keys)
     assert cluster.calls == 0
 
 
-def test_the_error_keeps_what_it_knows_when_it_crosses_processes() -> None:
+def test_batch_failed_keeps_its_fields_when_pickled() -> None:
     problem = BatchFailed("some", {b"a": 1}, {b"b": OutcomeUnknown("sent")})
     copy = pickle.loads(pickle.dumps(problem))
     assert (copy.done, list(copy.failed)) == ({b"a": 1}, [b"b"])

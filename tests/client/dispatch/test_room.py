@@ -1,4 +1,4 @@
-"""Answers that had no room in a message: what is left is asked for again, and applied once."""
+"""Results that do not fit in a response: the rest is requested again, and writes apply once."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ KEYS = [f"key-{number:02}" for number in range(40)]
 async def first_two_records(
     node: FakeNode, request: kv_pb2.BatchRequest, context: fake.Context
 ) -> kv_pb2.BatchResponse:
-    """Answers reads as far as two records go."""
+    """A fault that truncates the result of each read to two records."""
     response = node.honest(request)
     for number, kind in enumerate(request.kinds):
         result = response.results[number]
@@ -41,7 +41,7 @@ def cut(result: bytes) -> bytes:
 async def one_section(
     node: FakeNode, request: kv_pb2.BatchRequest, context: fake.Context
 ) -> kv_pb2.BatchResponse:
-    """Does all that is asked, and has room for the answer of the last section only."""
+    """A fault that applies all sections, but returns NO_ROOM for all except the last."""
     response = node.honest(request)
     for number in range(len(response.statuses) - 1):
         if response.statuses[number] == kv_pb2.SECTION_STATUS_OK:
@@ -51,7 +51,7 @@ async def one_section(
 
 
 @pytest.mark.parametrize("level", ["linearizable", "session", Stale(5.0)])
-async def test_the_rest_of_the_keys_is_asked_for_again(
+async def test_keys_missing_from_a_truncated_response_are_requested_again(
     kv: AsyncClient, cluster: FakeCluster, level: str | Stale
 ) -> None:
     await kv.put_many({key: key for key in KEYS})
@@ -61,7 +61,7 @@ async def test_the_rest_of_the_keys_is_asked_for_again(
     assert found == {key.encode(): key.encode() for key in KEYS}
 
 
-async def test_readers_of_one_key_each_are_answered_all(
+async def test_batched_single_key_reads_all_complete_despite_truncated_responses(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put_many({key: key for key in KEYS})
@@ -73,7 +73,7 @@ async def test_readers_of_one_key_each_are_answered_all(
     assert [answer.value for answer in await named] == [key.encode() for key in KEYS]
 
 
-async def test_sections_without_room_are_asked_again_until_all_are_answered(
+async def test_sections_that_do_not_fit_in_the_response_are_retried_until_all_complete(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put_many({key: key for key in KEYS})
@@ -83,7 +83,7 @@ async def test_sections_without_room_are_asked_again_until_all_are_answered(
     assert len([key async for key in kv.scan_keys()]) == 40
 
 
-async def test_writes_without_room_for_what_was_there_are_applied_once(
+async def test_writes_whose_results_do_not_fit_in_the_response_are_applied_once(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     cluster.lead_all(1)
@@ -96,7 +96,7 @@ async def test_writes_without_room_for_what_was_there_are_applied_once(
     assert set(cluster.data.values()) == {b"2"}
 
 
-async def test_where_there_never_is_room_the_error_says_what_is_known(
+async def test_a_result_that_never_fits_fails_a_read_and_leaves_a_write_unknown(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     for node in cluster.nodes.values():
@@ -105,16 +105,16 @@ async def test_where_there_never_is_room_the_error_says_what_is_known(
         await kv.get("key", timeout_s=0.3)
     with pytest.raises(OutcomeUnknown, match="does not fit"):
         await kv.put("key", "1", timeout_s=0.3)
-    assert cluster.calls < 60, "with a pause in between"
+    assert cluster.calls < 60, "retries back off"
 
 
-# --- what one command may give back or rewrite
+# --- the byte budget of a command, for values that it returns or rewrites
 
 
-async def test_writes_that_others_crowd_out_are_done_in_commands_of_their_own(
+async def test_writes_beyond_the_byte_budget_of_a_command_are_retried_in_new_commands(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
-    """One command gives back 8 MiB here: two values, of the seven that are replaced at once."""
+    """A command may return 8 MiB here: two of the seven values that are replaced at once."""
     cluster.limits = Limits(value_bytes_max=4 << 20)
     keys = cluster.keys_of(0, 7)
     for key in keys:
@@ -131,10 +131,10 @@ async def test_writes_that_others_crowd_out_are_done_in_commands_of_their_own(
     records = await kv.get_many_records(keys)
     assert {record.version for record in records.values()} == {2}, "each was put once more"
     assert [each.revision for each in receipts] == sorted({each.revision for each in receipts})
-    assert len(receipts) == 4, "one for each command that did something of it"
+    assert len(receipts) == 4, "one for each command that applied some of the writes"
 
 
-async def test_transactions_that_others_crowd_out_are_done_too(
+async def test_transactions_beyond_the_byte_budget_of_a_command_are_retried_too(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     cluster.limits = Limits(value_bytes_max=4 << 20)
@@ -145,7 +145,7 @@ async def test_transactions_that_others_crowd_out_are_done_too(
     assert [each.results for each in touched] == [[True]] * 4
 
 
-async def test_what_is_too_much_by_itself_is_refused_whoever_stands_beside_it(
+async def test_a_write_that_alone_exceeds_the_byte_budget_fails_without_its_neighbors(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     cluster.limits = Limits(value_bytes_max=16 << 20)
@@ -162,7 +162,7 @@ async def test_what_is_too_much_by_itself_is_refused_whoever_stands_beside_it(
     assert await kv.get(small) == b"ssssss"
 
 
-async def test_a_crowded_command_whose_answer_is_lost_is_taken_apart_by_that_of_its_second_try(
+async def test_an_over_budget_command_whose_response_is_lost_applies_each_write_once(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     cluster.limits = Limits(value_bytes_max=4 << 20)

@@ -22,7 +22,7 @@ from tests.client.fake_cluster import FakeCluster, Fault, dispatcher_of, until
 # --- the first map
 
 
-async def test_a_dead_first_endpoint_is_passed_over(cluster: FakeCluster) -> None:
+async def test_a_dead_first_endpoint_is_skipped(cluster: FakeCluster) -> None:
     port, sock = fake.free_port()
     endpoints = [f"127.0.0.1:{port}", cluster.nodes[2].address]
     for seed in range(4):
@@ -63,7 +63,7 @@ async def test_a_cluster_that_is_starting_is_waited_for(cluster: FakeCluster) ->
         await writing
 
 
-async def test_many_first_callers_share_one_question(cluster: FakeCluster) -> None:
+async def test_concurrent_first_operations_share_one_map_request(cluster: FakeCluster) -> None:
     async with AsyncClient(cluster.nodes[1].address) as kv:
         await asyncio.gather(*(kv.put(f"key-{i}", "") for i in range(100)))
     assert cluster.nodes[1].map_calls == 1
@@ -98,7 +98,7 @@ async def test_without_hints_the_leader_is_found_among_the_replicas(
 
 
 def hintless() -> Fault:
-    """Honest answers without the names of leaders."""
+    """Returns a fault that responds correctly, but without leader hints."""
 
     async def answer(
         node: fake.FakeNode, request: kv_pb2.BatchRequest, context: fake.Context
@@ -121,7 +121,9 @@ async def test_nodes_that_point_at_each_other_are_asked_with_backoff(
     assert cluster.calls < 40
 
 
-async def test_a_leader_that_hangs_is_left_for_the_new_one(cluster: FakeCluster) -> None:
+async def test_new_writes_go_to_the_new_leader_while_the_old_one_hangs(
+    cluster: FakeCluster,
+) -> None:
     old, new = cluster.lead_all(1), cluster.nodes[2]
     async with AsyncClient(cluster.endpoints, timeout_s=20) as kv:
         await kv.put("key", "1")
@@ -136,7 +138,7 @@ async def test_a_leader_that_hangs_is_left_for_the_new_one(cluster: FakeCluster)
 
 
 @pytest.mark.usefixtures("patient")
-async def test_what_waits_for_a_leader_that_hangs_goes_to_the_new_one(
+async def test_a_write_queued_for_a_hung_leader_goes_to_the_new_one(
     cluster: FakeCluster,
 ) -> None:
     old = cluster.lead_all(1)
@@ -155,7 +157,7 @@ async def test_what_waits_for_a_leader_that_hangs_goes_to_the_new_one(
         await asyncio.gather(stuck, return_exceptions=True)
 
 
-async def test_a_hint_to_a_leader_that_is_down_is_not_believed(
+async def test_a_hint_to_a_leader_that_is_down_is_ignored(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "value")
@@ -183,7 +185,7 @@ async def test_nothing_is_sent_to_a_suspected_node_although_its_connection_is_op
         assert await kv.get("key") == b"before"
 
 
-async def test_another_that_leads_is_found_while_the_old_leader_is_suspected(
+async def test_the_new_leader_is_found_while_the_old_one_is_suspected(
     cluster: FakeCluster,
 ) -> None:
     suspected: set[str] = set()
@@ -197,7 +199,7 @@ async def test_another_that_leads_is_found_while_the_old_leader_is_suspected(
 
 
 def leader_in(kv: AsyncClient, key: bytes, cluster: FakeCluster) -> int | None:
-    """Who leads the key's partition as far as the client knows."""
+    """Returns the leader of the key's partition as far as the client knows."""
     return dispatcher_of(kv).routing.routes[cluster.partition_of(key)].leader
 
 
@@ -214,7 +216,7 @@ async def test_one_stuck_partition_does_not_hold_up_the_others(cluster: FakeClus
             for _ in range(20):
                 await asyncio.gather(*(kv.put(key, "") for key in keys[1:]))
         assert not any(task.done() for task in stuck)
-        assert not any(task.done() for task in beside)  # they travel with the stuck one
+        assert not any(task.done() for task in beside)  # they share the call of the stuck one
         assert len(node.calls) < 60
         node.release.set()
         await asyncio.gather(*stuck, *beside)
@@ -223,7 +225,7 @@ async def test_one_stuck_partition_does_not_hold_up_the_others(cluster: FakeClus
 # --- newer maps
 
 
-async def test_a_newer_map_in_an_answer_replaces_the_cached_one(
+async def test_a_newer_map_in_a_response_replaces_the_cached_one(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "value")
@@ -248,7 +250,7 @@ async def test_a_node_that_moved_is_found_at_its_new_address(
     assert cluster.data[b"key"] == b"2"
 
 
-async def test_a_map_of_another_cluster_or_of_before_is_not_taken(
+async def test_an_older_map_or_a_map_of_another_cluster_is_rejected(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     cluster.epoch = 3
@@ -266,7 +268,7 @@ def kv_cluster(kv: AsyncClient) -> str:
     return dispatcher_of(kv).routing.map.cluster_id
 
 
-async def test_rounds_of_questions_are_rate_limited(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_map_refreshes_are_rate_limited(kv: AsyncClient, cluster: FakeCluster) -> None:
     for node in cluster.nodes.values():
         node.always = fake.every_section(kv_pb2.SECTION_STATUS_UNAVAILABLE)
     writes = (kv.put(f"key-{i}", "", timeout_s=0.5) for i in range(50))
@@ -274,7 +276,7 @@ async def test_rounds_of_questions_are_rate_limited(kv: AsyncClient, cluster: Fa
     assert sum(node.map_calls for node in cluster.nodes.values()) < 10
 
 
-# --- what a user can ask
+# --- locate and status
 
 
 async def test_locate_names_partition_leader_and_replicas(
@@ -287,7 +289,7 @@ async def test_locate_names_partition_leader_and_replicas(
     assert location.replicas == ("n1", "n2", "n3")
 
 
-async def test_status_shows_leaders_and_lag_and_marks_who_is_not_there(
+async def test_status_shows_leaders_lag_and_unreachable_nodes(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await cluster.nodes[3].stop()
@@ -327,12 +329,12 @@ def test_without_a_leader_replicas_are_asked_in_turn() -> None:
     assert asked == [1, 2, 3, 1]
 
 
-def test_replicas_that_are_down_are_passed_over_while_there_are_others() -> None:
+def test_replicas_that_are_down_are_skipped_unless_all_are_down() -> None:
     assert make_routing("h:1", "h:2").presumed_leader(PartitionId(0)).replica == 3
     assert make_routing("h:1", "h:2", "h:3").presumed_leader(PartitionId(0)).replica == 1
 
 
-def test_leaders_survive_a_newer_map_and_strangers_are_not_believed() -> None:
+def test_known_leaders_survive_a_newer_map_and_hints_with_unknown_ids_are_ignored() -> None:
     routing = make_routing()
     assert routing.learn_leaders({PartitionId(1): ReplicaId(2)}) == [1]
     assert routing.learn_leaders({PartitionId(1): ReplicaId(2)}) == []

@@ -1,4 +1,4 @@
-"""What a user gets when nothing fails."""
+"""Basic operations and their batching when nothing fails, and the client's argument checks."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.client.background import Background
 from tests.client.fake_cluster import FakeCluster, dispatcher_of, running, until
 
 
-async def test_what_was_put_is_got(kv: AsyncClient) -> None:
+async def test_get_returns_the_value_that_was_put(kv: AsyncClient) -> None:
     await kv.put(b"key", b"value")
     assert await kv.get(b"key") == b"value"
 
@@ -32,7 +32,7 @@ async def test_an_empty_value_is_not_a_missing_one(kv: AsyncClient) -> None:
     assert await kv.get("key") == b""
 
 
-async def test_str_is_utf_8(kv: AsyncClient) -> None:
+async def test_str_keys_and_values_are_encoded_as_utf_8(kv: AsyncClient) -> None:
     await kv.put("clé", "été")
     assert await kv.get("clé".encode()) == "été".encode()
 
@@ -44,14 +44,16 @@ async def test_keys_are_any_bytes(kv: AsyncClient, key: bytes) -> None:
     assert [entry async for entry in kv.scan()] == [(key, key)]
 
 
-async def test_put_gives_the_revision_and_the_record_has_the_history(kv: AsyncClient) -> None:
+async def test_put_returns_the_revision_and_the_record_tracks_version_and_revisions(
+    kv: AsyncClient,
+) -> None:
     first = await kv.put("key", "one")
     second = await kv.put("key", "two")
     assert second > first > 0
     assert await kv.get_record("key") == Record(b"two", 2, first, second)
 
 
-async def test_delete_says_whether_there_was_such_a_key(kv: AsyncClient) -> None:
+async def test_delete_returns_whether_the_key_existed(kv: AsyncClient) -> None:
     await kv.put("key", "value")
     assert await kv.delete("key") is True
     assert await kv.delete("key") is False
@@ -59,7 +61,7 @@ async def test_delete_says_whether_there_was_such_a_key(kv: AsyncClient) -> None
 
 
 @pytest.mark.usefixtures("patient")
-async def test_256_concurrent_puts_travel_in_few_calls(
+async def test_256_concurrent_puts_are_batched_into_few_calls(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("connected", "")
@@ -70,7 +72,7 @@ async def test_256_concurrent_puts_travel_in_few_calls(
     assert len(cluster.data) == 257
 
 
-async def test_each_of_many_callers_gets_its_own_answer(kv: AsyncClient) -> None:
+async def test_each_of_many_concurrent_callers_gets_its_own_result(kv: AsyncClient) -> None:
     await asyncio.gather(*(kv.put(f"key-{i}", f"value-{i}") for i in range(500)))
     values = await asyncio.gather(*(kv.get(f"key-{i}") for i in range(600)))
     assert values == [f"value-{i}".encode() for i in range(500)] + [None] * 100
@@ -83,7 +85,9 @@ async def test_writes_to_one_key_apply_in_the_order_of_the_calls(kv: AsyncClient
 
 
 @pytest.mark.usefixtures("patient")
-async def test_what_comes_during_a_call_gathers_for_the_next(cluster: FakeCluster) -> None:
+async def test_writes_that_arrive_during_a_call_are_batched_into_the_next(
+    cluster: FakeCluster,
+) -> None:
     node = cluster.lead_all(1)
     async with AsyncClient(node.address) as kv, asyncio.TaskGroup() as tasks:
         await kv.put("connected", "")
@@ -123,7 +127,7 @@ async def test_reads_and_writes_do_not_wait_for_each_other(cluster: FakeCluster)
         await write
 
 
-async def test_large_values_are_cut_into_calls_that_fit(
+async def test_large_values_are_split_over_calls_within_the_size_limit(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     value = bytes(1 << 20)
@@ -136,7 +140,7 @@ async def test_large_values_are_cut_into_calls_that_fit(
     assert all(each == value for each in got)
 
 
-async def test_reads_whose_answer_is_too_large_are_asked_in_smaller_calls(
+async def test_reads_whose_response_is_too_large_are_retried_in_smaller_calls(
     cluster: FakeCluster,
 ) -> None:
     cluster.lead_all(1)
@@ -160,7 +164,7 @@ async def test_reads_whose_answer_is_too_large_are_asked_in_smaller_calls(
         (("\ud800", b"v"), "cannot be encoded as UTF-8"),
     ],
 )
-async def test_what_breaks_a_rule_is_refused_before_it_is_sent(
+async def test_an_invalid_key_or_value_is_rejected_before_it_is_sent(
     kv: AsyncClient, cluster: FakeCluster, arguments: tuple[bytes, bytes], words: str
 ) -> None:
     with pytest.raises(InvalidArgument, match=words) as caught:
@@ -169,7 +173,9 @@ async def test_what_breaks_a_rule_is_refused_before_it_is_sent(
     assert cluster.calls == 0
 
 
-async def test_the_limits_are_those_of_the_map(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_the_size_limits_come_from_the_cluster_map(
+    kv: AsyncClient, cluster: FakeCluster
+) -> None:
     cluster.limits = Limits(value_bytes_max=10)
     await kv.put("key", bytes(10))
     with pytest.raises(InvalidArgument, match="value has 11 bytes; the limit is 10"):
@@ -208,7 +214,7 @@ def test_a_client_belongs_to_one_event_loop() -> None:
         asyncio.run(kv.put("key", "value"))
 
 
-def test_its_event_loop_may_go_on_in_another_thread_and_no_other_loop_gets_in(
+def test_a_client_follows_its_event_loop_to_another_thread_and_rejects_other_loops(
     background: Background,
 ) -> None:
     def assert_other_loops_are_refused() -> None:
@@ -231,7 +237,7 @@ def test_its_event_loop_may_go_on_in_another_thread_and_no_other_loop_gets_in(
             loop.run_until_complete(kv.aclose())
 
 
-async def test_a_repr_says_where_and_whether_it_is_open(cluster: FakeCluster) -> None:
+async def test_the_repr_shows_the_endpoints_and_the_connection_state(cluster: FakeCluster) -> None:
     kv = AsyncClient("127.0.0.1:7001")
     assert repr(kv) == "<AsyncClient of 127.0.0.1:7001, not connected yet>"
     await kv.aclose()

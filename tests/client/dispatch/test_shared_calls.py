@@ -1,4 +1,4 @@
-"""Callers that share a call: what becomes of one is nothing to the others."""
+"""Operations that share a call do not affect each other's outcome."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.turns import settled
 
 
 @pytest.mark.usefixtures("patient")
-async def test_a_deadline_that_passes_under_way_leaves_the_others_their_answers(
+async def test_a_write_that_times_out_in_flight_does_not_affect_others_in_its_call(
     cluster: FakeCluster,
 ) -> None:
     node = cluster.lead_all(1)

@@ -99,7 +99,7 @@ def test_small_writes_pass_a_proxy_that_refuses_large_calls() -> None:
     assert sum(size > PROXY_BYTES_MAX for size in world.sizes) <= 5
 
 
-def test_so_do_reads() -> None:
+def test_small_reads_pass_a_proxy_that_refuses_large_calls() -> None:
     assert not any(outcomes(Picky(), lambda kv: [kv.get(f"{n:4000}") for n in range(100)]))
 
 
@@ -113,7 +113,7 @@ def test_a_write_that_is_too_large_for_a_proxy_fails_alone(large: int) -> None:
     assert "413" in str(found[large])
 
 
-def test_writes_in_doubt_keep_their_stamps_in_smaller_calls(
+def test_writes_in_doubt_keep_their_request_ids_in_smaller_calls(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(dispatch, "backoff_s", lambda *_: 0.0)  # so they are sent again together
@@ -122,7 +122,7 @@ def test_writes_in_doubt_keep_their_stamps_in_smaller_calls(
     keys = [key for partition in range(4) for key in world.cluster.keys_of(partition, 1)]
 
     async def later(kv: AsyncClient) -> None:
-        await asyncio.sleep(0.0005)  # the first call is under way
+        await asyncio.sleep(0.0005)  # the first call is in flight
         world.bytes_max = 30_000
         await asyncio.gather(*(kv.touch(key, None) for key in keys))
 
@@ -132,7 +132,7 @@ def test_writes_in_doubt_keep_their_stamps_in_smaller_calls(
     assert set(map(len, world.cluster.data.values())) == {20_000}
 
 
-def test_calls_grow_again_after_a_while() -> None:
+def test_the_call_size_limit_recovers_some_time_after_a_proxy_refused_a_call() -> None:
     world = Picky()
 
     async def twice(kv: AsyncClient) -> None:
@@ -147,7 +147,8 @@ def test_calls_grow_again_after_a_while() -> None:
 
 
 class Scripted(World):
-    """Its node answers each command with the extras that `answer` gives for so many operations."""
+    """One node, which responds to each command with the extras that a callback returns for the
+    command's number of operations."""
 
     def __init__(self, answer: Callable[[int], list[bytes]]) -> None:
         super().__init__(iter(()), nodes=1)
@@ -165,7 +166,7 @@ class Scripted(World):
         return response
 
 
-def test_a_step_for_which_others_left_no_room_is_sent_again() -> None:
+def test_a_transaction_step_rejected_as_busy_is_retried() -> None:
     done = encode_step_result(StepResult(StepStatus.DONE))
     refusal = encode_change_result(ChangeResult(ChangeStatus.BUSY))
     busy = encode_step_result(StepResult(StepStatus.FAILED, rest=refusal))
@@ -179,7 +180,7 @@ def test_a_step_for_which_others_left_no_room_is_sent_again() -> None:
     assert outcomes(world, lambda kv: [prepare(kv) for _ in range(3)]) == [StepStatus.DONE] * 3
 
 
-def test_a_write_of_a_held_key_is_sent_again_within_50_ms() -> None:
+def test_a_write_blocked_by_an_intent_is_retried_within_50_ms() -> None:
     world = Scripted(lambda count: [encode_change_result(ChangeResult(ChangeStatus.HELD))] * count)
     outcomes(world, lambda kv: [kv.put("key", "", timeout_s=1)])
     assert world.times_s[-1] > 0.9

@@ -1,4 +1,4 @@
-"""Sessions, and the queue of writes: what is sealed, sent again, and given up."""
+"""Write sessions and the write queue: how sections get request ids, are retried and abandoned."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ALL = (1 << 20, 1000)
 
 
 class Lane:
-    """Counts how often it is asked to come."""
+    """A fake lane that counts how often a queue is added to it."""
 
     enlisted = 0
 
@@ -30,7 +30,7 @@ class Lane:
 
 
 class Writes:
-    """A queue of writes, and an outbox that is counted in."""
+    """A write queue with the outbox that accounts for its bytes."""
 
     def __init__(self) -> None:
         self.known = 0
@@ -96,7 +96,7 @@ def request_id_of(section: WriteSection) -> RequestId:
     return request_id
 
 
-# --- stamps
+# --- request ids
 
 
 async def test_sequences_rise_from_1_and_the_lowest_is_the_first_that_is_open(
@@ -111,7 +111,7 @@ async def test_sequences_rise_from_1_and_the_lowest_is_the_first_that_is_open(
     assert (fifth.sequence, fifth.lowest) == (5, 3)
 
 
-async def test_a_session_is_opened_after_what_is_known_when_its_first_section_is_sent(
+async def test_a_session_opens_after_the_index_known_when_its_first_section_is_sent(
     writes: Writes,
 ) -> None:
     writes.known = 7
@@ -130,7 +130,7 @@ async def test_each_queue_has_a_session_of_its_own(writes: Writes) -> None:
 
 
 @pytest.mark.parametrize("how", ["refuse", "lose"])
-async def test_a_section_is_sent_again_byte_for_byte_and_before_what_came_since(
+async def test_a_section_is_retried_byte_for_byte_and_before_newer_writes(
     writes: Writes, how: str
 ) -> None:
     section = writes.send(b"1", b"2", b"3")
@@ -144,20 +144,20 @@ async def test_a_section_is_sent_again_byte_for_byte_and_before_what_came_since(
     assert list(decode_command(writes.take().body()).arguments) == [b"4"]
 
 
-async def test_sections_are_sent_again_in_the_order_of_their_first_tries(writes: Writes) -> None:
+async def test_sections_are_retried_in_the_order_of_their_first_attempts(writes: Writes) -> None:
     sections = [writes.send(b"%d" % number) for number in range(4)]
     for number in (2, 0, 3, 1):
         writes.lose(sections[number])
     assert [writes.take() for _ in sections] == sections
 
 
-async def test_what_is_sent_again_is_whole_whatever_the_bounds(writes: Writes) -> None:
+async def test_a_retried_section_is_never_split_by_the_dequeue_limits(writes: Writes) -> None:
     section = writes.send(b"1", b"2", b"3")
     writes.lose(section)
     assert writes.queue.dequeue(1, 1) is section
 
 
-async def test_bytes_are_counted_while_it_waits(writes: Writes) -> None:
+async def test_a_section_counts_against_the_outbox_only_while_it_is_queued(writes: Writes) -> None:
     section = writes.send(b"1", b"2")
     assert writes.box.cost_bytes == 0
     writes.lose(section)
@@ -172,11 +172,11 @@ async def test_bytes_are_counted_while_it_waits(writes: Writes) -> None:
     assert not writes.queue.has_pending
 
 
-# --- given up
+# --- abandoned and expired writes
 
 
 @pytest.mark.parametrize("how", ["refuse", "lose"])
-async def test_what_nobody_waits_for_any_more_is_not_sent_and_its_sequence_is_settled(
+async def test_an_abandoned_section_is_not_retried_and_its_sequence_is_settled(
     writes: Writes, how: str
 ) -> None:
     section = writes.send(b"1")
@@ -187,14 +187,18 @@ async def test_what_nobody_waits_for_any_more_is_not_sent_and_its_sequence_is_se
     assert request_id_of(writes.send(b"2")) == RequestId(writes.queue.session.client, 2, 2, 0)
 
 
-async def test_a_call_that_ends_when_nobody_waits_settles_its_sequence(writes: Writes) -> None:
+async def test_a_failed_attempt_of_an_abandoned_section_settles_its_sequence(
+    writes: Writes,
+) -> None:
     section = writes.send(b"1")
     section.futures[0].cancel()
     assert not writes.queue.on_attempt_failed(section, "no answer")
     assert writes.queue.session.lowest == 2
 
 
-async def test_what_is_under_way_for_nobody_is_not_waited_for(writes: Writes) -> None:
+async def test_an_abandoned_in_flight_section_does_not_hold_back_the_lowest_sequence(
+    writes: Writes,
+) -> None:
     section = writes.send(b"1")
     section.futures[0].cancel()
     assert request_id_of(writes.send(b"2")).lowest == 2
@@ -202,7 +206,7 @@ async def test_what_is_under_way_for_nobody_is_not_waited_for(writes: Writes) ->
     assert not writes.queue.has_pending
 
 
-async def test_a_caller_that_is_told_that_nothing_was_applied_is_taken_out_for_good(
+async def test_a_write_that_timed_out_definitely_is_removed_from_the_retried_section(
     writes: Writes,
 ) -> None:
     writes.add(b"1", deadline_s=10)
@@ -216,13 +220,13 @@ async def test_a_caller_that_is_told_that_nothing_was_applied_is_taken_out_for_g
     assert not late.done()
     again = writes.take()
     assert list(decode_command(again.body()).arguments) == [b"2"]
-    assert request_id_of(again).sequence == 3  # neither its own nor that of another
+    assert request_id_of(again).sequence == 3  # a new one, used by no section before
     assert request_id_of(again).lowest == 2
     assert writes.box.cost_bytes == 0
     writes.answer(between)
 
 
-async def test_a_caller_of_a_write_in_doubt_is_told_so_and_the_others_go_on_as_before(
+async def test_a_write_that_times_out_in_doubt_is_unknown_and_its_section_is_retried_unchanged(
     writes: Writes,
 ) -> None:
     writes.add(b"1", deadline_s=10)
@@ -237,8 +241,10 @@ async def test_a_caller_of_a_write_in_doubt_is_told_so_and_the_others_go_on_as_b
     assert writes.take().body() == body
 
 
-async def test_only_what_is_certain_ends_before_its_time(writes: Writes) -> None:
-    """The margin is there lest a certain outcome become unknown."""
+async def test_only_writes_with_a_definite_outcome_expire_early_by_the_margin(
+    writes: Writes,
+) -> None:
+    """The margin keeps a definite outcome from becoming unknown."""
     in_doubt = writes.add(deadline_s=10)
     lost = writes.take()
     refused = writes.add(deadline_s=10)
@@ -251,7 +257,7 @@ async def test_only_what_is_certain_ends_before_its_time(writes: Writes) -> None
     assert isinstance(in_doubt.exception(), OutcomeUnknown)
 
 
-async def test_a_refusal_does_not_end_the_doubt(writes: Writes) -> None:
+async def test_a_write_in_doubt_stays_in_doubt_after_a_rejected_retry(writes: Writes) -> None:
     future = writes.add(deadline_s=10)
     section = writes.take()
     writes.lose(section)
@@ -261,7 +267,7 @@ async def test_a_refusal_does_not_end_the_doubt(writes: Writes) -> None:
     assert isinstance(future.exception(), OutcomeUnknown)
 
 
-async def test_the_end_of_the_client_tells_what_is_in_doubt_from_what_is_not(
+async def test_close_fails_writes_in_doubt_as_unknown_and_the_others_as_definite(
     writes: Writes,
 ) -> None:
     lost, refused = writes.send(b"1"), writes.send(b"2")
@@ -274,10 +280,10 @@ async def test_the_end_of_the_client_tells_what_is_in_doubt_from_what_is_not(
     assert "nothing was applied" in str(problems[1])
 
 
-# --- two tries at once
+# --- two attempts at once
 
 
-async def test_a_write_taken_back_is_sent_to_another_while_the_first_has_it(
+async def test_a_requeued_in_flight_write_is_in_doubt_until_both_attempts_are_rejected(
     writes: Writes,
 ) -> None:
     section = writes.send(b"1")
@@ -285,14 +291,14 @@ async def test_a_write_taken_back_is_sent_to_another_while_the_first_has_it(
     assert not writes.queue.requeue_in_flight(section, "twice")
     assert writes.take() is section
     assert not writes.queue.requeue_in_flight(section, "thrice")
-    # Whatever the first says but "done" is not the last word.
+    # A failure of the first attempt is not final while the second is in flight.
     assert not writes.queue.on_attempt_failed(section, None)
     assert section.doubt == "the old leader had it"
     assert writes.queue.on_attempt_failed(section, None)
     assert section.doubt is None, "both have refused it"
 
 
-async def test_the_first_answer_settles_both(writes: Writes) -> None:
+async def test_the_first_response_settles_both_attempts(writes: Writes) -> None:
     section = writes.send(b"1")
     writes.queue.requeue_in_flight(section, "the old leader had it")
     writes.answer(section)
@@ -301,7 +307,7 @@ async def test_the_first_answer_settles_both(writes: Writes) -> None:
     assert writes.queue.dequeue(*ALL) is None
 
 
-async def test_a_failure_after_the_answer_of_another_try_means_nothing(writes: Writes) -> None:
+async def test_a_failure_after_another_attempt_has_succeeded_is_ignored(writes: Writes) -> None:
     section = writes.send(b"1")
     writes.queue.requeue_in_flight(section, "the old leader had it")
     writes.take()
@@ -313,7 +319,9 @@ async def test_a_failure_after_the_answer_of_another_try_means_nothing(writes: W
 # --- the window
 
 
-async def test_the_oldest_is_sent_once_more_when_it_holds_up_the_others(writes: Writes) -> None:
+async def test_the_oldest_section_is_resent_when_it_blocks_the_sequence_window(
+    writes: Writes,
+) -> None:
     lane = Lane()
     writes.queue.join(lane)
     oldest = writes.send(b"0")
@@ -322,7 +330,7 @@ async def test_the_oldest_is_sent_once_more_when_it_holds_up_the_others(writes: 
     writes.add(b"next")
     assert writes.take() is oldest
     assert oldest.doubt is not None
-    assert writes.queue.dequeue(*ALL) is None  # both tries are under way
+    assert writes.queue.dequeue(*ALL) is None  # both attempts are in flight
     assert writes.queue.has_pending
     assert lane.enlisted == 0
     writes.answer(oldest)
@@ -330,7 +338,7 @@ async def test_the_oldest_is_sent_once_more_when_it_holds_up_the_others(writes: 
     assert request_id_of(writes.take()).sequence == OPEN_SEQUENCES_MAX + 1
 
 
-async def test_nothing_is_sent_twice_for_a_full_window_alone(writes: Writes) -> None:
+async def test_a_full_window_causes_no_resend_unless_a_write_is_waiting(writes: Writes) -> None:
     writes.send(b"0")
     for number in range(1, OPEN_SEQUENCES_MAX):
         writes.answer(writes.send(b"%d" % number))
@@ -339,7 +347,7 @@ async def test_nothing_is_sent_twice_for_a_full_window_alone(writes: Writes) -> 
     assert writes.queue.dequeue(*ALL) is None
 
 
-async def test_the_window_opens_when_the_oldest_is_given_up(writes: Writes) -> None:
+async def test_the_window_opens_when_the_oldest_section_is_abandoned(writes: Writes) -> None:
     lane = Lane()
     writes.queue.join(lane)
     oldest = writes.send(b"0")
@@ -354,8 +362,10 @@ async def test_the_window_opens_when_the_oldest_is_given_up(writes: Writes) -> N
     assert request_id_of(writes.take()).sequence == OPEN_SEQUENCES_MAX + 1
 
 
-async def test_a_new_stamp_needs_room_as_well(writes: Writes) -> None:
-    """The window is full of sections that wait; the first of them needs a new stamp."""
+async def test_a_section_that_needs_a_new_request_id_does_not_deadlock_a_full_window(
+    writes: Writes,
+) -> None:
+    """The window is full of queued sections, and the first of them needs a new request id."""
     writes.add(b"early", deadline_s=10)
     writes.add(b"late")
     first = writes.take()
@@ -368,10 +378,12 @@ async def test_a_new_stamp_needs_room_as_well(writes: Writes) -> None:
     assert [writes.take() for _ in others] == others
 
 
-# --- sessions that were forgotten
+# --- expired sessions
 
 
-async def test_a_new_session_takes_over_what_was_certainly_not_applied(writes: Writes) -> None:
+async def test_a_new_session_takes_over_the_sections_that_were_definitely_not_applied(
+    writes: Writes,
+) -> None:
     sections = [writes.send(b"%d" % number) for number in range(4)]
     old = request_id_of(sections[0]).client
     refused, lost, under_way, unknown = sections
@@ -388,13 +400,13 @@ async def test_a_new_session_takes_over_what_was_certainly_not_applied(writes: W
     assert lost.body() == lost_body
     assert writes.take() is unknown
     assert request_id_of(unknown) == RequestId(writes.queue.session.client, 2, 1, 77)
-    # What was under way meanwhile comes back with a stamp of the old one.
+    # A section that was in flight meanwhile is requeued with a request id of the old session.
     writes.refuse(under_way)
     assert writes.take() is under_way
     assert request_id_of(under_way) == RequestId(writes.queue.session.client, 3, 1, 77)
 
 
-async def test_one_forgotten_session_is_followed_by_one_new_one(writes: Writes) -> None:
+async def test_an_expired_session_is_renewed_only_once(writes: Writes) -> None:
     first, second = writes.send(b"1"), writes.send(b"2")
     writes.queue.renew_session(first, 77)
     session = writes.queue.session

@@ -1,4 +1,4 @@
-"""Locks: one holder at a time, and what a holder learns that has lost one."""
+"""Locks: mutual exclusion, renewal, fencing, and how a holder learns that it has lost a lock."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ async def test_the_key_is_there_while_the_lock_is_held(
 
 
 async def test_a_lock_is_lost_while_the_machine_sleeps(cluster: FakeCluster) -> None:
-    """The clock of the event loop stands still then."""
+    """The clock of the event loop stands still while the machine is suspended."""
     slept_s = 0.0
     async with (
         AsyncClient(cluster.endpoints, boot_time=lambda: time.monotonic() + slept_s) as kv,
@@ -72,12 +72,12 @@ async def test_a_lock_is_lost_while_the_machine_sleeps(cluster: FakeCluster) -> 
 
 
 @pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="the system has no such clock")
-def test_locks_go_by_the_clock_that_counts_sleep() -> None:
+def test_locks_use_the_clock_that_counts_suspended_time() -> None:
     before = time.clock_gettime(time.CLOCK_BOOTTIME)
     assert before <= boot_time() <= time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-async def test_one_holds_it_and_the_next_has_a_larger_token(
+async def test_a_lock_is_mutually_exclusive_and_its_tokens_increase(
     kv: AsyncClient, other: AsyncClient
 ) -> None:
     order: list[tuple[str, int]] = []
@@ -97,7 +97,9 @@ async def test_one_holds_it_and_the_next_has_a_larger_token(
     assert len(tokens) == 9
 
 
-async def test_who_waits_too_long_is_told(kv: AsyncClient, other: AsyncClient) -> None:
+async def test_an_acquire_that_waits_too_long_raises_lock_timeout(
+    kv: AsyncClient, other: AsyncClient
+) -> None:
     async with kv.lock("nightly") as lock:
         with pytest.raises(LockTimeout, match="held by another for 0") as caught:
             async with other.lock("nightly", timeout_s=0.1):
@@ -106,13 +108,15 @@ async def test_who_waits_too_long_is_told(kv: AsyncClient, other: AsyncClient) -
         lock.check()
 
 
-async def test_a_key_that_holds_a_value_is_no_lock(kv: AsyncClient) -> None:
+async def test_a_key_that_holds_an_ordinary_value_cannot_be_locked(kv: AsyncClient) -> None:
     await kv.put(NAME, "a value")
     with pytest.raises(InvalidArgument, match="not a lock: use another name"):
         await kv.lock(NAME, timeout_s=60).acquire()
 
 
-async def test_it_is_renewed_at_a_third_of_its_ttl(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_a_held_lock_is_renewed_before_its_ttl_expires(
+    kv: AsyncClient, cluster: FakeCluster
+) -> None:
     async with kv.lock("nightly", ttl=0.9) as lock:
         stored = cluster.partitions[cluster.partition_of(NAME)]
         touched = 0
@@ -140,7 +144,7 @@ async def test_a_lock_that_expired_is_lost_and_does_not_come_back(
     assert repr(lock) == "<Lock b'nightly', not held>"
 
 
-async def test_leaving_a_lost_lock_does_not_release_that_of_another(
+async def test_releasing_a_lost_lock_does_not_affect_the_new_holder(
     kv: AsyncClient, other: AsyncClient, cluster: FakeCluster
 ) -> None:
     lock = kv.lock("nightly")
@@ -153,7 +157,7 @@ async def test_leaving_a_lost_lock_does_not_release_that_of_another(
         assert record.create_revision == second.token
 
 
-async def test_a_late_holder_cannot_write_what_a_later_one_has_written(
+async def test_a_former_holder_is_fenced_after_the_new_holder_has_written(
     kv: AsyncClient, other: AsyncClient, cluster: FakeCluster
 ) -> None:
     async with kv.lock("nightly") as first:
@@ -190,20 +194,20 @@ async def test_a_lock_can_be_taken_after_a_write_with_a_larger_token(kv: AsyncCl
         lock.check()
 
 
-async def test_a_holder_without_a_connection_knows_before_others_can_hold_it(
+async def test_a_holder_that_cannot_renew_sees_the_loss_before_the_key_expires(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     async with kv.lock("nightly", ttl=0.2) as lock:
         for node in cluster.nodes.values():
             node.always = fake.every_section(kv_pb2.SECTION_STATUS_UNAVAILABLE, "no majority")
         await until(lambda: lock.is_lost)
-        # Its own clock said so: the key has not expired.
+        # The holder's own clock detected the loss: the key has not expired.
         assert NAME in cluster.data
         with pytest.raises(LockLost):
             lock.check()
 
 
-async def test_a_holder_that_was_paused_knows_as_soon_as_it_looks(
+async def test_a_paused_holder_sees_the_loss_at_its_next_check(
     kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with kv.lock("nightly", ttl=10) as lock:
@@ -212,7 +216,7 @@ async def test_a_holder_that_was_paused_knows_as_soon_as_it_looks(
         after_s = loop.time() + 10
         with monkeypatch.context() as pause:
             pause.setattr(loop, "time", lambda: after_s)
-            # Nothing else had its turn in between.
+            # No other task has run in between.
             assert lock.is_lost
             with pytest.raises(LockLost, match="not renewed in time"):
                 lock.check()
@@ -227,7 +231,9 @@ async def test_a_renewal_that_fails_is_tried_again(kv: AsyncClient, cluster: Fak
         lock.check()
 
 
-async def test_a_cancelled_body_releases_it(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_a_cancelled_with_block_releases_the_lock(
+    kv: AsyncClient, cluster: FakeCluster
+) -> None:
     inside = asyncio.Event()
 
     async def hold() -> None:
@@ -243,9 +249,7 @@ async def test_a_cancelled_body_releases_it(kv: AsyncClient, cluster: FakeCluste
     assert cluster.data == {}
 
 
-async def test_a_release_that_is_cancelled_is_done_all_the_same(
-    kv: AsyncClient, cluster: FakeCluster
-) -> None:
+async def test_a_cancelled_release_still_completes(kv: AsyncClient, cluster: FakeCluster) -> None:
     lock = kv.lock("nightly")
     await lock.acquire()
     task = asyncio.ensure_future(lock.release())
@@ -256,7 +260,7 @@ async def test_a_release_that_is_cancelled_is_done_all_the_same(
     assert cluster.data == {}
 
 
-async def test_who_is_cancelled_while_the_put_is_under_way_leaves_no_lock(
+async def test_an_acquire_cancelled_while_its_put_is_in_flight_leaves_no_lock(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("connected", "")
@@ -273,7 +277,7 @@ async def test_who_is_cancelled_while_the_put_is_under_way_leaves_no_lock(
     await until(lambda: set(cluster.data) == {b"connected"})
 
 
-async def test_a_put_whose_outcome_is_not_known_may_be_found_to_hold_it(
+async def test_an_acquire_succeeds_if_its_put_of_unknown_outcome_was_applied(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("connected", "")
@@ -291,7 +295,7 @@ async def test_a_put_whose_outcome_is_not_known_may_be_found_to_hold_it(
         assert lock.token == record.create_revision
 
 
-async def test_a_put_that_may_have_been_applied_is_undone_when_time_is_over(
+async def test_an_acquire_that_times_out_undoes_a_put_that_may_have_been_applied(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("connected", "")
@@ -319,7 +323,7 @@ async def test_a_release_that_cannot_reach_the_cluster_raises_nothing(
     assert NAME in cluster.data
 
 
-async def test_a_lock_is_for_one_holder_at_a_time_and_then_again(kv: AsyncClient) -> None:
+async def test_a_lock_object_is_reusable_but_not_reentrant(kv: AsyncClient) -> None:
     lock = kv.lock("nightly")
     async with lock:
         with pytest.raises(RuntimeError, match="in use"):
@@ -340,7 +344,7 @@ async def test_a_lock_of_a_client_that_was_closed_is_lost(cluster: FakeCluster) 
     await lock.release()
 
 
-def test_a_lock_says_how_it_stands() -> None:
+def test_the_repr_of_a_lock_shows_that_it_is_not_held() -> None:
     assert repr(AsyncClient().lock("nightly")) == "<Lock b'nightly', not held>"
 
 
@@ -355,7 +359,7 @@ def test_a_lock_says_how_it_stands() -> None:
         ("n", {"timeout_s": -1}, "timeout_s is -1"),
     ],
 )
-async def test_what_breaks_a_rule_is_refused(
+async def test_invalid_lock_arguments_are_rejected(
     kv: AsyncClient, name: str, arguments: dict[str, float], words: str
 ) -> None:
     with pytest.raises(InvalidArgument, match=words):
@@ -363,7 +367,9 @@ async def test_what_breaks_a_rule_is_refused(
 
 
 @pytest.mark.parametrize("name", ["", "n" * 4097])
-async def test_its_name_is_a_key(kv: AsyncClient, cluster: FakeCluster, name: str) -> None:
+async def test_a_lock_name_must_be_a_valid_key(
+    kv: AsyncClient, cluster: FakeCluster, name: str
+) -> None:
     lock: Lock = kv.lock(name)
     with pytest.raises(InvalidArgument, match="key has"):
         await lock.acquire()

@@ -1,4 +1,4 @@
-"""The queue of a lock: who waits is served in order, and woken by the change stream."""
+"""The queue of a lock: waiters are served in order, and woken by the change stream."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ NAME = "nightly"
 
 @pytest.fixture
 async def clients(cluster: FakeCluster) -> AsyncIterator[list[AsyncClient]]:
-    """Of five programs."""
+    """Five independent clients."""
     async with AsyncExitStack() as stack:
         yield [
             await stack.enter_async_context(
@@ -40,14 +40,14 @@ def places(cluster: FakeCluster) -> list[bytes]:
 
 
 async def queued(cluster: FakeCluster, lock: Lock) -> asyncio.Task[None]:
-    """Has `lock` wait behind those that do already."""
+    """Starts acquiring `lock`, and returns the task once it has joined the queue."""
     before = len(places(cluster))
     waiting = asyncio.create_task(lock.acquire())
     await until(lambda: len(places(cluster)) > before)
     return waiting
 
 
-async def test_the_lock_goes_to_who_has_waited_longest(
+async def test_the_lock_goes_to_waiters_in_fifo_order(
     kv: AsyncClient, clients: list[AsyncClient], cluster: FakeCluster
 ) -> None:
     holder = kv.lock(NAME)
@@ -67,7 +67,7 @@ async def test_the_lock_goes_to_who_has_waited_longest(
     assert cluster.data == {}
 
 
-async def test_nobody_comes_between_those_who_wait(
+async def test_contending_clients_get_the_lock_in_turn(
     kv: AsyncClient, clients: list[AsyncClient], cluster: FakeCluster
 ) -> None:
     turns: list[int] = []
@@ -86,7 +86,7 @@ async def test_nobody_comes_between_those_who_wait(
         assert len(set(turns[first : first + 5])) >= 4, turns
 
 
-async def test_a_place_ends_with_its_waiter(
+async def test_a_queue_entry_is_removed_when_its_waiter_times_out_or_is_cancelled(
     kv: AsyncClient, clients: list[AsyncClient], cluster: FakeCluster
 ) -> None:
     async with kv.lock(NAME):
@@ -116,7 +116,7 @@ async def test_a_waiter_that_died_holds_up_the_others_for_one_ttl(
     await asyncio.wait_for(living, 10)
 
 
-async def test_a_waiter_that_has_gone_is_passed_over(
+async def test_a_handover_skips_a_waiter_that_has_left(
     kv: AsyncClient, clients: list[AsyncClient], cluster: FakeCluster
 ) -> None:
     queue = LockQueue(kv, b"", NAME.encode())
@@ -182,7 +182,7 @@ async def test_a_waiter_with_a_short_ttl_does_not_hide_the_queue(
     assert not (await kv.transaction(queue.compare_empty())).succeeded
 
 
-async def test_the_sign_of_an_empty_queue_does_not_keep_the_lock_from_anybody(
+async def test_a_leftover_marker_of_an_empty_queue_does_not_block_the_lock(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     queue = LockQueue(kv, b"", NAME.encode())
@@ -210,7 +210,7 @@ async def test_a_waiter_that_is_given_the_lock_fences_the_former_holder(
     await holder.release()
 
 
-async def test_a_client_has_few_places_however_many_of_its_callers_wait_and_all_keep_their_turn(
+async def test_a_client_has_a_bounded_number_of_queue_entries_and_its_callers_keep_their_turn(
     kv: AsyncClient,
     clients: list[AsyncClient],
     cluster: FakeCluster,
@@ -239,7 +239,7 @@ async def test_a_client_has_few_places_however_many_of_its_callers_wait_and_all_
     assert not busy._core.lock_slots
 
 
-async def test_waiters_in_a_long_queue_try_less_often(
+async def test_waiters_in_a_long_queue_poll_less_often(
     kv: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lock_wait, "_QUEUED_PAUSE_S", 0.05)
@@ -255,16 +255,16 @@ async def test_waiters_in_a_long_queue_try_less_often(
     async with kv.lock(NAME):
         tasks = [asyncio.create_task(kv.lock(NAME, timeout_s=60).acquire()) for _ in range(30)]
         await until(lambda: sum(pause_s > 0.25 for pause_s in pauses_s) >= 25)
-        assert max(pauses_s) <= 10 / 3, "places are renewed in time"
+        assert max(pauses_s) <= 10 / 3, "queue entries are renewed in time"
         for task in tasks:
             task.cancel()
         await asyncio.wait(tasks)
 
 
-async def test_a_lock_that_was_given_during_a_sleep_is_renewed_first(
+async def test_a_lock_handed_over_while_the_machine_slept_is_renewed_first(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
-    """Its lifetime began before its holder heard of it, nobody knows when."""
+    """Its TTL began at an unknown time before the new holder learned of the handover."""
     slept_s = 0.0
     async with (
         AsyncClient(cluster.endpoints, boot_time=lambda: time.monotonic() + slept_s) as sleeper,
@@ -282,10 +282,10 @@ async def test_a_lock_that_was_given_during_a_sleep_is_renewed_first(
         await lock.release()
 
 
-async def test_a_lock_that_a_program_of_release_0_1_0_frees_goes_to_one_who_waits(
+async def test_a_lock_freed_by_a_client_of_release_0_1_0_goes_to_the_first_waiter(
     kv: AsyncClient, clients: list[AsyncClient], cluster: FakeCluster
 ) -> None:
-    """Such a program puts the key if it is absent, and deletes it."""
+    """Such a client acquires with a put if absent, and releases with a delete."""
     await kv.put(NAME, "old", ttl=10, if_absent=True)
     waiting = [await queued(cluster, client.lock(NAME, timeout_s=60)) for client in clients[:2]]
     await kv.delete(NAME, if_value="old")
@@ -295,7 +295,9 @@ async def test_a_lock_that_a_program_of_release_0_1_0_frees_goes_to_one_who_wait
     await asyncio.wait(waiting)
 
 
-async def test_one_release_in_four_gives_such_a_program_a_chance(kv: AsyncClient) -> None:
+async def test_one_handover_in_four_frees_the_lock_for_clients_of_release_0_1_0(
+    kv: AsyncClient,
+) -> None:
     queue, freed = LockQueue(kv, b"", NAME.encode()), []
     place = queue.new_entry_key(bytes(16))
     for first in range(8):
@@ -319,7 +321,7 @@ async def test_one_release_in_four_gives_such_a_program_a_chance(kv: AsyncClient
         ("{app}/", "{jobs}nightly"),
     ],
 )
-async def test_places_share_the_locks_partition_and_prefix(
+async def test_queue_entries_share_the_partition_and_prefix_of_the_lock(
     kv: AsyncClient, prefix: str, name: str
 ) -> None:
     queue = LockQueue(kv, prefix.encode(), name.encode())
@@ -330,7 +332,7 @@ async def test_places_share_the_locks_partition_and_prefix(
 
 
 @pytest.mark.parametrize("name", ["a}b", "{}nightly", "a{b", "n" * 2100])
-async def test_names_that_allow_no_places_can_be_locked_all_the_same(
+async def test_a_name_that_does_not_support_a_queue_can_still_be_locked(
     kv: AsyncClient, clients: list[AsyncClient], cluster: FakeCluster, name: str
 ) -> None:
     async with kv.lock(name):

@@ -46,7 +46,7 @@ async def test_an_empty_cluster_has_nothing_to_scan(kv: AsyncClient) -> None:
     assert [entry async for entry in kv.scan()] == []
 
 
-async def test_a_scan_gives_everything_in_byte_order(
+async def test_a_scan_returns_all_keys_in_byte_order(
     kv: AsyncClient, filled: dict[bytes, bytes]
 ) -> None:
     assert [entry async for entry in kv.scan()] == sorted(filled.items())
@@ -70,7 +70,7 @@ async def test_a_scan_gives_everything_in_byte_order(
     ],
 )
 @pytest.mark.parametrize("limit", [None, 0, 1, 5, 50, 1000])
-async def test_bounds_and_limit(  # type: ignore[no-untyped-def]  # a table of keyword arguments
+async def test_a_scan_respects_prefix_start_end_and_limit(  # type: ignore[no-untyped-def]  # a table of keyword arguments
     kv: AsyncClient, filled: dict[bytes, bytes], bounds, wanted, limit: int | None
 ) -> None:
     expected = [entry for entry in sorted(filled.items()) if wanted(entry[0])][:limit]
@@ -86,7 +86,7 @@ async def test_a_limit_finds_keys_that_all_live_in_one_partition(
     assert [key async for key in kv.scan_keys(limit=150)] == keys[:150]
 
 
-async def test_first_pages_of_a_nodes_partitions_travel_in_one_call(
+async def test_the_first_pages_of_all_partitions_of_a_node_share_one_call(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     assert [entry async for entry in kv.scan()] == []
@@ -114,7 +114,7 @@ def test_a_range_names_all_partitions_that_can_have_its_keys(start: str, end: st
             assert partition_of_hash(key_hash(key), 64) in wanted.partitions(64)
 
 
-async def test_pages_end_where_their_bytes_do(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_pages_are_limited_in_bytes(kv: AsyncClient, cluster: FakeCluster) -> None:
     value = bytes(300_000)
     await asyncio.gather(*(kv.put(f"{{t}}{i:02}", value) for i in range(12)))
     assert [key async for key, _ in kv.scan()] == [b"{t}%02d" % i for i in range(12)]
@@ -131,7 +131,7 @@ async def test_many_scans_at_once_do_not_mix(kv: AsyncClient, filled: dict[bytes
         assert keys == sorted(key for key in filled if key.startswith(prefix))
 
 
-async def test_a_scan_that_is_left_early_lets_go(
+async def test_the_client_still_works_after_a_scan_is_closed_early(
     kv: AsyncClient, filled: dict[bytes, bytes]
 ) -> None:
     async with contextlib.aclosing(kv.scan()) as entries:
@@ -158,7 +158,7 @@ async def test_bounds_are_checked_at_the_call(kv: AsyncClient, bounds: dict[str,
 
 
 @given(prefix=some_bytes, key=some_bytes)
-def test_after_a_prefix_comes_the_first_key_without_it(prefix: bytes, key: bytes) -> None:
+def test_prefix_end_bounds_exactly_the_keys_with_the_prefix(prefix: bytes, key: bytes) -> None:
     after = prefix_end(prefix)
     within = key >= prefix and (after is None or key < after)
     assert within == key.startswith(prefix)
@@ -170,7 +170,7 @@ def test_after_a_prefix_comes_the_first_key_without_it(prefix: bytes, key: bytes
     end=st.none() | some_bytes,
     key=some_bytes,
 )
-def test_a_range_holds_what_all_bounds_allow(
+def test_a_parsed_range_is_the_intersection_of_prefix_start_and_end(
     prefix: bytes | None, start: bytes | None, end: bytes | None, key: bytes
 ) -> None:
     wanted = parse_range(b"", prefix, start, end)

@@ -1,4 +1,4 @@
-"""Scans in reverse, from cursors, and as of one moment; counts and deleted ranges."""
+"""Reverse scans, cursors and consistent scans; `count` and `delete_range`."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ async def test_a_reverse_scan_goes_from_the_last_key_down(
     assert entries == [(key, filled[key]) for key in expected]
 
 
-async def test_keys_that_begin_alike_are_in_reverse_too(kv: AsyncClient) -> None:
+async def test_a_reverse_scan_orders_keys_with_a_common_prefix_correctly(kv: AsyncClient) -> None:
     keys = [b"a", b"a\0", b"a\0\0", b"a\xff", b"a\xff\xff", b"ab", b"b", b"\xff"]
     await asyncio.gather(*(kv.put(key, "") for key in keys))
     assert await keys_of(kv.scan_keys(reverse=True)) == sorted(keys, reverse=True)
@@ -81,7 +81,7 @@ async def test_reverse_is_true_or_false(kv: AsyncClient) -> None:
 
 @pytest.mark.parametrize("reverse", [False, True])
 @pytest.mark.parametrize("given_first", [0, 1, 57, 99, 100])
-async def test_a_scan_goes_on_in_another_client_where_its_cursor_says(
+async def test_a_scan_resumes_from_its_cursor_in_another_client(
     kv: AsyncClient, cluster: FakeCluster, filled: Entries, reverse: bool, given_first: int
 ) -> None:
     whole = await keys_of(kv.scan_keys(prefix="1/", reverse=reverse))
@@ -96,7 +96,7 @@ async def test_a_scan_goes_on_in_another_client_where_its_cursor_says(
     assert limited == rest[:10]
 
 
-async def test_a_scan_by_many_cursors_is_one_scan(kv: AsyncClient, filled: Entries) -> None:
+async def test_paging_with_cursors_returns_every_key_once(kv: AsyncClient, filled: Entries) -> None:
     found: list[bytes] = []
     scan = kv.scan_keys(limit=13)
     while page := await keys_of(scan):
@@ -105,7 +105,9 @@ async def test_a_scan_by_many_cursors_is_one_scan(kv: AsyncClient, filled: Entri
     assert found == sorted(filled)
 
 
-async def test_a_cursor_shows_what_was_written_behind_it(kv: AsyncClient, filled: Entries) -> None:
+async def test_a_resumed_scan_sees_keys_written_after_the_cursor_position(
+    kv: AsyncClient, filled: Entries
+) -> None:
     scan = kv.scan_keys(prefix="1/", limit=5)
     found = await keys_of(scan)
     await kv.put(b"0/before", "")
@@ -143,7 +145,9 @@ async def test_a_damaged_cursor_is_refused_at_the_call(
 
 
 @pytest.mark.parametrize("more", [{"prefix": ""}, {"start": "a"}, {"end": "b"}, {"reverse": True}])
-async def test_a_cursor_stands_alone(kv: AsyncClient, more: dict[str, Any]) -> None:
+async def test_a_cursor_must_be_a_str_and_cannot_be_combined_with_range_options(
+    kv: AsyncClient, more: dict[str, Any]
+) -> None:
     cursor = kv.scan_keys().cursor
     with pytest.raises(InvalidArgument, match="give it alone"):
         kv.scan_keys(cursor=cursor, **more)
@@ -151,7 +155,7 @@ async def test_a_cursor_stands_alone(kv: AsyncClient, more: dict[str, Any]) -> N
         kv.scan_keys(cursor=cursor.encode())  # type: ignore[arg-type]  # what is tested
 
 
-# --- as of one moment
+# --- consistent scans
 
 
 async def overwrite(kv: AsyncClient, filled: Entries) -> None:
@@ -168,7 +172,7 @@ def views(cluster: FakeCluster) -> int:
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-async def test_a_consistent_scan_shows_what_there_was_when_it_began(
+async def test_a_consistent_scan_returns_the_data_as_of_its_start(
     kv: AsyncClient, cluster: FakeCluster, filled: Entries, reverse: bool
 ) -> None:
     revisions = {number: each.revision for number, each in enumerate(cluster.partitions)}
@@ -182,13 +186,13 @@ async def test_a_consistent_scan_shows_what_there_was_when_it_began(
     assert views(cluster) == 0
 
 
-async def test_other_scans_have_no_revisions(kv: AsyncClient, filled: Entries) -> None:
+async def test_a_plain_scan_has_no_revisions(kv: AsyncClient, filled: Entries) -> None:
     scan = kv.scan()
     await keys_of(scan)
     assert scan.revisions == {}
 
 
-async def test_a_consistent_scan_of_nothing_has_revisions(
+async def test_an_empty_consistent_scan_has_revisions(
     kv: AsyncClient, cluster: FakeCluster, filled: Entries
 ) -> None:
     scan = kv.scan(prefix="none", consistent=True)
@@ -206,7 +210,7 @@ async def test_a_consistent_scan_that_is_left_early_closes_its_views(
     assert views(cluster) == 0
 
 
-async def test_a_consistent_scan_that_nobody_holds_closes_its_views(
+async def test_a_garbage_collected_consistent_scan_closes_its_views(
     kv: AsyncClient, cluster: FakeCluster, filled: Entries
 ) -> None:
     scan = kv.scan(consistent=True)
@@ -238,7 +242,7 @@ async def test_a_page_of_another_revision_is_not_mixed_in(
         await keys_of(scan)
 
 
-async def test_an_opening_that_is_asked_again_finds_the_view_it_opened(
+async def test_a_retried_open_request_reuses_the_view_that_it_opened(
     kv: AsyncClient, cluster: FakeCluster, filled: Entries
 ) -> None:
     node = cluster.nodes[1]
@@ -254,7 +258,7 @@ async def test_an_opening_that_is_asked_again_finds_the_view_it_opened(
 async def test_views_that_wait_for_their_turn_are_kept_alive(
     kv: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Most keys are of one partition, and all of another come after them."""
+    """Most keys are in one partition, and all keys of another partition sort after them."""
     monkeypatch.setattr(scan_module, "KEEP_ALIVE_AFTER_S", 0.0)
     cluster.page_keys_max = 5
     early = [b"{t}%03d" % number for number in range(60)]
@@ -291,11 +295,11 @@ async def test_views_are_kept_alive_while_the_reader_pauses(
         before = kept()
         assert before >= 4 * len(cluster.partitions)
         await asyncio.sleep(0.05)
-        assert kept() == before, "whoever pauses for so long is gone"
+        assert kept() == before, "keep-alives stop after a long pause"
         assert len(await keys_of(scan)) == len(filled) - 1
 
 
-async def test_pages_that_cannot_be_had_while_the_reader_pauses_are_asked_for_again(
+async def test_prefetches_that_fail_while_the_reader_pauses_are_retried(
     kv: AsyncClient, cluster: FakeCluster, filled: Entries, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvstore.client.dispatch.dispatcher.backoff_s", lambda *_: 0.01)
@@ -327,23 +331,23 @@ async def test_two_consistent_scans_at_once_have_views_of_their_own(
 # --- pinned
 
 
-async def test_a_pinned_scan_goes_on_in_another_client_as_of_the_same_moment(
+async def test_a_pinned_scan_resumes_in_another_client_at_the_same_revisions(
     kv: AsyncClient, cluster: FakeCluster, filled: Entries
 ) -> None:
     async with contextlib.aclosing(kv.scan(consistent=True)) as scan:
         found = [await anext(scan) for _ in range(100)]
         cursor, revisions = scan.pin(), scan.revisions
-    assert views(cluster) == len(cluster.partitions), "they stay"
+    assert views(cluster) == len(cluster.partitions), "the views stay open"
     await overwrite(kv, filled)
     async with AsyncClient(cluster.endpoints, random=Random(2)) as other:
         rest = other.scan(cursor=cursor)
         found += [entry async for entry in rest]
         assert rest.revisions == revisions
     assert found == sorted(filled.items())
-    assert views(cluster) == 0, "who goes on closes them"
+    assert views(cluster) == 0, "the resumed scan closes the views"
 
 
-async def test_only_a_consistent_scan_under_way_can_be_pinned(
+async def test_only_a_consistent_scan_in_progress_can_be_pinned(
     kv: AsyncClient, cluster: FakeCluster, filled: Entries
 ) -> None:
     plain, early, over = kv.scan_keys(), kv.scan(consistent=True), kv.scan_keys(consistent=True)
@@ -355,7 +359,7 @@ async def test_only_a_consistent_scan_under_way_can_be_pinned(
     assert views(cluster) == 0
 
 
-async def test_what_was_pinned_can_be_let_go_of(
+async def test_unpin_closes_the_views_of_a_pinned_scan(
     kv: AsyncClient, cluster: FakeCluster, filled: Entries
 ) -> None:
     async with contextlib.aclosing(kv.scan_keys(consistent=True)) as scan:
@@ -384,15 +388,13 @@ async def test_what_was_pinned_can_be_let_go_of(
         ({"prefix": "none"}, lambda key: False),
     ],
 )
-async def test_keys_are_counted(
+async def test_count_returns_the_number_of_keys_in_the_range(
     kv: AsyncClient, filled: Entries, bounds: dict[str, Any], wanted: Callable[[bytes], bool]
 ) -> None:
     assert await kv.count(**bounds) == sum(map(wanted, filled))
 
 
-async def test_a_count_tells_after_each_page_how_many_keys_it_has_counted(
-    kv: AsyncClient, filled: Entries
-) -> None:
+async def test_count_reports_its_progress_after_each_page(kv: AsyncClient, filled: Entries) -> None:
     told: list[int] = []
     assert await kv.count(progress=told.append) == len(filled)
     assert len(told) > 1
@@ -400,7 +402,7 @@ async def test_a_count_tells_after_each_page_how_many_keys_it_has_counted(
     assert told[-1] == len(filled)
 
 
-async def test_counting_sends_no_keys_but_where_a_page_ended(
+async def test_count_requests_only_counting_pages(
     kv: AsyncClient, cluster: FakeCluster, filled: Entries
 ) -> None:
     assert await kv.count() == 300
@@ -409,7 +411,7 @@ async def test_counting_sends_no_keys_but_where_a_page_ended(
     assert all(scan.count and scan.limit == sweeps.COUNTED_KEYS_MAX for scan in asked)
 
 
-async def test_a_count_fails_as_a_whole(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_count_fails_when_one_partition_does(kv: AsyncClient, cluster: FakeCluster) -> None:
     cluster.nodes[2].always = fake.every_section(kv_pb2.SECTION_STATUS_UNAVAILABLE, "no majority")
     with pytest.raises(Unavailable, match="no majority"):
         await kv.count(timeout_s=0.5)
@@ -436,21 +438,21 @@ async def test_a_range_is_deleted_in_pages_and_nothing_else_is(
     assert cluster.data == {}
 
 
-async def test_a_range_has_to_be_named(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_delete_range_requires_a_range(kv: AsyncClient, cluster: FakeCluster) -> None:
     with pytest.raises(InvalidArgument, match="to delete all keys, pass start=b''"):
         await kv.delete_range()
 
 
-async def test_deletes_whose_answer_was_lost_are_made_again_and_count(
+async def test_delete_range_retries_and_counts_deletes_whose_response_was_lost(
     kv: AsyncClient, cluster: FakeCluster, filled: Entries
 ) -> None:
     cluster.nodes[1].on_write = fake.unanswered
     assert await kv.delete_range(prefix="1/") == 100
-    assert not cluster.nodes[1].has_fault, "it has come about"
+    assert not cluster.nodes[1].has_fault, "the fault was triggered"
     assert not [key for key in cluster.data if key.startswith(b"1/")]
 
 
-async def test_a_delete_that_stays_unknown_says_so(
+async def test_delete_range_raises_outcome_unknown_if_a_delete_stays_in_doubt(
     kv: AsyncClient, cluster: FakeCluster, filled: Entries
 ) -> None:
     cluster.nodes[1].always = fake.writes_only(fake.abort(grpc.StatusCode.INTERNAL))
@@ -458,7 +460,7 @@ async def test_a_delete_that_stays_unknown_says_so(
         await kv.delete_range(prefix="1/", timeout_s=1.0)
 
 
-async def test_what_was_deleted_before_a_failure_was_told(
+async def test_delete_range_reports_the_progress_made_before_a_failure(
     kv: AsyncClient, cluster: FakeCluster, filled: Entries, small_pages: None
 ) -> None:
     told: list[int] = []
@@ -486,7 +488,7 @@ async def test_what_was_deleted_before_a_failure_was_told(
     consistent=st.booleans(),
     steps=st.lists(st.integers(1, 60), min_size=1, max_size=5),
 )
-def test_any_scan_in_any_steps_is_the_sorted_range(
+def test_any_scan_resumed_in_any_steps_returns_the_sorted_range(
     start: int, length: int, reverse: bool, consistent: bool, steps: list[int]
 ) -> None:
     async def run() -> None:

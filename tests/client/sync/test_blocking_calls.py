@@ -1,4 +1,4 @@
-"""A thread that calls alone waits at a socket of its own, and nobody can tell the difference."""
+"""Blocking calls: a lone thread uses its own socket, with the same results as the event loop."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from tests.client.background import Background
 
 Ask = Callable[[], bytes]
 Fault = Callable[[Ask], bytes]
-"""Gets the call, and answers in its place."""
+"""Receives a function that makes the call, and returns a response in its place."""
 
 
 @pytest.fixture
 def kv(background: Background, patient: None) -> Iterator[Client]:
-    """One that has seen all partitions, so that its next call is a blocking one."""
+    """A client that has used all partitions, so that its next call is a blocking one."""
     with Client(background.cluster.endpoints) as kv:
         for number in range(max(WARM_UP_CALLS, 32)):
             kv.put(f"warm/{number}", b"")
@@ -34,7 +34,7 @@ def kv(background: Background, patient: None) -> Iterator[Client]:
 
 
 class Wire:
-    """Counts the blocking calls, and has the next ones fail as it is told to."""
+    """Counts the blocking calls, and injects `faults` into the next ones."""
 
     def __init__(self) -> None:
         self.calls = 0
@@ -93,7 +93,7 @@ ONE_KEY: list[Callable[[Client], object]] = [
 ]
 
 
-def test_calls_alone_say_what_others_say(
+def test_blocking_calls_return_the_same_results_as_calls_through_the_event_loop(
     kv: Client, wire: Wire, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def said() -> list[str]:
@@ -107,7 +107,7 @@ def test_calls_alone_say_what_others_say(
         return told
 
     alone = said()
-    assert wire.calls >= len(ONE_KEY) - 6, "all but other levels, what breaks a rule, and the large"
+    assert wire.calls >= len(ONE_KEY) - 6, "all but other levels, invalid keys and large values"
     calls = wire.calls
     monkeypatch.setattr(blocking_calls.BlockingCalls, "_try_claim_sockets", lambda *_: False)
     assert without_numbers(said()) == without_numbers(alone)
@@ -115,24 +115,28 @@ def test_calls_alone_say_what_others_say(
 
 
 def without_numbers(told: list[str]) -> list[str]:
-    """Revisions go on."""
+    """Keeps only the letters, because revisions differ between the runs."""
     return ["".join(filter(str.isalpha, each)) for each in told]
 
 
-def test_a_write_takes_effect_once_whatever_is_lost(kv: Client, wire: Wire) -> None:
+def test_a_write_takes_effect_once_although_requests_and_responses_are_lost(
+    kv: Client, wire: Wire
+) -> None:
     wire.faults = itertools.cycle([lost, unanswered, lambda ask: ask(), unanswered])
     assert [kv.increment("n") for _ in range(40)] == list(range(1, 41))
     assert kv.get("n") == b"40"
     assert wire.calls >= 40
 
 
-def test_a_read_whose_answer_is_lost_is_asked_again(kv: Client, wire: Wire) -> None:
+def test_a_read_whose_request_or_response_is_lost_is_retried(kv: Client, wire: Wire) -> None:
     kv.put("key", "value")
     wire.faults = iter([lost, unanswered])
     assert [kv.get("key") for _ in range(3)] == [b"value"] * 3
 
 
-def test_what_ctrl_c_interrupts_does_not_answer_the_next_call(kv: Client, wire: Wire) -> None:
+def test_the_next_call_does_not_get_the_response_of_a_call_interrupted_by_ctrl_c(
+    kv: Client, wire: Wire
+) -> None:
     kv.put("a", "1")
     kv.put("b", "2")
     for call in (lambda: kv.get("a"), lambda: kv.increment("n")):
@@ -143,7 +147,7 @@ def test_what_ctrl_c_interrupts_does_not_answer_the_next_call(kv: Client, wire: 
     assert kv.increment("n") == 2
 
 
-def test_a_refusal_of_the_node_is_not_taken_for_doubt(
+def test_a_write_that_the_node_rejects_is_not_in_doubt(
     background: Background, kv: Client, wire: Wire
 ) -> None:
     async def full(_node: Any, request: kv_pb2.BatchRequest, _context: Any) -> Any:
@@ -162,7 +166,7 @@ def test_a_refusal_of_the_node_is_not_taken_for_doubt(
     assert wire.calls == 1
 
 
-def test_session_reads_see_what_a_thread_wrote_alone(kv: Client, wire: Wire) -> None:
+def test_session_reads_see_writes_made_by_blocking_calls(kv: Client, wire: Wire) -> None:
     for number in range(20):
         kv.put("key", str(number))
         assert kv.index_of(b"key") > 0
@@ -170,7 +174,7 @@ def test_session_reads_see_what_a_thread_wrote_alone(kv: Client, wire: Wire) -> 
     assert wire.calls == 20
 
 
-def test_threads_that_meet_send_their_calls_together(kv: Client, wire: Wire) -> None:
+def test_concurrent_threads_batch_their_calls_instead_of_blocking(kv: Client, wire: Wire) -> None:
     with ThreadPoolExecutor(16) as threads:
         sums = list(threads.map(lambda _: kv.increment("n"), range(800)))
     assert sorted(sums) == list(range(1, 801))
@@ -193,7 +197,7 @@ def test_closing_the_client_ends_a_call_in_another_thread(kv: Client, wire: Wire
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork")
-def test_after_a_fork_both_processes_go_on_alone(kv: Client, wire: Wire) -> None:
+def test_parent_and_child_can_both_make_calls_after_a_fork(kv: Client, wire: Wire) -> None:
     kv.put("key", "value")
     child = os.fork()
     if not child:

@@ -1,4 +1,4 @@
-"""Programs that fork after they have used a client: what parent and child can go on with."""
+"""Programs that fork after using a client: what the parent and the child can still use."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ kv.put("parent", "1")
 
 
 WARNINGS = ("-W", "default", "-W", "ignore:This process:DeprecationWarning")
-"""From 3.12 on, Python warns of every fork beside a thread."""
+"""From 3.12 on, Python warns of every fork in a process that has threads."""
 
 
 def run(background: Background, program: str) -> None:
-    """Runs `program` behind PROGRAM: all asserts hold, and nobody reports anything."""
+    """Runs PROGRAM followed by `program`, and checks that it exits with 0 and an empty stderr."""
     code = PROGRAM + textwrap.dedent(program)
     done = subprocess.run(
         [sys.executable, *WARNINGS, "-c", code, background.cluster.endpoints[0]],
@@ -44,7 +44,7 @@ def run(background: Background, program: str) -> None:
     assert (done.stderr, done.returncode) == ("", 0)
 
 
-def test_a_client_goes_on_in_parent_child_and_grandchild(background: Background) -> None:
+def test_a_client_keeps_working_in_parent_child_and_grandchild(background: Background) -> None:
     run(
         background,
         """
@@ -87,7 +87,7 @@ def test_a_child_has_a_near_cache_of_its_own(background: Background) -> None:
     )
 
 
-def test_children_that_write_at_the_same_time_write_under_identities_of_their_own(
+def test_forked_children_write_under_their_own_client_ids(
     background: Background,
 ) -> None:
     run(
@@ -103,7 +103,7 @@ def test_children_that_write_at_the_same_time_write_under_identities_of_their_ow
     )
 
 
-def test_a_fork_beside_threads_that_use_the_client_leaves_no_lock_behind(
+def test_a_fork_while_threads_use_the_client_does_not_deadlock_the_child(
     background: Background,
 ) -> None:
     run(
@@ -125,7 +125,7 @@ def test_a_fork_beside_threads_that_use_the_client_leaves_no_lock_behind(
     )
 
 
-def test_an_idle_child_ends_at_once(background: Background) -> None:
+def test_an_idle_child_exits_at_once(background: Background) -> None:
     run(
         background,
         """
@@ -163,7 +163,9 @@ def test_a_child_has_none_of_its_parents_connections(background: Background) -> 
     )
 
 
-def test_a_lock_stays_the_parents(background: Background) -> None:
+def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(
+    background: Background,
+) -> None:
     run(
         background,
         """
@@ -184,7 +186,9 @@ def test_a_lock_stays_the_parents(background: Background) -> None:
     )
 
 
-def test_a_scan_stays_the_parents_and_another_goes_on_behind_it(background: Background) -> None:
+def test_a_child_cannot_use_the_scan_of_its_parent_but_can_resume_from_its_cursor(
+    background: Background,
+) -> None:
     run(
         background,
         """
@@ -207,7 +211,7 @@ def test_a_scan_stays_the_parents_and_another_goes_on_behind_it(background: Back
     )
 
 
-def test_an_async_client_says_at_once_that_it_is_the_parents(background: Background) -> None:
+def test_an_async_client_raises_at_once_in_a_forked_child(background: Background) -> None:
     run(
         background,
         """
@@ -247,7 +251,7 @@ def test_an_async_client_says_at_once_that_it_is_the_parents(background: Backgro
 @pytest.mark.skipif(
     sys.version_info >= (3, 14), reason="there, such a child of any asyncio program never ends"
 )
-def test_an_async_client_goes_on_beside_children_that_end_its_event_loop(
+def test_an_async_client_survives_a_child_that_shuts_down_the_inherited_event_loop(
     background: Background,
 ) -> None:
     run(

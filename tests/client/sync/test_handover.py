@@ -18,11 +18,11 @@ from kvstore.client.sync.background import SKIPPED_POLLS_MAX, BackgroundLoop
 from kvstore.client.sync.handover import CallHandover
 
 LOOK_S = 0.1
-"""Longer than usual, so that a busy machine does not count as a thread with other things to do."""
+"""Longer than usual, so that a busy machine does not make a prompt thread look slow."""
 
 
 class Loop:
-    """An event loop in a thread of its own, which answers questions when a test says so."""
+    """An event loop in its own thread, whose calls complete when a test says so."""
 
     def __init__(self) -> None:
         self.loop = asyncio.new_event_loop()
@@ -32,12 +32,12 @@ class Loop:
         self._thread.start()
 
     def ask(self) -> int:
-        """Asks as a thread of a client does; returns the answer."""
+        """Makes a call as a client's thread does, and returns its result."""
         result: int = self.handover.run(self._begin)
         return result
 
     def answer(self, futures: list[asyncio.Future[int]]) -> None:
-        """Answers all of them in one turn of the event loop."""
+        """Completes all `futures` in one iteration of the event loop."""
 
         def answer() -> None:
             for number, future in enumerate(futures):
@@ -64,7 +64,7 @@ def loop(monkeypatch: pytest.MonkeyPatch) -> Iterator[Loop]:
     opened.close()
 
 
-def test_each_thread_gets_its_own_answer(loop: Loop) -> None:
+def test_each_thread_gets_its_own_result(loop: Loop) -> None:
     with ThreadPoolExecutor(20) as threads:
         for _ in range(50):
             answers = [threads.submit(loop.ask) for _ in range(20)]
@@ -72,8 +72,8 @@ def test_each_thread_gets_its_own_answer(loop: Loop) -> None:
             assert sorted(each.result(9) for each in answers) == list(range(20))
 
 
-def test_what_is_behind_callers_comes_after_their_next_calls(loop: Loop) -> None:
-    """So the client sends these calls together with those that wait already."""
+def test_an_after_callers_callback_runs_after_the_next_call_of_a_prompt_thread(loop: Loop) -> None:
+    """This lets the client batch these calls with those that are already queued."""
     behind: SimpleQueue[int] = SimpleQueue()
 
     def answer(future: asyncio.Future[int]) -> None:
@@ -88,11 +88,11 @@ def test_what_is_behind_callers_comes_after_their_next_calls(loop: Loop) -> None
             if number < 199:
                 found.append(behind.get(timeout=9))
         assert len(calling.result(9)) == 200
-    # The first time, nobody knows yet how soon a thread calls again.
+    # The first time, the handover does not know yet how soon the thread calls again.
     assert found.count(1) > 190
 
 
-def test_nobody_waits_long_for_threads_that_have_other_things_to_do(loop: Loop) -> None:
+def test_an_after_callers_callback_does_not_wait_for_a_slow_thread(loop: Loop) -> None:
     events: SimpleQueue[str] = SimpleQueue()
 
     def come_behind() -> None:
@@ -122,10 +122,10 @@ def test_nobody_waits_long_for_threads_that_have_other_things_to_do(loop: Loop) 
     [(8, True), (3 * handover.THREAD_WAITS_MAX, False)],
     ids=["few", "too many"],
 )
-def test_calls_go_together_while_threads_wake_each_other(
+def test_calls_are_batched_while_a_limited_number_of_threads_wake_each_other(
     monkeypatch: pytest.MonkeyPatch, threads: int, together: bool
 ) -> None:
-    """Each thread is prompt, but all of them together take longer than LOOK_S."""
+    """Each thread is prompt, but all of them together take longer than THREAD_WAIT_S."""
     now_s = 0.0
     monkeypatch.setattr(handover, "monotonic", lambda: now_s)
     loop, future, next_call = Mock(), Mock(), Mock()
@@ -144,8 +144,8 @@ def test_calls_go_together_while_threads_wake_each_other(
     assert next_call.called is not together
 
 
-def test_news_arrive_while_there_is_always_work_to_do() -> None:
-    """The event loop for threads looks for them less often then, but it looks."""
+def test_the_background_loop_polls_its_sockets_although_it_is_never_idle() -> None:
+    """A busy loop polls less often, but it still polls."""
     background = BackgroundLoop()
 
     async def receive() -> bytes:

@@ -1,4 +1,4 @@
-"""Ctrl-C may interrupt a Client at any step of any call. The client goes on working."""
+"""Ctrl-C may interrupt a Client at any step of any call. The client keeps working."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ KEYS = [b"scan/%d" % number for number in range(5)]
 
 
 def interrupted_at(step: int, call: Callable[[], object]) -> bool:
-    """Interrupts `call` at the given one of the points where Python runs signal handlers: when a
-    function begins, and when a built-in one returns. False: the call has fewer steps."""
+    """Interrupts `call` at the `step`-th point where Python runs signal handlers: when a function
+    begins, and when a built-in one returns. Returns False if the call has fewer steps."""
     steps = itertools.count()
     has_fired = False
 
@@ -58,7 +58,7 @@ def after_each_interruption(call: Callable[[], object]) -> Iterator[int]:
 
 
 def within_a_while(call: Callable[[], Any]) -> Any:
-    """Fails where a lost wake-up would make the test hang."""
+    """Returns the result of `call`, or fails after 20 s, so that a lost wake-up cannot hang."""
     results: list[Any] = []
     thread = threading.Thread(target=lambda: results.append(call()), daemon=True)
     thread.start()
@@ -95,14 +95,16 @@ def has_turn(kv: Client) -> bool:
     ],
     ids=["get", "put", "session get", "get_many", "run"],
 )
-def test_the_next_call_is_answered(kv: Client, call: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_next_call_succeeds_after_an_interrupt_at_any_step(
+    kv: Client, call: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(handover, "RECHECK_S", 60.0)
     for _ in after_each_interruption(partial(call, kv)):
         assert len(within_a_while(partial(kv.get_many, KEYS))) == len(KEYS)
         assert within_a_while(partial(has_turn, kv))
 
 
-def test_so_it_is_if_the_first_call_is_interrupted(background: Background) -> None:
+def test_the_next_call_succeeds_after_the_first_call_is_interrupted(background: Background) -> None:
     for step in range(0, 400, 7):
         with Client(background.cluster.endpoints) as kv:
             with suppress(RuntimeError):  # what Thread.start may make of the interrupt
@@ -110,13 +112,13 @@ def test_so_it_is_if_the_first_call_is_interrupted(background: Background) -> No
             assert within_a_while(partial(kv.get, "key")) is None
 
 
-def test_so_it_is_if_a_second_interrupt_loses_the_wake_up(kv: Client) -> None:
+def test_the_next_call_succeeds_after_a_second_interrupt_loses_the_wake_up(kv: Client) -> None:
     assert kv._background.handover is not None
     kv._background.handover._is_loop_notified = True
     assert len(within_a_while(lambda: kv.get_many(KEYS))) == len(KEYS)
 
 
-def test_a_thread_is_answered_if_the_one_that_should_wake_it_is_interrupted(
+def test_a_thread_gets_its_result_if_the_one_that_should_wake_it_is_interrupted(
     kv: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def drops_it(self: handover.CallHandover) -> bool:
@@ -145,7 +147,7 @@ def test_an_interrupted_scan_never_looks_complete(
     assert step > 20
 
 
-async def test_nor_does_a_cancelled_one(cluster: FakeCluster) -> None:
+async def test_a_cancelled_async_scan_never_looks_complete(cluster: FakeCluster) -> None:
     node = cluster.lead_all(1)
     async with AsyncClient(cluster.endpoints) as kv:
         await kv.put("key", "1")

@@ -1,4 +1,4 @@
-"""The same words from threads."""
+"""The synchronous `Client`, which offers the operations of `AsyncClient` to threads."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tests.client import fake_cluster as fake
 from tests.client.background import Background
 
 
-def test_it_says_what_the_async_client_says(background: Background) -> None:
+def test_the_sync_client_supports_the_basic_operations(background: Background) -> None:
     with Client(background.cluster.endpoints) as kv:
         assert kv.put("key", "value") == 1
         assert kv.get("key") == b"value"
@@ -47,7 +47,7 @@ def test_it_says_what_the_async_client_says(background: Background) -> None:
         assert kv.get("key") is None
 
 
-def test_calls_on_many_keys_take_a_scan_of_the_same_client(background: Background) -> None:
+def test_multi_key_operations_accept_a_scan_of_the_same_client(background: Background) -> None:
     with Client(background.cluster.endpoints) as kv:
         kv.put_many({"a": "1", "b": "2"})
         assert kv.get_many(kv.scan_keys()) == {b"a": b"1", b"b": b"2"}
@@ -67,7 +67,7 @@ def test_many_threads_share_one_client(background: Background) -> None:
         assert scans == [[key.encode() for key in keys]] * 8
 
 
-def test_a_process_with_too_many_open_files_is_told_and_can_go_on(
+def test_too_many_open_files_raise_unavailable_and_the_client_recovers(
     background: Background, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def none_left() -> None:
@@ -81,7 +81,7 @@ def test_a_process_with_too_many_open_files_is_told_and_can_go_on(
         assert kv.put("key", "value") == 1
 
 
-def test_a_scan_left_early_is_let_go(background: Background) -> None:
+def test_the_client_still_works_after_a_scan_is_left_early(background: Background) -> None:
     with Client(background.cluster.endpoints) as kv:
         kv.put("a", "1")
         kv.put("b", "2")
@@ -105,7 +105,7 @@ def test_errors_are_those_of_the_async_client() -> None:
     sock.close()
 
 
-def test_a_scan_goes_on_behind_what_was_given_and_not_behind_what_was_fetched(
+def test_a_scan_cursor_resumes_after_the_last_key_returned_not_the_last_fetched(
     background: Background,
 ) -> None:
     with Client(background.cluster.endpoints) as kv:
@@ -124,7 +124,7 @@ def test_a_scan_goes_on_behind_what_was_given_and_not_behind_what_was_fetched(
         assert list(kv.scan_keys(cursor=scan.cursor, limit=2)) == keys[3:5]
 
 
-def test_counts_and_deletes_a_range(background: Background) -> None:
+def test_the_sync_client_counts_and_deletes_a_range(background: Background) -> None:
     with Client(background.cluster.endpoints) as kv:
         for number in range(20):
             kv.put(f"{number % 2}/{number:02}", "v")
@@ -207,7 +207,7 @@ def test_close_of_an_unused_client_starts_nothing() -> None:
     assert threading.active_count() == before
 
 
-def test_a_program_that_forgets_to_close_ends_all_the_same(background: Background) -> None:
+def test_a_program_that_forgets_to_close_the_client_exits_cleanly(background: Background) -> None:
     program = (
         "import sys; from kvstore import Client\n"
         "kv = Client(sys.argv[1])\n"
@@ -235,7 +235,9 @@ def test_public_names_are_loaded_when_they_are_used() -> None:
     subprocess.run([sys.executable, "-c", program], timeout=30, check=True)
 
 
-def test_changes_and_transactions_are_those_of_the_async_client(background: Background) -> None:
+def test_the_sync_client_supports_conditional_writes_batches_and_transactions(
+    background: Background,
+) -> None:
     with Client(background.cluster.endpoints) as kv:
         revision = kv.put("{t}key", "1", ttl=60, if_absent=True)
         with pytest.raises(ConditionFailed):

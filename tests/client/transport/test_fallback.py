@@ -1,6 +1,6 @@
 """A client that reaches nodes by the endpoints that it was given, and not by their own addresses.
 
-In virtual time, on a network that says what is behind each address.
+The tests run in virtual time, on a fake network that maps each address to nodes.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ PUBLISHED = ["desk:7001", "desk:7002", "desk:7003"]
 
 
 class Network:
-    """What is behind each address: nodes in turn. Nothing at all: packets to it are dropped."""
+    """Maps each address to nodes, which take turns. Packets to other addresses are dropped."""
 
     def __init__(self, cluster: FakeCluster) -> None:
         self.cluster = cluster
@@ -69,7 +69,7 @@ class Network:
 
 
 class NetworkChannel:
-    """See Channel."""
+    """A `Channel` over the fake network."""
 
     def __init__(self, network: Network, address: str) -> None:
         self._network = network
@@ -113,7 +113,7 @@ class NetworkChannel:
 
 
 def unserved() -> FakeCluster:
-    """One that is only asked in memory."""
+    """Returns a fake cluster that listens on no ports and is only called in memory."""
     cluster = FakeCluster(3)
     for node in cluster.nodes.values():
         node._held.close()
@@ -157,7 +157,7 @@ async def use_all(kv: AsyncClient, network: Network) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_addresses_that_drop_everything_cost_one_head_start_in_all(
+def test_addresses_that_drop_packets_cost_one_head_start_in_total(
     network: Network, seed: int
 ) -> None:
     network.publish()
@@ -171,7 +171,7 @@ def test_addresses_that_drop_everything_cost_one_head_start_in_all(
 
 
 @pytest.mark.parametrize("endpoint", [ENDPOINTS_DEFAULT, "localhost:7001"])
-def test_whoever_gives_no_more_than_the_default_reaches_all_that_the_compose_file_publishes(
+def test_the_default_endpoint_reaches_all_nodes_that_the_compose_file_publishes(
     network: Network, endpoint: str
 ) -> None:
     network.publish((COMPOSE_ENDPOINTS[0], *COMPOSE_ENDPOINTS[-2:]))
@@ -184,7 +184,7 @@ def test_whoever_gives_no_more_than_the_default_reaches_all_that_the_compose_fil
     virtual_time.run(main())
 
 
-def test_the_compose_file_publishes_what_the_client_looks_for() -> None:
+def test_the_compose_file_publishes_the_fallback_endpoints_of_the_client() -> None:
     compose = (Path(__file__).parents[3] / "docker-compose.yml").read_text()
     published = re.findall(r'ports: \["127\.0\.0\.1:(\d+)(?:-(\d+))?:7001"\]', compose)
     ranges = [range(int(first), int(last or first) + 1) for first, last in published]
@@ -203,7 +203,7 @@ def test_addresses_that_refuse_cost_no_time(network: Network) -> None:
     virtual_time.run(main())
 
 
-def test_every_node_is_up_in_the_status(network: Network) -> None:
+def test_status_reaches_every_node_through_fallback_routes(network: Network) -> None:
     network.publish()
 
     async def main() -> None:
@@ -213,7 +213,7 @@ def test_every_node_is_up_in_the_status(network: Network) -> None:
     virtual_time.run(main())
 
 
-def test_where_the_nodes_answer_themselves_endpoints_are_only_asked_for_the_map(
+def test_endpoints_are_only_used_for_the_map_if_nodes_are_directly_reachable(
     network: Network,
 ) -> None:
     network.publish()
@@ -267,7 +267,7 @@ def test_a_node_that_a_balancer_seldom_chooses_is_found(network: Network) -> Non
     virtual_time.run(main())
 
 
-def test_an_endpoint_that_leads_elsewhere_after_a_cut_is_not_taken_for_the_same_node(
+def test_an_endpoint_that_leads_to_another_node_after_a_reconnect_is_rerouted(
     network: Network,
 ) -> None:
     network.publish()
@@ -279,7 +279,7 @@ def test_an_endpoint_that_leads_elsewhere_after_a_cut_is_not_taken_for_the_same_
             network.cuts += 1
             before = network.cluster.calls
             await use_all(kv, network)
-            # No node was sent what another one leads.
+            # No node received a section for a partition that another node leads.
             assert network.cluster.calls - before == 2 * len(network.cluster.partitions)
 
     virtual_time.run(main())
@@ -303,7 +303,7 @@ def test_leaders_move_away_from_a_killed_node_and_come_back(network: Network) ->
     virtual_time.run(main())
 
 
-def test_a_node_is_reached_at_its_own_address_again_once_it_answers_there(
+def test_a_node_is_reached_directly_again_once_its_own_address_responds(
     network: Network,
 ) -> None:
     network.publish()
@@ -323,10 +323,10 @@ def test_a_node_is_reached_at_its_own_address_again_once_it_answers_there(
     virtual_time.run(main())
 
 
-def test_another_cluster_at_the_loopback_addresses_of_the_map_is_not_taken_for_it(
+def test_another_cluster_at_the_loopback_addresses_of_the_map_gets_no_calls(
     network: Network, other: FakeCluster
 ) -> None:
-    """As by a tunnel to a machine with a local cluster, from a machine that has one, too."""
+    """Like a tunnel to a machine with a local cluster, from a machine that has one too."""
     network.publish()
     for node, stranger in zip(network.nodes, other.nodes.values(), strict=True):
         network.behind[node.address] = [stranger]
@@ -343,7 +343,7 @@ def test_another_cluster_at_the_loopback_addresses_of_the_map_is_not_taken_for_i
     virtual_time.run(main())
 
 
-def test_an_endpoint_that_leads_to_another_cluster_by_now_is_passed_over(
+def test_an_endpoint_that_now_leads_to_another_cluster_is_skipped(
     network: Network, other: FakeCluster
 ) -> None:
     network.publish()
@@ -363,7 +363,7 @@ def test_an_endpoint_that_leads_to_another_cluster_by_now_is_passed_over(
 
 
 def test_a_fallback_route_ends_when_its_node_has_moved(network: Network) -> None:
-    """The address that the node had may be that of another one by now, or an endpoint itself."""
+    """The node's old address may now belong to another node, or be an endpoint itself."""
     network.publish()
     first, second, third = network.nodes
     cluster_map = map_from_wire(network.cluster.map_message())

@@ -1,4 +1,4 @@
-"""Between client and nodes, something forgets connections and drops what comes by them."""
+"""A firewall between client and nodes forgets connections and silently drops their packets."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from tests.client.fake_cluster import FakeCluster
 
 
 class Firewall:
-    """Passes connections on until it is told to forget them; further ones are new to it."""
+    """Forwards connections until it is told to forget them. New connections work again."""
 
     def __init__(self) -> None:
         self.doors: dict[str, str] = {}
-        """Where it listens, by the address behind it."""
+        """The firewall's listening address for each node address."""
         self._known: set[asyncio.StreamWriter] = set()
         self._all_groups: list[asyncio.StreamWriter] = []
 
@@ -62,7 +62,7 @@ async def firewall(cluster: FakeCluster) -> AsyncIterator[Firewall]:
         await firewall.close()
 
 
-async def test_the_next_call_is_served_within_its_timeout(
+async def test_a_call_succeeds_in_time_after_a_firewall_silently_drops_the_connection(
     cluster: FakeCluster, firewall: Firewall, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(keep_alive, "CHECK_INTERVAL_S", 0.02)

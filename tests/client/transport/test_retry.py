@@ -1,4 +1,4 @@
-"""Every way in which a call can be answered or lost, and what the caller is told of it."""
+"""Every way in which a call can fail or be lost, whether it is retried, and the resulting error."""
 
 from __future__ import annotations
 
@@ -48,8 +48,8 @@ async def scan(kv: AsyncClient, timeout_s: float = 30) -> object:
 
 
 class GivesUp(Random):
-    """Backoffs that are short at first and then outlast any deadline, so that no try is under way
-    when one passes: that would leave a write unknown."""
+    """Makes backoffs short at first and then longer than any deadline, so that no attempt is in
+    flight when a deadline passes. That would leave the outcome of a write unknown."""
 
     tries = 8
 
@@ -60,7 +60,7 @@ class GivesUp(Random):
 
 @pytest.fixture
 async def impatient(cluster: FakeCluster) -> AsyncIterator[AsyncClient]:
-    cluster.tell_leaders = False  # news of a leader would end the backoff
+    cluster.tell_leaders = False  # a leader hint would end the backoff
     async with AsyncClient(cluster.endpoints, random=GivesUp()) as client:
         yield client
 
@@ -77,7 +77,7 @@ async def impatient(cluster: FakeCluster) -> AsyncIterator[AsyncClient]:
         (kv_pb2.SECTION_STATUS_OVERLOADED, ResourceExhausted),
     ],
 )
-async def test_a_refusal_is_tried_again_until_the_deadline_and_then_definite(
+async def test_a_rejected_operation_is_retried_until_the_deadline_and_then_fails_definitely(
     impatient: AsyncClient,
     cluster: FakeCluster,
     do: Do,
@@ -94,10 +94,10 @@ async def test_a_refusal_is_tried_again_until_the_deadline_and_then_definite(
     assert not cluster.data
 
 
-async def test_a_refused_write_is_not_under_way_when_its_time_runs_out(
+async def test_a_rejected_write_is_not_in_flight_when_its_deadline_passes(
     cluster: FakeCluster,
 ) -> None:
-    """Each refusal takes so long that a try at any time would as a rule be cut by the deadline."""
+    """Rejections are so slow that the deadline would usually pass during some attempt."""
 
     async def refuse_late(
         node: FakeNode, request: kv_pb2.BatchRequest, context: fake.Context
@@ -116,10 +116,10 @@ async def test_a_refused_write_is_not_under_way_when_its_time_runs_out(
     assert {type(outcome) for outcome in outcomes} == {Unavailable}
 
 
-async def test_callers_in_a_hurry_find_out_when_a_partition_is_well_again(
+async def test_writes_with_short_timeouts_succeed_again_after_a_partition_recovers(
     cluster: FakeCluster,
 ) -> None:
-    """That there is no time for another try, as refusals have taught, is not believed for good."""
+    """Slow rejections teach the client that no time is left for an attempt, but not forever."""
 
     async def refuse_late(
         node: FakeNode, request: kv_pb2.BatchRequest, context: fake.Context
@@ -152,7 +152,7 @@ async def test_callers_in_a_hurry_find_out_when_a_partition_is_well_again(
         kv_pb2.SECTION_STATUS_OVERLOADED,
     ],
 )
-async def test_a_refusal_that_passes_is_not_seen(
+async def test_a_transient_rejection_is_hidden_from_the_caller(
     kv: AsyncClient, cluster: FakeCluster, do: Do, status: int
 ) -> None:
     for node in cluster.nodes.values():
@@ -228,7 +228,7 @@ async def test_one_section_of_a_call_fails_without_the_others(cluster: FakeClust
 
 
 @pytest.mark.parametrize("broken", ["sections", "results"])
-async def test_after_an_answer_that_makes_no_sense_it_is_tried_again(
+async def test_an_operation_is_retried_after_a_malformed_response(
     kv: AsyncClient, cluster: FakeCluster, broken: str
 ) -> None:
     node = cluster.connect_to_leader(b"key")
@@ -292,7 +292,7 @@ async def test_a_write_in_a_failed_call_is_definite_only_where_the_node_says_so(
     ("pushback_ms", "at_least_s"),
     [("300", 0.3), ("0", 0.0), ("-1", 0.0), ("soon", 0.0), ("9" * 5000, 0.0)],
 )
-async def test_a_node_with_too_much_to_do_is_not_asked_again_before_it_said(
+async def test_an_overloaded_node_is_not_retried_before_its_pushback_has_elapsed(
     kv: AsyncClient, cluster: FakeCluster, pushback_ms: str, at_least_s: float
 ) -> None:
     await put(kv)
@@ -306,7 +306,7 @@ async def test_a_node_with_too_much_to_do_is_not_asked_again_before_it_said(
     assert cluster.calls == before + 2
 
 
-def test_no_node_keeps_clients_away_for_long() -> None:
+def test_the_pushback_of_a_node_is_capped() -> None:
     trailers = {"kvstore-outcome": DEFINITE, PUSHBACK_KEY: "999999999"}
     failure = classify_error(CallFailed(Code.RESOURCE_EXHAUSTED, "", trailers), "n1")
     assert failure.verdict is RetryVerdict.OVERLOADED
@@ -353,7 +353,7 @@ async def test_a_write_whose_connection_is_lost_for_good_is_unknown(
 ) -> None:
     cluster.connect_to_leader(b"key").faults.append(fake.drop(applied=applied))
     with pytest.raises(OutcomeUnknown, match=r"UNAVAILABLE.*may have been applied"):
-        # Long enough that the connection is lost before the call's own time is over.
+        # Long enough that the connection is lost before the call itself times out.
         await kv.put("key", "value", timeout_s=2)
     assert (b"key" in cluster.data) is applied
 
@@ -389,7 +389,7 @@ async def test_a_write_to_a_dead_leader_goes_to_the_next_one(
     assert cluster.data[b"key"] == b"new"
 
 
-async def test_a_write_that_no_node_could_be_sent_is_definite(
+async def test_a_write_that_could_not_be_sent_to_any_node_fails_definitely(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.get("key")

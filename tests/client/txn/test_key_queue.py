@@ -1,4 +1,4 @@
-"""Transactions of one client that want the same keys try one after the other."""
+"""Transactions of one client that contend for the same keys make their attempts in turn."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def soon() -> float:
     return asyncio.get_running_loop().time() + 0.01
 
 
-async def test_whoever_came_first_is_first() -> None:
+async def test_transactions_get_their_turn_in_fifo_order() -> None:
     lines: KeyQueues = {}
     order: list[int] = []
 
@@ -37,7 +37,7 @@ async def test_whoever_came_first_is_first() -> None:
     assert not lines
 
 
-async def test_one_that_gives_up_is_passed_over() -> None:
+async def test_a_cancelled_waiter_is_skipped() -> None:
     lines: KeyQueues = {}
     first, second, third = KeyQueueTurn(lines), KeyQueueTurn(lines), KeyQueueTurn(lines)
     await first.wait_for_turn({b"a"}, later())
@@ -54,7 +54,7 @@ async def test_one_that_gives_up_is_passed_over() -> None:
     assert not lines
 
 
-async def test_nobody_waits_for_ever() -> None:
+async def test_the_wait_for_a_turn_ends_at_the_deadline() -> None:
     lines: KeyQueues = {}
     first, second = KeyQueueTurn(lines), KeyQueueTurn(lines)
     await first.wait_for_turn({b"a"}, later())
@@ -63,7 +63,7 @@ async def test_nobody_waits_for_ever() -> None:
     assert lines.keys() == {b"a"}
 
 
-async def test_a_transaction_inside_another_one_is_not_held_up_for_ever(
+async def test_a_nested_transaction_on_the_same_key_does_not_deadlock(
     kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(turns, "STALL_TIMEOUT_S", 0.01)
@@ -86,7 +86,9 @@ async def test_a_transaction_inside_another_one_is_not_held_up_for_ever(
     assert not kv._core.txn_queues
 
 
-async def test_callers_that_fight_for_a_key_need_two_tries_at_most(kv: AsyncClient) -> None:
+async def test_transactions_that_contend_for_a_key_average_at_most_two_attempts(
+    kv: AsyncClient,
+) -> None:
     await kv.put("{t}n", "0")
     tries = 0
 

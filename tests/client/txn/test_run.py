@@ -1,4 +1,4 @@
-"""`run` and `begin`: when a transaction is tried again, and what becomes of it."""
+"""`run` and `begin`: when a transaction is retried, and how it ends."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.client.memory_world import World
 Txn = AsyncTransaction[bytes]
 
 
-async def test_reads_see_the_writes_before_them(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_a_transaction_reads_its_own_writes(kv: AsyncClient, cluster: FakeCluster) -> None:
     await kv.put("{t}n", "5")
 
     async def work(txn: Txn) -> list[bytes | None]:
@@ -42,7 +42,7 @@ async def test_reads_see_the_writes_before_them(kv: AsyncClient, cluster: FakeCl
     assert cluster.data == {b"{t}new": b"ab"}
 
 
-async def test_the_function_runs_again_where_others_were_faster(kv: AsyncClient) -> None:
+async def test_run_retries_the_function_after_a_conflict(kv: AsyncClient) -> None:
     await kv.put("{t}n", "1")
     tries = 0
 
@@ -59,7 +59,7 @@ async def test_the_function_runs_again_where_others_were_faster(kv: AsyncClient)
     assert await kv.get("{t}n") == b"30"
 
 
-async def test_an_error_of_the_function_ends_it_and_writes_nothing(kv: AsyncClient) -> None:
+async def test_an_exception_in_the_function_aborts_the_transaction(kv: AsyncClient) -> None:
     async def work(txn: Txn) -> None:
         txn.put("{t}a", "1")
         raise ValueError("no")
@@ -69,7 +69,7 @@ async def test_an_error_of_the_function_ends_it_and_writes_nothing(kv: AsyncClie
     assert await kv.get("{t}a") is None
 
 
-async def test_an_error_that_comes_of_an_old_read_is_no_error(kv: AsyncClient) -> None:
+async def test_an_exception_caused_by_a_stale_read_leads_to_a_retry(kv: AsyncClient) -> None:
     await kv.put_many({"{t}a": "1", "{t}b": "1"})
     tries = 0
 
@@ -93,7 +93,7 @@ async def test_an_error_that_comes_of_an_old_read_is_no_error(kv: AsyncClient) -
         (lambda txn: txn.increment("{t}a"), NotANumber),
     ],
 )
-async def test_an_operation_that_is_refused_ends_it(
+async def test_a_rejected_operation_aborts_the_transaction(
     kv: AsyncClient, operate: Any, error: type[Exception]
 ) -> None:
     await kv.put("{t}a", "text")
@@ -107,7 +107,7 @@ async def test_an_operation_that_is_refused_ends_it(
     assert await kv.get("{t}b") is None
 
 
-async def test_what_may_have_been_applied_is_not_tried_again(
+async def test_a_commit_of_unknown_outcome_is_not_retried(
     kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tries = 0
@@ -126,7 +126,7 @@ async def test_what_may_have_been_applied_is_not_tried_again(
     assert tries == 1
 
 
-def test_it_gives_up_when_its_time_is_over() -> None:
+def test_run_raises_transaction_conflict_when_its_timeout_expires() -> None:
     world = World(iter(()))
 
     async def main() -> None:
@@ -144,7 +144,7 @@ def test_it_gives_up_when_its_time_is_over() -> None:
     world.run(main)
 
 
-async def test_a_conflict_is_one_even_if_nobody_can_say_which_key_has_changed(
+async def test_a_conflict_is_raised_even_if_the_changed_key_cannot_be_found(
     kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def too_late(*_: object) -> None:
@@ -159,7 +159,7 @@ async def test_a_conflict_is_one_even_if_nobody_can_say_which_key_has_changed(
         await txn.__aexit__(None)
 
 
-async def test_one_try_says_on_which_key_it_failed(kv: AsyncClient) -> None:
+async def test_a_conflict_in_a_begin_block_names_the_changed_key(kv: AsyncClient) -> None:
     txn = await kv.begin().__aenter__()
     await txn.get_many(["{t}a", "{t}b"])
     await kv.put("{t}b", "1")
@@ -169,7 +169,7 @@ async def test_one_try_says_on_which_key_it_failed(kv: AsyncClient) -> None:
     assert caught.value.key == b"{t}b"
 
 
-async def test_a_transaction_that_is_over_takes_nothing_more(kv: AsyncClient) -> None:
+async def test_a_transaction_rejects_operations_outside_its_block(kv: AsyncClient) -> None:
     async with kv.begin() as txn:
         pass
     with pytest.raises(InvalidArgument, match="is over"):
@@ -184,7 +184,7 @@ def client(background: Background) -> Iterator[Client]:
         yield client
 
 
-def test_programs_without_asyncio_have_the_same(client: Client) -> None:
+def test_the_sync_client_supports_run_and_begin(client: Client) -> None:
     client.put("{t}alice", "100")
     tries = 0
 
@@ -206,7 +206,9 @@ def test_programs_without_asyncio_have_the_same(client: Client) -> None:
     assert client.get("{t}bob") is None
 
 
-async def test_reads_leave_a_former_leader_that_lags(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_transaction_reads_move_away_from_a_former_leader_that_lags(
+    kv: AsyncClient, cluster: FakeCluster
+) -> None:
     former = cluster.lead_all(1)
     await kv.put("key", "value")
     cluster.lead_all(2)

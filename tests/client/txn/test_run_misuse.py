@@ -33,7 +33,7 @@ def client(background: Background) -> Iterator[Client]:
         yield client
 
 
-# --- commits by hand
+# --- explicit commits
 
 
 async def test_a_function_of_run_may_not_commit(kv: AsyncClient, cluster: FakeCluster) -> None:
@@ -207,7 +207,7 @@ async def test_async_client_refuses_a_function_that_it_cannot_await_to_its_end(
     assert not cluster.data
 
 
-async def test_async_client_takes_whatever_returns_an_awaitable(kv: AsyncClient) -> None:
+async def test_async_client_accepts_any_function_that_returns_an_awaitable(kv: AsyncClient) -> None:
     await kv.run(partial(coroutine))
     assert await kv.run(lambda txn: txn.get("{t}a")) == b"1"
 
@@ -224,7 +224,7 @@ class Declined(Exception):
     pass
 
 
-async def test_its_error_is_the_cause_if_its_reads_cannot_be_confirmed(
+async def test_the_functions_error_is_the_cause_if_its_reads_cannot_be_validated(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     async def work(txn: Any) -> None:
@@ -237,7 +237,9 @@ async def test_its_error_is_the_cause_if_its_reads_cannot_be_confirmed(
     assert isinstance(caught.value.__cause__, Declined)
 
 
-def test_its_error_is_kept_if_the_client_is_closed_meanwhile(client: Client) -> None:
+def test_the_functions_error_is_the_context_if_the_client_is_closed_meanwhile(
+    client: Client,
+) -> None:
     def work(txn: Any) -> None:
         txn.get("{t}a")
         client.close()
@@ -248,12 +250,12 @@ def test_its_error_is_kept_if_the_client_is_closed_meanwhile(client: Client) -> 
     assert isinstance(caught.value.__context__, Declined)
 
 
-def test_its_error_does_not_pass_through_a_coroutine(client: Client) -> None:
+def test_stop_iteration_from_the_function_propagates_unchanged(client: Client) -> None:
     with pytest.raises(StopIteration):
         client.run(lambda txn: next(iter(txn.get_many(["{t}a"]))))
 
 
-def test_its_error_is_the_cause_if_no_time_is_left_for_another_try() -> None:
+def test_the_functions_error_is_the_cause_if_no_time_is_left_for_a_retry() -> None:
     world = World(iter(()))
 
     async def main() -> None:

@@ -1,4 +1,4 @@
-"""Transactions inside one partition: what a user gets."""
+"""Single-partition transactions, as a user of the client sees them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,9 @@ from kvstore.errors import InvalidArgument, Unavailable
 from tests.client.fake_cluster import FakeCluster
 
 
-async def test_then_is_done_when_all_holds_and_otherwise_when_not(kv: AsyncClient) -> None:
+async def test_the_then_branch_runs_if_all_comparisons_hold_and_otherwise_if_not(
+    kv: AsyncClient,
+) -> None:
     await kv.put("{o}state", "new")
     done = await kv.transaction(
         compare=[Compare.value("{o}state", "==", "new"), Compare.absent("{o}paid")],
@@ -46,7 +48,9 @@ async def test_then_is_done_when_all_holds_and_otherwise_when_not(kv: AsyncClien
     assert (record.value, record.mod_revision) == (b"paid", first)
 
 
-async def test_every_operation_gives_what_it_gives_alone(kv: AsyncClient) -> None:
+async def test_each_operation_in_a_transaction_returns_the_same_result_as_alone(
+    kv: AsyncClient,
+) -> None:
     await kv.put("{t}there", "x")
     result = await kv.transaction(
         then=[
@@ -103,7 +107,7 @@ async def test_comparisons_are_of_values_versions_and_revisions(
     assert await kv.transaction([compare]) == TransactionResult(holds, [])
 
 
-async def test_a_refused_operation_leaves_all_as_it_was(
+async def test_a_rejected_operation_rolls_back_the_transaction(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("{t}text", "ten")
@@ -113,7 +117,7 @@ async def test_a_refused_operation_leaves_all_as_it_was(
     assert cluster.data == {b"{t}text": b"ten"}
 
 
-async def test_an_operation_whose_condition_fails_undoes_the_whole(kv: AsyncClient) -> None:
+async def test_a_failed_condition_rolls_back_the_transaction(kv: AsyncClient) -> None:
     revision = await kv.put("{t}a", "1")
     await kv.transaction(then=[Put("{t}a", "2", if_revision=revision), Delete("{t}b")])
     with pytest.raises(ConditionFailed, match="operation 1 of the transaction"):
@@ -121,7 +125,7 @@ async def test_an_operation_whose_condition_fails_undoes_the_whole(kv: AsyncClie
     assert await kv.get_many(["{t}a", "{t}b"]) == {b"{t}a": b"2"}
 
 
-async def test_an_operation_is_applied_alone_as_its_method_does(kv: AsyncClient) -> None:
+async def test_apply_runs_a_single_operation_like_its_method(kv: AsyncClient) -> None:
     assert await kv.apply(Put("k", "1")) == 1
     assert await kv.apply(Increment("k", 4)) == 5
     assert await kv.apply(Append("k", "0")) == 2
@@ -131,7 +135,9 @@ async def test_an_operation_is_applied_alone_as_its_method_does(kv: AsyncClient)
     assert await kv.apply(Delete("k")) is True
 
 
-async def test_a_fence_is_on_every_write_of_it(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_the_fence_of_a_transaction_applies_to_every_kind_of_write(
+    kv: AsyncClient, cluster: FakeCluster
+) -> None:
     await kv.transaction(then=[Put("{t}a", "1")], fence=Fence(b"lock", 2))
     for operation in (Put("{t}a", "2"), Delete("{t}a"), Touch("{t}a", 1), Increment("{t}a")):
         with pytest.raises(Fenced) as caught:
@@ -140,7 +146,7 @@ async def test_a_fence_is_on_every_write_of_it(kv: AsyncClient, cluster: FakeClu
     assert cluster.data == {b"{t}a": b"1"}
 
 
-async def test_keys_of_several_partitions_need_nodes_that_know_such_transactions(
+async def test_a_cross_partition_transaction_is_unavailable_on_an_earlier_release(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     (one,), (other,) = cluster.keys_of(0, 1), cluster.keys_of(3, 1)
@@ -183,7 +189,7 @@ def many(count: int) -> list[Get]:
         ({"then": many(1), "timeout_s": 0}, "timeout_s is 0"),
     ],
 )
-async def test_what_breaks_a_rule_is_named_and_changes_nothing(
+async def test_an_invalid_transaction_is_rejected_before_it_is_sent(
     kv: AsyncClient, cluster: FakeCluster, parts: dict[str, list[Put]], words: str
 ) -> None:
     with pytest.raises(InvalidArgument, match=words):
@@ -191,7 +197,7 @@ async def test_what_breaks_a_rule_is_named_and_changes_nothing(
     assert cluster.calls == 0
 
 
-async def test_the_most_operations_are_taken(kv: AsyncClient) -> None:
+async def test_a_transaction_with_the_maximum_number_of_parts_is_accepted(kv: AsyncClient) -> None:
     result = await kv.transaction(
         [Compare.absent("{t}")] * 1024, then=many(1024), otherwise=many(1024)
     )

@@ -1,4 +1,4 @@
-"""A watch, a wait or a near cache that can never continue says so, and does not stay silent."""
+"""A watch, a wait or a near cache notices a rollback or a replaced cluster, and does not hang."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def write(kv: AsyncClient, count: int) -> None:
 
 
 @pytest.mark.parametrize("beside_another", [False, True])
-async def test_a_cursor_from_after_the_copy_is_refused(
+async def test_a_cursor_from_rolled_back_history_is_rejected(
     kv: AsyncClient, cluster: FakeCluster, beside_another: bool
 ) -> None:
     copy = Copy(cluster)
@@ -99,7 +99,7 @@ async def test_a_snapshot_does_not_continue_after_a_rollback(
             _ = [await anext(changes) for _ in keys]
 
 
-async def test_a_near_cache_forgets_what_was_rolled_back(
+async def test_a_near_cache_drops_values_that_were_rolled_back(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     copy = Copy(cluster)
@@ -112,7 +112,7 @@ async def test_a_near_cache_forgets_what_was_rolled_back(
             await asyncio.sleep(0.001)
 
 
-async def test_a_session_token_from_after_the_copy_is_refused(
+async def test_a_session_token_from_rolled_back_history_is_rejected(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     copy = Copy(cluster)
@@ -163,7 +163,7 @@ async def locking(kv: AsyncClient) -> None:
 
 
 def replace(cluster: FakeCluster) -> None:
-    """From now on, the nodes are those of another cluster."""
+    """Makes the nodes act as those of another cluster from now on."""
     cluster.cluster_id = "another"
     for node in cluster.nodes.values():
         node.always = abort(grpc.StatusCode.FAILED_PRECONDITION, "definite")

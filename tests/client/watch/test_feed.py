@@ -1,4 +1,4 @@
-"""How a client follows changes: few questions for many watches, whatever happens to the nodes."""
+"""The change feed of a client: few polls serve many watches, whatever happens to the nodes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def questions(cluster: FakeCluster) -> list[pb.EventsRequest]:
 
 
 def parked(cluster: FakeCluster) -> list[pb.EventsRequest]:
-    """Those that wait for a first change, or did."""
+    """Returns the long polls so far: the Events requests that wait for a first change."""
     return [each for each in questions(cluster) if each.wait_ms]
 
 
@@ -37,7 +37,7 @@ def _is_after(question: pb.EventsRequest, partition: int, revision: int) -> bool
 
 
 def is_busy(kv: AsyncClient) -> bool:
-    """Whether a feed of the client asks for anything."""
+    """Whether any feed of the client has a subscription, a poll or a reader."""
     feeds = kv._core.shared(ClientFeeds)
     return any(
         each._subscriptions or each._long_polls or each._readers for each in feeds._feeds.values()
@@ -49,9 +49,7 @@ async def values(changes: AsyncWatch, count: int) -> list[bytes | None]:
         return [(await anext(changes)).value for _ in range(count)]
 
 
-async def test_many_watches_share_one_question_to_each_node(
-    kv: AsyncClient, cluster: FakeCluster
-) -> None:
+async def test_many_watches_share_one_poll_per_node(kv: AsyncClient, cluster: FakeCluster) -> None:
     async with AsyncExitStack() as stack:
         prefixes = [f"{number:03}/" for number in range(200)]
         watches = [kv.watch(prefix=prefix) for prefix in prefixes]
@@ -78,7 +76,7 @@ async def test_nothing_is_missed_when_a_node_dies(kv: AsyncClient, cluster: Fake
         assert await values(changes, 2) == [b"1", b"2"]
 
 
-async def test_a_node_that_hangs_is_left_for_another(
+async def test_a_watch_fails_over_from_a_node_that_hangs(
     kv: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(feed, "WAIT_MS", 50)
@@ -94,7 +92,7 @@ async def test_a_node_that_hangs_is_left_for_another(
         assert await values(changes, 1) == [b"v"]
 
 
-async def test_a_node_without_the_partition_names_others(
+async def test_a_watch_follows_the_redirect_of_a_node_without_the_partition(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     async def elsewhere(
@@ -111,10 +109,10 @@ async def test_a_node_without_the_partition_names_others(
         assert await values(changes, 1) == [b"v"]
 
 
-async def test_who_catches_up_misses_nothing_while_a_question_is_under_way(
+async def test_a_watch_that_catches_up_misses_nothing_while_a_poll_is_in_flight(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
-    """That question names the keys of those who were up to date before."""
+    """That poll covers only the keys of the watches that were already up to date."""
     (first, second), (other,) = cluster.keys_of(0, 2), cluster.keys_of(1, 1)
 
     async def hang(node: FakeNode, request: pb.EventsRequest, context: Any) -> pb.EventsResponse:
@@ -138,10 +136,10 @@ async def test_who_catches_up_misses_nothing_while_a_question_is_under_way(
         await late.aclose()
 
 
-async def test_who_joins_others_misses_nothing_though_their_question_goes_on(
+async def test_a_new_watch_misses_nothing_although_the_shared_poll_is_not_restarted(
     kv: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One that lacks a few keys is not always asked anew at once."""
+    """A poll that lacks a few keys is not always restarted at once."""
     monkeypatch.setattr(long_poll, "GRACE_STEP_S", 5.0)
     monkeypatch.setattr(long_poll, "GRACE_S_MAX", 5.0)
     first, second, third = cluster.keys_of(0, 3)
@@ -155,7 +153,7 @@ async def test_who_joins_others_misses_nothing_though_their_question_goes_on(
             assert await values(late, RECORD_EVENTS) == [b"0", b"1", b"2"]
 
 
-async def test_a_slow_reader_is_read_to_later_and_costs_a_bounded_buffer(
+async def test_a_slow_reader_has_a_bounded_buffer_and_catches_up_later(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     (key,) = cluster.keys_of(0, 1)
@@ -171,7 +169,7 @@ async def test_a_slow_reader_is_read_to_later_and_costs_a_bounded_buffer(
         assert await values(slow, 100) == [bytes([number]) * size for number in range(100)]
 
 
-async def test_a_reader_that_slept_for_too_long_hears_of_it_after_what_it_had(
+async def test_a_reader_that_lags_too_far_gets_its_buffered_changes_and_then_history_gone(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     (key,) = cluster.keys_of(0, 1)
@@ -184,10 +182,10 @@ async def test_a_reader_that_slept_for_too_long_hears_of_it_after_what_it_had(
             await values(changes, 40)
 
 
-async def test_trimmed_history_does_not_matter_to_one_that_has_seen_it(
+async def test_trimmed_history_does_not_affect_a_watch_that_starts_after_it(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
-    """The feed last heard of the partition before others wrote what nobody follows."""
+    """The feed's last position in the partition is from before the writes to an unwatched key."""
     followed, other = cluster.keys_of(0, 2)
     async with kv.watch(followed):
         await until(lambda: len(parked(cluster)) > 0)
@@ -199,7 +197,7 @@ async def test_trimmed_history_does_not_matter_to_one_that_has_seen_it(
             assert await values(changes, 1) == [b"last"]
 
 
-async def test_a_cluster_that_just_begins_to_keep_changes_is_waited_for(
+async def test_a_watch_waits_for_a_partition_to_start_keeping_history(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     partition = cluster.partitions[cluster.partition_of(b"k")]
@@ -217,7 +215,7 @@ async def test_a_cluster_that_just_begins_to_keep_changes_is_waited_for(
         assert await values(changes, 1) == [b"new"]
 
 
-async def test_a_cluster_that_keeps_no_changes_says_so(
+async def test_a_watch_reports_a_cluster_that_keeps_no_history(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     for partition in cluster.partitions:
@@ -226,7 +224,9 @@ async def test_a_cluster_that_keeps_no_changes_says_so(
         await anext(kv.watch("k", timeout_s=0.2))
 
 
-async def test_nodes_of_an_earlier_release_are_named(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_a_watch_reports_nodes_of_an_earlier_release(
+    kv: AsyncClient, cluster: FakeCluster
+) -> None:
     async def unknown(node: FakeNode, request: pb.EventsRequest, context: Any) -> Any:
         await context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
 
@@ -238,7 +238,7 @@ async def test_nodes_of_an_earlier_release_are_named(kv: AsyncClient, cluster: F
         node.on_events = honest_events
 
 
-async def test_a_watch_that_nobody_holds_any_more_ends(
+async def test_a_garbage_collected_watch_stops_polling(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     async def first() -> bytes | None:
@@ -256,7 +256,7 @@ async def test_a_watch_that_nobody_holds_any_more_ends(
 async def test_a_watch_begins_once_all_partitions_keep_changes_and_not_before(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
-    """What a first try has heard from some of them is forgotten: there is a gap behind it."""
+    """Changes that a first attempt got from some partitions are discarded: a gap follows them."""
     (early,), (late,) = cluster.keys_of(0, 1), cluster.keys_of(1, 1)
     begins_late = cluster.partitions[1]
     begins_late.since = None
@@ -278,7 +278,7 @@ async def test_a_watch_begins_once_all_partitions_keep_changes_and_not_before(
     await changes.aclose()
 
 
-async def test_a_quiet_key_hears_how_far_its_partition_is(
+async def test_the_progress_of_a_watch_advances_although_its_key_does_not_change(
     kv: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(feed, "WAIT_MS", 20)
@@ -288,10 +288,10 @@ async def test_a_quiet_key_hears_how_far_its_partition_is(
         await until(lambda: changes.progress[1] >= revision)
 
 
-async def test_partitions_take_turns_where_an_answer_has_room_for_one(
+async def test_a_busy_partition_does_not_starve_others_if_a_response_fits_only_one(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
-    """In the first one, something happens all the time."""
+    """The first partition changes all the time."""
     node = cluster.lead_all(1)
     (busy,), (other,) = cluster.keys_of(0, 1), cluster.keys_of(1, 1)
 
@@ -313,7 +313,7 @@ async def test_partitions_take_turns_where_an_answer_has_room_for_one(
                 pass
 
 
-async def test_a_watch_goes_on_after_an_interrupt_while_it_gave_a_change(
+async def test_a_watch_continues_after_an_interrupt_during_the_delivery_of_a_change(
     kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with kv.watch("key") as changes:

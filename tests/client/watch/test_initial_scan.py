@@ -1,4 +1,4 @@
-"""All keys that there are, and then every change, without a gap."""
+"""`snapshot_and_watch`: all existing keys, and then every change, without a gap."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from tests.client.fake_events import honest_events, told
 
 
 class Mirror(dict[bytes, bytes | None]):
-    """What somebody knows who applies all changes."""
+    """A copy of the data, built by applying all changes."""
 
     def __init__(self) -> None:
         super().__init__()
         self.revisions: dict[bytes, int] = {}
 
     def apply(self, change: Change) -> None:
-        # Nothing comes twice, nor after what is later.
+        # The changes of a key arrive once and in order.
         assert change.revision > self.revisions.get(change.key, 0)
         self.revisions[change.key] = change.revision
         if change.kind is ChangeKind.PUT:
@@ -44,14 +44,14 @@ async def follow(changes: AsyncWatch, mirror: Mirror, until: Callable[[], bool])
 
 @pytest.fixture(params=["small", "large"])
 def size(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    """Whether a page of each partition has it all. If not, it takes many stints."""
+    """Whether the snapshot fits in one page per partition. If not, it takes many legs."""
     if request.param == "large":
         monkeypatch.setattr(snapshot, "SMALL_BYTES", 1)
         monkeypatch.setattr(snapshot, "LEG_S", 0.0)
     return str(request.param)
 
 
-async def test_first_come_all_keys_in_order_and_then_the_changes(
+async def test_snapshot_and_watch_returns_all_keys_in_order_and_then_the_changes(
     kv: AsyncClient, size: str
 ) -> None:
     entries = {b"%03d" % number: b"v%d" % number for number in range(50)}
@@ -67,7 +67,7 @@ async def test_first_come_all_keys_in_order_and_then_the_changes(
         assert (delete.key, delete.kind, delete.is_snapshot) == (b"000", ChangeKind.DELETE, False)
 
 
-async def test_a_mirror_follows_the_cluster_whatever_happens_meanwhile(
+async def test_a_mirror_converges_despite_writes_during_the_snapshot(
     kv: AsyncClient, cluster: FakeCluster, size: str
 ) -> None:
     keys = [b"%03d" % number for number in range(30)]
@@ -84,7 +84,7 @@ async def test_a_mirror_follows_the_cluster_whatever_happens_meanwhile(
         await follow(changes, mirror, lambda: writing.done() and mirror == cluster.data)
 
 
-async def test_a_cursor_of_its_midst_goes_on_there(
+async def test_a_watch_resumes_from_a_cursor_taken_in_the_middle_of_the_snapshot(
     kv: AsyncClient, cluster: FakeCluster, size: str
 ) -> None:
     keys = [b"%03d" % number for number in range(100)]
@@ -99,10 +99,10 @@ async def test_a_cursor_of_its_midst_goes_on_there(
         await follow(changes, mirror, lambda: mirror == cluster.data)
 
 
-async def test_who_goes_on_in_its_midst_can_stop_again_before_more_of_it_comes(
+async def test_a_resumed_snapshot_can_be_interrupted_again_before_its_next_key(
     kv: AsyncClient,
 ) -> None:
-    """First come the changes of keys that were given before; the cursor knows what is missing."""
+    """Changes of keys already delivered come first; the cursor records which keys are missing."""
     await kv.put_many({"a": "1", "b": "1", "c": "1"})
     async with kv.snapshot_and_watch() as changes:
         assert (await anext(changes)).key == b"a"
@@ -114,7 +114,7 @@ async def test_who_goes_on_in_its_midst_can_stop_again_before_more_of_it_comes(
     assert [each.key for each in rest] == [b"b", b"c"]
 
 
-async def test_one_that_was_away_for_too_long_in_its_midst_is_told_once(
+async def test_resuming_a_snapshot_too_late_raises_history_gone_and_logs_nothing(
     kv: AsyncClient, cluster: FakeCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     await kv.put_many({"a": "1", "b": "1"})
@@ -131,7 +131,7 @@ async def test_one_that_was_away_for_too_long_in_its_midst_is_told_once(
     assert "never retrieved" not in caplog.text
 
 
-async def test_the_snapshot_goes_on_when_a_view_is_gone(
+async def test_the_snapshot_continues_after_its_views_expire(
     kv: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot, "SMALL_BYTES", 1)
@@ -154,21 +154,23 @@ async def test_a_snapshot_of_one_key_asks_its_partition_only(
 ) -> None:
     for partition in cluster.partitions:
         if partition is not cluster.partitions[cluster.partition_of(b"k")]:
-            partition.leader = 0  # nobody
+            partition.leader = 0  # no leader
     async with kv.snapshot_and_watch("k") as changes:
         assert await changes.take(wait_s=0.01) == []
         await kv.put("k", "v")
         assert (await anext(changes)).value == b"v"
 
 
-async def test_keys_alone_come_without_values(kv: AsyncClient, size: str) -> None:
+async def test_a_keys_only_snapshot_has_no_values(kv: AsyncClient, size: str) -> None:
     await kv.put("k", "v")
     async with kv.snapshot_and_watch(keys_only=True) as changes:
         change = await anext(changes)
         assert (change.key, change.value, change.is_snapshot) == (b"k", None, True)
 
 
-async def test_an_unreachable_cluster_is_told_in_time(cluster: FakeCluster) -> None:
+async def test_a_snapshot_of_an_unreachable_cluster_raises_unavailable(
+    cluster: FakeCluster,
+) -> None:
     for node in cluster.nodes.values():
         await node.stop()
     async with AsyncClient(cluster.endpoints, timeout_s=0.2) as kv:
@@ -176,10 +178,10 @@ async def test_an_unreachable_cluster_is_told_in_time(cluster: FakeCluster) -> N
             await anext(kv.snapshot_and_watch())
 
 
-async def test_a_partition_begins_to_keep_changes_when_it_is_asked_for_them(
+async def test_a_snapshot_misses_no_write_if_history_starts_only_at_its_first_poll(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
-    """And somebody writes between the question and that moment."""
+    """A write happens between the poll and the start of the history."""
     await kv.put("a", "1")
 
     async def begin(node: FakeNode, request: pb.EventsRequest, context: Any) -> pb.EventsResponse:

@@ -1,4 +1,4 @@
-"""Ranges of keys as few, and those who are interested in a key."""
+"""Merging key ranges into a few, and looking up the subscribers of a key."""
 
 from __future__ import annotations
 
@@ -31,7 +31,9 @@ def _any_holds(some: list[KeyRange], key: bytes) -> bool:
 
 
 @given(st.lists(ranges, max_size=12), st.integers(1, 12), keys)
-def test_united_ranges_are_few_and_hold_all(some: list[KeyRange], at_most: int, key: bytes) -> None:
+def test_covering_ranges_are_bounded_in_number_and_cover_all_inputs(
+    some: list[KeyRange], at_most: int, key: bytes
+) -> None:
     found = covering_ranges(some, at_most)
     assert len(found) <= at_most
     assert are_within(some, found)
@@ -40,7 +42,7 @@ def test_united_ranges_are_few_and_hold_all(some: list[KeyRange], at_most: int, 
         assert any(_holds(each, key) for each in found) == any(_holds(each, key) for each in some)
 
 
-def test_neighbours_with_most_in_common_become_one() -> None:
+def test_covering_ranges_merges_the_neighbors_with_the_longest_common_prefix() -> None:
     users = [(b"user/%d/" % number, b"user/%d0" % number) for number in range(10, 20)]
     assert covering_ranges([(b"a/", b"a0"), *users, (b"z/", b"z0")], at_most=3) == (
         (b"a/", b"a0"),
@@ -61,12 +63,14 @@ def test_neighbours_with_most_in_common_become_one() -> None:
         ((b"f", b"g"), False),
     ],
 )
-def test_whether_ranges_hold_another(wanted: KeyRange, is_held: bool) -> None:
+def test_are_within_tells_whether_ranges_cover_another_range(
+    wanted: KeyRange, is_held: bool
+) -> None:
     assert are_within([wanted], [(b"b", b"d"), (b"m", None)]) is is_held
 
 
 @given(st.lists(st.lists(ranges, max_size=3), max_size=8), keys)
-def test_the_index_finds_those_who_are_interested(
+def test_the_index_finds_the_subscribers_of_a_key(
     interests: list[list[KeyRange]], key: bytes
 ) -> None:
     index: SubscriberIndex[int] = SubscriberIndex()

@@ -1,11 +1,11 @@
-"""A question that lacks something is asked anew, but not so often that none is answered."""
+"""An outdated long poll is restarted, but not so often that no poll ever gets a response."""
 
 from __future__ import annotations
 
 from kvstore.client.watch.long_poll import GRACE_S_MAX, LongPoll
 
 
-def test_it_is_asked_anew_at_once_and_then_later_each_time() -> None:
+def test_an_outdated_poll_restarts_at_once_and_then_with_a_growing_grace_period() -> None:
     question = LongPoll()
     graces: list[float] = []
     for number in range(30):
@@ -21,7 +21,7 @@ def test_it_is_asked_anew_at_once_and_then_later_each_time() -> None:
     assert graces[-1] == GRACE_S_MAX
 
 
-def test_an_answer_ends_the_waiting_and_so_does_time() -> None:
+def test_the_grace_period_ends_with_time_and_is_reset_by_a_response() -> None:
     question = LongPoll()
     for _ in range(3):
         question.record_send([0], now_s=5.0)
@@ -34,7 +34,7 @@ def test_an_answer_ends_the_waiting_and_so_does_time() -> None:
     assert question.grace_s(now_s=7.0) == 0
 
 
-def test_a_partition_more_is_something_that_it_lacks() -> None:
+def test_an_added_partition_makes_a_poll_outdated() -> None:
     question = LongPoll()
     question.partitions, question.ranges = [1], ((b"a", b"b"),)
     question.record_send([1], now_s=0.0)

@@ -1,4 +1,4 @@
-"""Whatever nodes answer and whoever comes and goes, each gets its events once and in order."""
+"""Each subscriber gets its events once and in order, whatever nodes and other subscribers do."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ PARTITIONS = (0, 1)
 
 
 class Reader:
-    """Someone who follows a key, and checks what it is given."""
+    """A subscriber of one key, which checks what is delivered to it."""
 
     def __init__(self, first: bytes, positions: dict[int, int], takes: int) -> None:
         self.first = first
@@ -35,7 +35,7 @@ class Reader:
         self.given: dict[int, list[int]] = {partition: [] for partition in positions}
         self.through = dict(positions)
         self.takes = takes
-        """Every so many deliveries it is full."""
+        """The reader reports that it is full once in this many deliveries."""
         self.deliveries = 0
         self.who = FeedSubscriber(
             [(first, first + b"\0")], positions, self.deliver, events_only=False
@@ -50,7 +50,7 @@ class Reader:
 
 
 class SubscribersMachine(RuleBasedStateMachine):
-    """Partitions write; nodes answer late, twice, and behind each other."""
+    """Partitions get writes; nodes respond late, twice, and with different lags."""
 
     @initialize()
     def begin(self) -> None:
@@ -58,12 +58,12 @@ class SubscribersMachine(RuleBasedStateMachine):
         self.keys: dict[int, list[bytes]] = {partition: [] for partition in PARTITIONS}
         self.readers: list[Reader] = []
         self.asked: list[tuple[int, int, int, int, Sequence[KeyRange]]] = []
-        """What `answer` takes, of questions that are under way."""
+        """The arguments of `respond` for each poll in flight."""
 
     def answer(
         self, partition: int, after: int, most: int, lag: int, ranges: Sequence[KeyRange]
     ) -> PartitionResponse:
-        """About `ranges`, of a replica that has not applied the last `lag` writes."""
+        """Returns the response for `ranges` of a replica that lacks the last `lag` writes."""
         keys = self.keys[partition]
         known = len(keys) - min(lag, len(keys))
         through = max(after, min(known, after + most))
@@ -151,8 +151,8 @@ def test_events_of_a_transaction_carry_its_id_and_size(keys_only: bool) -> None:
     assert (second.value, second.transaction, second.transaction_writes) == (None, "0f", 7)
 
 
-def test_nothing_is_asked_for_between_the_keys_of_a_user_who_may_not_read_it() -> None:
-    """Else all who follow would be refused, and ask for themselves again and again."""
+def test_narrowing_stops_polling_the_gaps_between_subscribed_ranges() -> None:
+    """If the user may not read a gap, all subscribers would be denied and keep polling alone."""
     subscribers, ranges = (
         FeedSubscribers(keys_only=False),
         [(b"%03d" % n, b"%03d!" % n) for n in range(99)],
@@ -169,7 +169,7 @@ def test_nothing_is_asked_for_between_the_keys_of_a_user_who_may_not_read_it() -
     assert not subscribers.narrow(readers)
 
 
-def test_followers_come_and_go_without_a_look_at_all_others(
+def test_subscribers_join_and_leave_without_merging_the_ranges_of_all_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     subscribers = FeedSubscribers(keys_only=False)

@@ -13,7 +13,7 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client.fake_cluster import Context, FakeCluster, FakeNode
 
 
-async def test_what_is_so_already_is_not_waited_for(kv: AsyncClient) -> None:
+async def test_wait_for_returns_at_once_if_the_condition_already_holds(kv: AsyncClient) -> None:
     assert await kv.wait_for("k", "gone") is None
     revision = await kv.put("k", "v")
     found = await kv.wait_for("k")
@@ -22,7 +22,7 @@ async def test_what_is_so_already_is_not_waited_for(kv: AsyncClient) -> None:
     assert await kv.wait_for("k", "changed", revision=revision - 1) == found
 
 
-async def test_the_wait_ends_when_it_becomes_so(kv: AsyncClient) -> None:
+async def test_wait_for_returns_when_the_condition_becomes_true(kv: AsyncClient) -> None:
     waiting = asyncio.create_task(kv.wait_for("k"))
     await asyncio.sleep(0.05)
     await kv.put("k", "v")
@@ -43,8 +43,10 @@ async def test_the_wait_ends_when_it_becomes_so(kv: AsyncClient) -> None:
 
 
 @pytest.mark.parametrize("until", ["exists", "gone", "changed"])
-async def test_a_moment_is_enough(kv: AsyncClient, cluster: FakeCluster, until: Until) -> None:
-    """Right after the first look, somebody puts or deletes the key, and takes that back."""
+async def test_wait_for_notices_a_condition_that_holds_only_briefly(
+    kv: AsyncClient, cluster: FakeCluster, until: Until
+) -> None:
+    """Right after the first read, another client puts or deletes the key, and reverts that."""
     partition = cluster.partitions[cluster.partition_of(b"k")]
     if until == "gone":
         await kv.put("k", "before")
@@ -65,6 +67,6 @@ async def test_a_moment_is_enough(kv: AsyncClient, cluster: FakeCluster, until: 
     assert (found and found.value) == (b"v" if until == "exists" else None)
 
 
-async def test_timeout_ends(kv: AsyncClient) -> None:
+async def test_wait_for_raises_deadline_exceeded_at_its_timeout(kv: AsyncClient) -> None:
     with pytest.raises(DeadlineExceeded, match=r"key 'k' does not exist after 0\.1 s"):
         await kv.wait_for("k", timeout_s=0.1)

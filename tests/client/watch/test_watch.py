@@ -1,4 +1,4 @@
-"""Watches: what they give, and from where on."""
+"""Watches: which changes they deliver, and where they start."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.client.fake_cluster import FakeCluster
 PUT, DELETE, EXPIRY = ChangeKind.PUT, ChangeKind.DELETE, ChangeKind.EXPIRY
 
 
-async def test_a_watch_gives_what_happens_after_it_was_entered(kv: AsyncClient) -> None:
+async def test_a_watch_delivers_the_changes_made_after_it_was_entered(kv: AsyncClient) -> None:
     await kv.put("user/1", "before")
     async with kv.watch(prefix="user/") as changes:
         revision = await kv.put("user/1", "Ada")
@@ -34,7 +34,7 @@ async def test_a_watch_gives_what_happens_after_it_was_entered(kv: AsyncClient) 
     assert (delete.kind, delete.key, delete.value) == (DELETE, b"user/1", None)
 
 
-async def test_without_a_with_it_begins_with_the_loop(kv: AsyncClient) -> None:
+async def test_a_watch_without_a_with_block_starts_when_it_is_iterated(kv: AsyncClient) -> None:
     async def first() -> bytes:
         async for change in kv.watch("a"):
             return change.key
@@ -46,7 +46,7 @@ async def test_without_a_with_it_begins_with_the_loop(kv: AsyncClient) -> None:
     assert waiting.result() == b"a"
 
 
-async def test_a_cursor_goes_on_behind_the_last_change_that_was_given(
+async def test_a_cursor_resumes_after_the_last_delivered_change(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     keys = cluster.keys_of(2, 5)
@@ -59,7 +59,7 @@ async def test_a_cursor_goes_on_behind_the_last_change_that_was_given(
         assert [(await anext(rest)).key for _ in range(3)] == keys[2:]
 
 
-async def test_one_that_was_away_for_too_long_is_told_at_once(
+async def test_resuming_from_a_cursor_older_than_the_history_fails_at_once(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     async with kv.watch(prefix="a") as changes:
@@ -72,7 +72,7 @@ async def test_one_that_was_away_for_too_long_is_told_at_once(
             pass
 
 
-async def test_a_watch_of_a_codec_and_a_prefix_speaks_their_words(kv: AsyncClient) -> None:
+async def test_a_watch_applies_the_codec_and_prefix_of_its_client(kv: AsyncClient) -> None:
     app = kv.prefixed("app/").with_codec(Codec.JSON)
     async with app.watch(prefix="user/") as changes:
         await kv.put("app/user/1", '{"name":"Ada"}')
@@ -89,7 +89,7 @@ async def test_a_watch_of_a_codec_and_a_prefix_speaks_their_words(kv: AsyncClien
             kv.prefixed("app/user/x").watch(cursor=changes.cursor)
 
 
-async def test_changes_have_the_record_before_and_no_value_if_asked(kv: AsyncClient) -> None:
+async def test_a_watch_supports_the_previous_and_keys_only_options(kv: AsyncClient) -> None:
     first = await kv.put("k", "one")
     async with (
         kv.watch("k", previous=True) as with_previous,
@@ -102,7 +102,7 @@ async def test_changes_have_the_record_before_and_no_value_if_asked(kv: AsyncCli
         assert (await anext(without_values)).value is None
 
 
-async def test_an_end_of_a_ttl_is_a_change(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_a_watch_delivers_the_expiry_of_a_key(kv: AsyncClient, cluster: FakeCluster) -> None:
     async with kv.watch("k") as changes:
         await kv.put("k", "v", ttl=1)
         partition = cluster.partitions[cluster.partition_of(b"k")]
@@ -111,7 +111,7 @@ async def test_an_end_of_a_ttl_is_a_change(kv: AsyncClient, cluster: FakeCluster
         assert [(await anext(changes)).kind for _ in range(2)] == [PUT, EXPIRY]
 
 
-async def test_who_waits_for_a_change_can_be_cancelled_and_loses_none(kv: AsyncClient) -> None:
+async def test_a_cancelled_wait_for_a_change_loses_none(kv: AsyncClient) -> None:
     async with kv.watch("k") as changes:
         for number in range(20):
             waiting = asyncio.create_task(anext(changes))
@@ -125,14 +125,14 @@ async def test_who_waits_for_a_change_can_be_cancelled_and_loses_none(kv: AsyncC
 
 
 async def taken(changes: AsyncWatch, count: int) -> list[Change]:
-    """So many changes, taken some at a time."""
+    """Returns `count` changes, collected in batches with `take`."""
     found: list[Change] = []
     while len(found) < count:
         found += await changes.take(count - len(found))
     return found
 
 
-async def test_taking_ends_in_time_with_what_there_is(kv: AsyncClient) -> None:
+async def test_take_returns_the_available_changes_or_none_at_its_timeout(kv: AsyncClient) -> None:
     async with kv.watch() as changes:
         assert await changes.take(wait_s=0.01) == []
         await kv.put("k", "v")
@@ -152,7 +152,7 @@ async def test_a_closed_watch_ends_its_loops_and_keeps_its_cursor(kv: AsyncClien
         assert (await anext(rest)).value == b"later"
 
 
-async def test_progress_goes_on_while_other_keys_change(
+async def test_progress_advances_past_other_keys_only_when_a_change_is_delivered(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     watched, other = cluster.keys_of(1, 2)
@@ -164,7 +164,7 @@ async def test_progress_goes_on_while_other_keys_change(
         assert changes.progress[1] > revision
 
 
-async def test_a_watch_without_a_beginning_has_no_cursor(kv: AsyncClient) -> None:
+async def test_a_watch_that_has_not_started_has_no_cursor(kv: AsyncClient) -> None:
     with pytest.raises(InvalidArgument, match="inside of `async with`"):
         _ = kv.watch("k").cursor
 
@@ -181,8 +181,8 @@ async def test_a_closed_client_ends_its_watches(cluster: FakeCluster) -> None:
         await anext(kv.watch("k"))
 
 
-async def test_nothing_is_left_of_a_watch_that_failed(cluster: FakeCluster) -> None:
-    """What it raises leads to the frame of its reader, which holds it."""
+async def test_a_failed_watch_is_garbage_collected(cluster: FakeCluster) -> None:
+    """The traceback of its error refers to the reader's frame, which refers to the watch."""
 
     async def read(kv: AsyncClient) -> weakref.ref[AsyncWatch[bytes]]:
         changes = kv.watch("k")

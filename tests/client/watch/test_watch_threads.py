@@ -1,4 +1,4 @@
-"""Watches of programs without asyncio: loops, Ctrl-C, forks, and those who just leave."""
+"""Watches of the synchronous client: iteration, closing, Ctrl-C and forks."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.client.background import Background
 from tests.client.sync.test_forks import run
 
 
-def test_a_loop_gives_what_other_threads_write(background: Background) -> None:
+def test_a_sync_watch_delivers_the_writes_of_other_threads(background: Background) -> None:
     with Client(background.cluster.endpoints) as kv, kv.watch(prefix="k") as changes:
         writer = threading.Thread(target=lambda: [kv.put(f"k{n:03}", "v") for n in range(300)])
         writer.start()
@@ -24,7 +24,9 @@ def test_a_loop_gives_what_other_threads_write(background: Background) -> None:
     assert len(keys) == 300
 
 
-def test_a_cursor_is_behind_what_the_loop_was_given(background: Background) -> None:
+def test_the_cursor_of_a_sync_watch_resumes_after_the_last_delivered_change(
+    background: Background,
+) -> None:
     first, second = background.cluster.keys_of(1, 2)
     with Client(background.cluster.endpoints) as kv:
         with kv.watch() as changes:
@@ -37,7 +39,7 @@ def test_a_cursor_is_behind_what_the_loop_was_given(background: Background) -> N
         assert next(kv.watch(cursor=cursor)).key == second
 
 
-def test_all_there_is_and_then_a_wait_for_more(background: Background) -> None:
+def test_the_sync_client_supports_snapshot_and_watch_and_wait_for(background: Background) -> None:
     with Client(background.cluster.endpoints) as kv:
         kv.put("a", "1")
         with kv.snapshot_and_watch() as changes:
@@ -50,7 +52,9 @@ def test_all_there_is_and_then_a_wait_for_more(background: Background) -> None:
 
 
 @pytest.mark.parametrize("end", ["watch", "client"])
-def test_a_loop_ends_when_another_thread_closes(background: Background, end: str) -> None:
+def test_iteration_ends_when_another_thread_closes_the_watch_or_the_client(
+    background: Background, end: str
+) -> None:
     with Client(background.cluster.endpoints) as kv:
         changes = kv.watch("k").__enter__()
         ended: list[object] = []
@@ -88,7 +92,7 @@ def test_ctrl_c_ends_a_loop_that_waits_and_loses_nothing(background: Background)
     assert signal.getsignal(signal.SIGINT) is not None
 
 
-def test_a_child_cannot_go_on_in_the_parents_watch_but_behind_its_cursor(
+def test_a_child_cannot_use_the_watch_of_its_parent_but_can_resume_from_its_cursor(
     background: Background,
 ) -> None:
     run(
@@ -115,7 +119,7 @@ def test_a_child_cannot_go_on_in_the_parents_watch_but_behind_its_cursor(
     )
 
 
-def test_a_child_is_told_that_an_async_watch_is_its_parents(background: Background) -> None:
+def test_an_async_watch_raises_in_a_forked_child(background: Background) -> None:
     run(
         background,
         """

@@ -1,4 +1,4 @@
-"""Some events of an entry are what is left of it when the others are taken away."""
+"""Encoding a selection of a log entry's events leaves out the others and nothing else."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ EVENTS = Events(
 )
 
 
-def test_the_chosen_events_keep_all_that_belongs_to_them() -> None:
+def test_selected_events_keep_all_their_fields() -> None:
     some = decode_events(encode_selected_events(EVENTS, [1, 3], keys_only=False, previous=True))
     assert some == Events(
         (6, 8),
@@ -34,6 +34,6 @@ def test_values_and_previous_records_can_be_left_out() -> None:
     assert (some.keys, some.arguments, some.previous) == ([b"a", b"c", b"d"], [b""] * 3, None)
 
 
-def test_a_transaction_without_chosen_events_is_not_named() -> None:
+def test_a_transaction_without_selected_events_is_omitted() -> None:
     some = decode_events(encode_selected_events(EVENTS, [2, 3], keys_only=False, previous=False))
     assert some.transactions == [TransactionEvents(0, 2, 9, b"second")]

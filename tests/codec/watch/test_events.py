@@ -1,4 +1,4 @@
-"""Events of a log entry are found again as encoded, and a plain command needs no new encoding."""
+"""The events of a log entry round-trip, and a plain command needs no re-encoding."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ RICH = Events(
 
 
 @pytest.mark.parametrize("events", [EVENTS, RICH])
-def test_events_are_found_again(events: Events) -> None:
+def test_events_round_trip(events: Events) -> None:
     assert decode_events(encode_events(events)) == events
 
 
-def test_a_command_is_kept_as_it_came() -> None:
+def test_the_events_of_a_plain_command_reuse_its_encoded_body() -> None:
     command = encode_command(KINDS, EVENTS.keys, EVENTS.arguments)
     revisions = encode_results([7, 0])[REVISIONS_AT:]
     kept = events_of_command(revisions, command[BODY_AT:])
@@ -40,7 +40,9 @@ def test_a_command_is_kept_as_it_came() -> None:
 
 
 @pytest.mark.parametrize("data", [encode_events(EVENTS), encode_events(RICH)])
-def test_what_was_cut_or_grew_is_refused(data: bytes) -> None:
+def test_events_that_are_truncated_extended_or_of_an_unknown_format_are_refused(
+    data: bytes,
+) -> None:
     for end in range(len(data)):
         with pytest.raises(CodecError):
             decode_events(data[:end])

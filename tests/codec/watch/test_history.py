@@ -1,4 +1,4 @@
-"""What is ordered and stored about a history. These bytes are forever."""
+"""The retention command and the stored head of a watch history. The formats must be stable."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ HEAD_BYTES = bytes.fromhex(
 )
 
 
-def test_the_bytes_are_as_documented() -> None:
+def test_the_bytes_of_a_retention_command_and_a_history_head_are_as_documented() -> None:
     assert encode_retention(ORDER) == ORDER_BYTES
     assert decode_retention(ORDER_BYTES) == ORDER
     assert encode_head(HEAD) == HEAD_BYTES
     assert decode_head(HEAD_BYTES) == HEAD
 
 
-def test_what_was_cut_or_grew_or_is_of_another_format_is_refused() -> None:
+def test_truncations_trailing_bytes_and_unknown_formats_are_refused() -> None:
     for decode, data in ((decode_retention, ORDER_BYTES), (decode_head, HEAD_BYTES)):
         for end in range(len(data)):
             with pytest.raises(CodecError):
@@ -43,6 +43,6 @@ def test_what_was_cut_or_grew_or_is_of_another_format_is_refused() -> None:
             decode(b"\2" + data[1:])
 
 
-def test_a_history_begins_somewhere() -> None:
+def test_a_history_head_without_points_is_refused() -> None:
     with pytest.raises(CodecError):
         decode_head(HEAD_BYTES[:2] + bytes(4))

@@ -28,7 +28,7 @@ def ends() -> Iterator[Ends]:
             yield connection, peer
 
 
-def test_the_last_call_before_a_goaway_is_answered(ends: Ends) -> None:
+def test_the_last_call_before_a_goaway_gets_its_response(ends: Ends) -> None:
     connection, peer = ends
     peer.sendall(frames.goaway(1, ErrorCode.NO_ERROR) + answer(1, b"done"))
     assert connection.call(b"", b"", 30) == b"done"
@@ -60,11 +60,13 @@ def test_a_request_stays_within_the_window_of_its_stream(ends: Ends) -> None:
         ("::1", None, "[::1]:7"),
     ],
 )
-def test_the_names_of_a_host(host: str, in_handshake: bytes | None, in_header: str) -> None:
+def test_a_host_has_the_right_sni_name_and_authority_header(
+    host: str, in_handshake: bytes | None, in_header: str
+) -> None:
     assert (server_name(host), authority(host, 7)) == (in_handshake, in_header)
 
 
 @pytest.mark.parametrize("length", [126, 127, 128, 259])
-def test_short_commands_name_hosts_of_any_length(length: int) -> None:
+def test_encode_headers_supports_an_authority_of_any_length(length: int) -> None:
     headers = decode(encode_headers("/a.B/C", "https", "h" * length))
     assert (headers[":scheme"], headers[":authority"]) == ("https", "h" * length)

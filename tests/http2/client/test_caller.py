@@ -1,4 +1,4 @@
-"""The caller's end as a machine: how calls end."""
+"""The client side of a connection, on a fake transport: how calls end."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.http2.support import (
 )
 
 
-async def test_an_answer_is_read() -> None:
+async def test_a_unary_call_returns_its_response() -> None:
     client, _pipe = calling()
     future = client.unary(path("Echo"), b"", None, bytes)
     client.data_received(answer(1, b"answer"))
@@ -31,7 +31,7 @@ async def test_an_answer_is_read() -> None:
     assert not client.streams
 
 
-async def test_calls_above_what_a_goaway_names_fail_and_the_others_go_on() -> None:
+async def test_calls_above_the_last_stream_id_of_a_goaway_fail_and_the_others_continue() -> None:
     client, _pipe = calling()
     first, second = (client.unary(path("Echo"), b"", None, bytes) for _ in range(2))
     client.data_received(frames.goaway(1, ErrorCode.NO_ERROR, "stopping"))
@@ -52,7 +52,7 @@ async def test_a_first_goaway_that_names_all_streams_fails_none() -> None:
     assert await future == b"yes"
 
 
-async def test_a_caller_that_has_used_up_its_numbers_opens_no_more() -> None:
+async def test_a_client_that_has_exhausted_its_stream_ids_opens_no_more_calls() -> None:
     client, pipe = calling()
     client._next_stream_id = frames.STREAM_MAX
     assert holds(client.is_open)
@@ -65,7 +65,7 @@ async def test_a_caller_that_has_used_up_its_numbers_opens_no_more() -> None:
     assert await future == b"last"
 
 
-async def test_a_caller_opens_no_more_calls_than_the_peer_takes() -> None:
+async def test_a_client_respects_max_concurrent_streams() -> None:
     client, _pipe = calling()
     client.data_received(frames.settings([(Setting.MAX_CONCURRENT_STREAMS, 1)]))
     future = client.unary(path("Echo"), b"", None, bytes)
@@ -75,7 +75,7 @@ async def test_a_caller_opens_no_more_calls_than_the_peer_takes() -> None:
     assert client.is_open
 
 
-async def test_a_deadline_is_said_and_kept() -> None:
+async def test_a_deadline_is_sent_and_enforced() -> None:
     client, pipe = calling()
     future = client.unary(path("Wait"), b"", 0.01, bytes)
     with pytest.raises(CallFailed) as caught:
@@ -87,7 +87,7 @@ async def test_a_deadline_is_said_and_kept() -> None:
     assert frames.read_uint32(reset[3]) == ErrorCode.CANCEL
 
 
-async def test_deadlines_are_said_in_few_words_that_are_nearly_right() -> None:
+async def test_timeouts_are_rounded_down_to_few_distinct_header_values() -> None:
     client, pipe = calling()
     said: dict[str, int] = {}
     for timeout_ms in range(1, 60_000, 7):
@@ -161,7 +161,7 @@ UNUSABLE: dict[str, tuple[bytes, Code, str]] = {
 
 
 @pytest.mark.parametrize("name", list(UNUSABLE))
-async def test_an_answer_that_is_none_fails_its_call_alone(name: str) -> None:
+async def test_an_invalid_response_or_a_reset_fails_only_its_call(name: str) -> None:
     data, code, sentence = UNUSABLE[name]
     client, _pipe = calling()
     future, other = (client.unary(path("Echo"), b"", None, bytes) for _ in range(2))
@@ -175,7 +175,7 @@ async def test_an_answer_that_is_none_fails_its_call_alone(name: str) -> None:
     assert await other == b"fine"
 
 
-async def test_ok_without_an_answer_is_a_failure() -> None:
+async def test_status_ok_without_a_response_is_a_failure() -> None:
     client, _pipe = calling()
     future = client.unary(path("Echo"), b"", None, bytes)
     client.data_received(frames.frame(FrameType.HEADERS, 5, 1, RESPONSE_BLOCK + OK_TRAILERS))
@@ -183,7 +183,7 @@ async def test_ok_without_an_answer_is_a_failure() -> None:
         await future
 
 
-async def test_an_answer_that_cannot_be_decoded_is_a_failure() -> None:
+async def test_a_response_that_cannot_be_decoded_is_a_failure() -> None:
     def refuse(_data: bytes) -> Any:
         raise RuntimeError("nonsense")
 
@@ -194,7 +194,7 @@ async def test_an_answer_that_cannot_be_decoded_is_a_failure() -> None:
         await future
 
 
-async def test_a_call_that_is_answered_before_it_was_sent_is_not_sent_to_its_end() -> None:
+async def test_an_early_response_resets_the_rest_of_the_request() -> None:
     client, pipe = calling()
     small_window(client, 10)
     future = client.unary(path("Echo"), bytes(100), None, bytes)

@@ -1,4 +1,4 @@
-"""Names that are slow to look up, or stand for several addresses."""
+"""Connecting to host names that resolve slowly or to several addresses."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Names = dict[str, list[str]]
 
 @pytest.fixture
 def names(monkeypatch: pytest.MonkeyPatch) -> Names:
-    """What the name server says."""
+    """The addresses that the fake DNS server returns, by name."""
     names: Names = {}
 
     def look_up(name: str, *_: object, **__: object) -> list[tuple[object, ...]]:
@@ -35,7 +35,7 @@ def names(monkeypatch: pytest.MonkeyPatch) -> Names:
 
 @pytest.fixture
 def silent(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
-    """The name server does not answer; the names that it was asked for."""
+    """Makes DNS lookups hang. Yields the names that were looked up."""
     asked: list[str] = []
     end = threading.Event()
 
@@ -67,13 +67,13 @@ async def test_every_address_of_a_name_is_tried(names: Names) -> None:
             link.disconnect("done")
 
 
-async def test_where_no_address_answers_the_error_names_each(names: Names) -> None:
+async def test_the_error_names_each_address_if_none_accepts(names: Names) -> None:
     names["store.test"] = ["127.0.0.2", "127.0.0.3"]
     with pytest.raises(ConnectionError, match=r"127\.0\.0\.2.*; .*127\.0\.0\.3"):
         await connect(f"store.test:{unused_port()}", 20)
 
 
-async def test_nodes_behind_one_name_are_reached_one_after_another(names: Names) -> None:
+async def test_connections_to_one_name_are_spread_over_its_addresses(names: Names) -> None:
     port = unused_port()
     names["store.test"] = hosts = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
 
@@ -93,7 +93,7 @@ async def test_nodes_behind_one_name_are_reached_one_after_another(names: Names)
             each.disconnect("done")
 
 
-def test_a_peer_that_resets_the_connection_at_once_is_no_surprise_to_uvloop() -> None:
+def test_the_self_connection_check_survives_an_immediate_reset_on_uvloop() -> None:
     async def main() -> None:
         with socket.create_server(("127.0.0.1", 0)) as server:
             ours = socket.create_connection(server.getsockname())

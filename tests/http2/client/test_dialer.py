@@ -1,4 +1,4 @@
-"""Connections that are made when they are wanted, and anew when they are lost."""
+"""The dialer connects on demand, and reconnects when a connection is lost."""
 
 from __future__ import annotations
 
@@ -54,7 +54,10 @@ async def link_of(dialer: Dialer) -> ClientLink:
 
 @asynccontextmanager
 async def raw_server(said: bytes = b"") -> AsyncIterator[tuple[str, list[bytes]]]:
-    """Says `said` and nothing more; the address, and what connections said until they ended."""
+    """Runs a server that sends `greeting` and nothing more.
+
+    Yields its address and a list of the bytes received on each closed connection.
+    """
     heard: list[bytes] = []
 
     async def meet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -69,7 +72,7 @@ async def raw_server(said: bytes = b"") -> AsyncIterator[tuple[str, list[bytes]]
         server.close()  # without waiting for its connections
 
 
-async def test_nothing_is_connected_before_it_is_wanted() -> None:
+async def test_the_dialer_connects_only_on_demand() -> None:
     links: list[ServerLink] = []
     async with direct_server(Service(), links) as address:
         dialer = dialer_to(address)
@@ -85,16 +88,16 @@ async def test_nothing_is_connected_before_it_is_wanted() -> None:
         await until(lambda: links[0].is_closed)
 
 
-async def test_a_port_where_nobody_listens_is_refused_and_left_alone_for_a_while() -> None:
+async def test_a_refused_connection_starts_a_backoff() -> None:
     dialer = dialer_to(f"127.0.0.1:{unused_port()}", backoff_s_min=30, backoff_s_max=30)
     assert not await dialer.connected(20)
     assert "cannot connect to 127.0.0.1:" in dialer.problem
     assert dialer.is_down
-    assert not await dialer.connected(20), "too early: at once"
+    assert not await dialer.connected(20), "fails at once during the backoff"
     await dialer.close()
 
 
-async def test_pauses_between_attempts_grow_up_to_a_bound() -> None:
+async def test_the_backoff_grows_up_to_a_limit() -> None:
     loop = asyncio.get_running_loop()
     dialer = dialer_to(f"127.0.0.1:{unused_port()}", backoff_s_min=1, backoff_s_max=5)
     waits = []
@@ -111,14 +114,14 @@ async def test_pauses_between_attempts_grow_up_to_a_bound() -> None:
 @pytest.mark.parametrize(
     "address", ["127.0.0.1:99999", "127.0.0.1:port", "nowhere", "127.0.0.1:-1", "a..b:1"]
 )
-async def test_an_address_that_is_none_is_a_failed_attempt(address: str) -> None:
+async def test_an_invalid_address_is_a_failed_attempt(address: str) -> None:
     dialer = dialer_to(address)
     assert not await dialer.connected(20)
     assert f"cannot connect to {address}" in dialer.problem
     await dialer.close()
 
 
-async def test_a_peer_that_accepts_and_says_nothing_is_given_up() -> None:
+async def test_connecting_to_a_peer_that_accepts_but_sends_nothing_times_out() -> None:
     async with raw_server() as (address, heard):
         dialer = dialer_to(address, connect_timeout_s=0.05, backoff_s_min=30, backoff_s_max=30)
         assert not await dialer.connected(20)
@@ -138,7 +141,9 @@ async def test_a_peer_that_accepts_and_says_nothing_is_given_up() -> None:
         (frames.goaway(0, frames.ErrorCode.NO_ERROR, "full"), "received a frame of type 7"),
     ],
 )
-async def test_a_peer_that_speaks_something_else_is_given_up(said: bytes, why: str) -> None:
+async def test_connecting_to_a_peer_that_speaks_another_protocol_fails(
+    said: bytes, why: str
+) -> None:
     async with raw_server(said) as (address, _heard):
         dialer = dialer_to(address)
         assert not await dialer.connected(20)
@@ -150,7 +155,7 @@ async def test_waiting_for_a_connection_has_a_deadline_of_its_own() -> None:
     async with raw_server() as (address, _heard):
         dialer = dialer_to(address)
         assert not await dialer.connected(0.01)
-        assert not dialer.is_down, "the attempt goes on"
+        assert not dialer.is_down, "the attempt continues"
         await dialer.close()
 
 
@@ -161,7 +166,7 @@ async def test_closing_ends_an_attempt() -> None:
         await asyncio.sleep(0)
         await dialer.close()
         assert not await waiting
-        assert not await dialer.connected(20), "closed for good"
+        assert not await dialer.connected(20), "closed permanently"
         dialer.start()
         assert dialer._connecting is None
 
@@ -174,7 +179,7 @@ async def test_closing_while_the_peer_is_awaited_closes_the_connection() -> None
         await until(lambda: heard)
 
 
-async def test_a_connection_that_was_forgotten_is_given_up_where_the_peer_takes_new_ones() -> None:
+async def test_a_half_open_connection_is_dropped_if_the_peer_responds_on_a_new_one() -> None:
     async with raw_server(SETTINGS) as (address, _heard):
         dialer = dialer_to(address, idle_s=0.02)
         link = await link_of(dialer)
@@ -201,7 +206,7 @@ async def test_a_peer_that_was_only_busy_keeps_its_connection() -> None:
 
     async def meet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         visitors.append(writer)
-        if len(visitors) == 2:  # it has time again, and sees to the older one first
+        if len(visitors) == 2:  # no longer busy: it serves the older connection first
             visitors[0].write(frames.frame(FrameType.PING, frames.ACK, 0, bytes(8)))
         writer.write(SETTINGS)
         await reader.read()
@@ -221,12 +226,12 @@ async def test_a_peer_that_was_only_busy_keeps_its_connection() -> None:
         await until(lambda: len(gone) == 2)
 
 
-async def test_a_peer_that_comes_back_is_connected_again() -> None:
+async def test_the_dialer_reconnects_to_a_restarted_peer() -> None:
     port = unused_port()
     dialer = dialer_to(f"127.0.0.1:{port}")
     for _ in range(3):
         async with direct_server(Service(), port=port):
-            while not await dialer.connected(20):  # as soon as it is time
+            while not await dialer.connected(20):  # until the backoff ends
                 await asyncio.sleep(0.005)
             link = await link_of(dialer)
             assert await link.unary(path("Echo"), b"again", 20, bytes) == b"again"
@@ -235,7 +240,7 @@ async def test_a_peer_that_comes_back_is_connected_again() -> None:
     await dialer.close()
 
 
-async def test_numbers_that_are_used_up_make_another_connection_while_calls_finish() -> None:
+async def test_exhausted_stream_ids_open_a_new_connection_while_calls_finish() -> None:
     service, links = Service(), list[ServerLink]()
     async with direct_server(service, links) as address:
         dialer = dialer_to(address, idle_s=0.01)
@@ -267,8 +272,8 @@ async def test_connections_that_were_replaced_are_not_kept() -> None:
 
 
 async def test_a_connection_to_itself_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    # TCP connects a socket to itself when the port that it was given happens to be the one that it
-    # asks for; here it is bound to it.
+    # TCP connects a socket to itself if its ephemeral port happens to be the destination port.
+    # This test forces that by binding the socket to that port.
     port = unused_port()
     loop = asyncio.get_running_loop()
     create: Any = loop.create_connection

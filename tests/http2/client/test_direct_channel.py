@@ -1,4 +1,4 @@
-"""The client's channel, against nodes' servers and gRPC's own."""
+"""The client's channel, against a node's server and a grpcio server."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ REQUEST = admin_pb2.StatusRequest()
 
 
 class Admin:
-    """Answers GetMap and Status, the latter when it may."""
+    """Serves `GetMap` at once, and `Status` when `go` is set."""
 
     def __init__(self) -> None:
         self.go = asyncio.Event()
@@ -72,20 +72,22 @@ async def channel(address: str) -> AsyncIterator[DirectChannel]:
     await channel.close()
 
 
-async def test_a_call_connects_by_itself(channel: DirectChannel) -> None:
+async def test_a_call_connects_automatically(channel: DirectChannel) -> None:
     answer = await channel.call(GET_MAP, admin_pb2.GetMapRequest(), 20)
     assert isinstance(answer, admin_pb2.GetMapResponse)
     assert channel.is_ready()
     assert not channel.is_down()
 
 
-async def test_to_ask_whether_it_is_ready_connects(channel: DirectChannel) -> None:
+async def test_a_channel_is_ready_once_it_has_connected(channel: DirectChannel) -> None:
     assert not channel.is_ready()
     assert await channel.connected(20)
     assert channel.is_ready()
 
 
-async def test_a_deadline_passes(channel: DirectChannel, admin: Admin) -> None:
+async def test_a_call_past_its_deadline_fails_and_is_cancelled_on_the_server(
+    channel: DirectChannel, admin: Admin
+) -> None:
     assert await channel.connected(20)
     with pytest.raises(CallFailed) as caught:
         await channel.call(STATUS, REQUEST, 0.3)
@@ -104,7 +106,7 @@ async def test_a_caller_that_is_cancelled_cancels_its_call(
     await until(lambda: admin.cancelled == 1)
 
 
-async def test_a_channel_that_is_closed_says_so_to_those_who_wait(
+async def test_closing_a_channel_fails_pending_and_later_calls(
     channel: DirectChannel, admin: Admin
 ) -> None:
     asking = asyncio.ensure_future(channel.call(STATUS, REQUEST, 60))
@@ -124,7 +126,7 @@ async def test_a_method_that_the_node_does_not_know_is_unimplemented(
     assert caught.value.code is Code.UNIMPLEMENTED
 
 
-async def test_nobody_there_is_unavailable_with_the_reason_and_the_channel_down() -> None:
+async def test_a_call_to_a_closed_port_is_unavailable_with_the_reason() -> None:
     address = f"127.0.0.1:{unused_port()}"
     channel = DirectChannel(address)
     with pytest.raises(CallFailed, match=f"cannot connect to {address}") as caught:
@@ -133,7 +135,7 @@ async def test_nobody_there_is_unavailable_with_the_reason_and_the_channel_down(
     await channel.close()
 
 
-def test_the_client_does_without_the_library_of_grpc() -> None:
-    """It takes longer to load than a get takes."""
+def test_importing_the_client_does_not_import_grpcio() -> None:
+    """Importing grpcio takes longer than a get."""
     code = "import sys; from kvstore import AsyncClient; sys.exit('grpc' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

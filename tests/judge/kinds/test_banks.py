@@ -1,4 +1,4 @@
-"""Banks: their sums, and each account."""
+"""The judge's checks of banks: the total, and the balance of each account."""
 
 from __future__ import annotations
 
@@ -39,19 +39,19 @@ def bank(*rows: str) -> History:
     return history
 
 
-def test_money_may_move() -> None:
+def test_transfers_that_preserve_the_total_pass() -> None:
     transfer = Operation(1, OpKind.TRANSFER, b"bank", 0, OpOutcome.UNKNOWN)
     history = History([balances(50, 50), transfer, balances(0, 100), balances(120, -20)])
     assert judge_bank(history.operations, 100) == []
 
 
 @pytest.mark.parametrize("numbers", [(50, 40), (50, 60), (), (100, 100)])
-def test_money_that_was_made_or_lost_is_found(numbers: tuple[int, ...]) -> None:
+def test_a_changed_total_is_found(numbers: tuple[int, ...]) -> None:
     (finding,) = judge_bank([balances(50, 50), balances(*numbers)], 100)
     assert f"add up to {sum(numbers)}, not to 100" in finding.text()
 
 
-def test_what_is_no_number_is_found() -> None:
+def test_a_non_numeric_balance_is_found() -> None:
     read = Operation(1, OpKind.BALANCES, b"bank", 0, OpOutcome.OK, 1, outputs=(b"50", b"many"))
     (finding,) = judge_bank([read], 50)
     assert "not a number" in finding.detail
@@ -68,7 +68,7 @@ def test_what_is_no_number_is_found() -> None:
         ("0-1 = 50 50", "2-3 a present", "4-5 = 20 80"),
     ],
 )
-def test_what_accounts_can_hold_is_right(rows: tuple[str, ...]) -> None:
+def test_valid_balances_pass(rows: tuple[str, ...]) -> None:
     assert judge_bank(bank(*rows).operations, 100) == []
 
 
@@ -90,19 +90,19 @@ def test_a_transfer_that_is_lost_or_counts_twice_is_found_though_the_sum_is_righ
     history = bank(*rows)
     findings = judge_bank(history.operations, 100)
     assert said in " ".join(finding.detail for finding in findings)
-    assert len(findings) == 2  # one of each account
+    assert len(findings) == 2  # one per account
     for finding in findings:
         assert finding.operations[0] is history.operations[0]
         assert finding.operations[-1] is history.operations[-1]
 
 
-def test_a_second_fault_of_an_account_is_told_like_the_first() -> None:
+def test_a_second_violation_on_an_account_is_reported_too() -> None:
     rows = ["0-1 = 50 50", "2-3 5 from 0 to 1", "4-5 = 40 60", "6-7 5 from 0 to 1", "8-9 = 30 70"]
     assert len(judge_bank(bank(*rows).operations, 100)) == 4
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_an_atomic_bank_is_not_accused(seed: int) -> None:
+def test_an_atomic_bank_causes_no_false_positives(seed: int) -> None:
     random = Random(seed)
     held = [50, 50, 50]
     rows = []
@@ -121,7 +121,7 @@ def test_an_atomic_bank_is_not_accused(seed: int) -> None:
     assert judge_bank(bank(*rows).operations, 150) == []
 
 
-def test_the_total_that_most_reads_add_up_to_is_told() -> None:
+def test_most_common_total_returns_the_most_frequent_sum_and_its_count() -> None:
     assert most_common_total([balances(50, 50), balances(90), balances(100), balances(1)]) == (
         100,
         2,

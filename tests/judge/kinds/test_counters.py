@@ -1,4 +1,4 @@
-"""Counters."""
+"""The judge's checks of counters."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, Recorded
 
 
 def counter(*rows: str) -> History:
-    """From rows such as `0-5 +2`, `3-? -1`, `4-5! +1` (failed), `4-5 +1=3` (it came to 3) and
-    `6-9 =1` (a read)."""
+    """Builds a history from rows such as `0-5 +2` and `3-? -1` (unknown outcome).
+
+    `4-5! +1` failed, `4-5 +1=3` returned 3, and `6-9 =1` is a read.
+    """
     history = History()
     for client, row in enumerate(rows):
         times, what = row.split()
@@ -62,7 +64,7 @@ def counter(*rows: str) -> History:
         ("0-9 +2=2", "0-9 -1=-1"),
     ],
 )
-def test_what_a_counter_can_hold_is_right(rows: tuple[str, ...]) -> None:
+def test_valid_counter_histories_pass(rows: tuple[str, ...]) -> None:
     assert judge_counter(counter(*rows).operations) == []
 
 
@@ -78,28 +80,28 @@ def test_what_a_counter_can_hold_is_right(rows: tuple[str, ...]) -> None:
         (("0-1! +1", "0-1 +1", "2-3 =2"), "1 to 1"),
     ],
 )
-def test_what_a_counter_cannot_hold_is_found(rows: tuple[str, ...], bounds: str) -> None:
+def test_a_read_outside_the_possible_bounds_is_found(rows: tuple[str, ...], bounds: str) -> None:
     (finding,) = judge_counter(counter(*rows).operations)
     assert f"it must have held {bounds}" in finding.detail
 
 
-def test_a_read_that_asked_for_less_is_not_judged() -> None:
+def test_a_stale_read_is_not_judged() -> None:
     history = counter("0-1 +1", "2-3 =")
     history.operations[-1].receipt = RecordedReceipt(0, level="stale")
     assert judge_counter(history.operations) == []
 
 
-def test_what_is_no_number_is_found_where_it_was_read() -> None:
+def test_a_read_of_a_non_numeric_value_is_found() -> None:
     (finding,) = judge_counter(counter("0-1 +1", "2-3 =many").operations)
     assert "it held many; it must have held 1 to 1" in finding.detail
 
 
-def test_what_is_no_number_is_named_where_it_was_asked_for() -> None:
+def test_an_increment_by_a_non_numeric_amount_is_rejected_as_invalid_input() -> None:
     with pytest.raises(ConfigurationError, match=r'input of increment is "\+some", not a decimal'):
         judge_counter(counter("0-1 +some").operations)
 
 
-def test_a_counter_that_nothing_lowers_does_not_fall() -> None:
+def test_a_counter_that_decreases_without_a_decrement_is_found() -> None:
     (finding,) = judge_counter(counter("0-? +5", "0-? +2", "1-2 =5", "3-4 =2").operations)
     assert "it held 2 after it had held 5" in finding.detail
     assert len(finding.operations) == 2
@@ -117,8 +119,6 @@ def test_a_counter_that_nothing_lowers_does_not_fall() -> None:
         (("0-1 +1=2", "0-3 +1=1", "4-5 +1=2"), "returned 2 and 2"),
     ],
 )
-def test_increments_that_came_to_what_they_cannot_are_found(
-    rows: tuple[str, ...], detail: str
-) -> None:
+def test_increments_with_impossible_results_are_found(rows: tuple[str, ...], detail: str) -> None:
     findings = judge_counter(counter(*rows).operations)
     assert any(detail in finding.detail for finding in findings)

@@ -1,4 +1,4 @@
-"""Lists: each element once, and every read a beginning of the next."""
+"""The judge's checks of lists: each element appears once, and each read is a prefix of the next."""
 
 from __future__ import annotations
 
@@ -14,8 +14,10 @@ from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, Recorded
 
 
 def operations(*rows: str) -> list[Operation]:
-    """From rows such as `0-1 append a`, `2-? append b`, `2-3! append c` (failed), `4-5 append d 8`
-    (it came to 8 bytes) and `4-5 get a;b`."""
+    """Builds operations from rows such as `0-1 append a`, `2-? append b` and `4-5 get a;b`.
+
+    `2-3! append c` failed, and `4-5 append d 8` returned a length of 8 bytes.
+    """
     found = []
     for client, row in enumerate(rows):
         times, op, *words = row.split()
@@ -56,7 +58,7 @@ def operations(*rows: str) -> list[Operation]:
         ("0-1 append a 1", "2-3 append bc 4", "4-5 get a;bc"),
     ],
 )
-def test_what_a_list_can_hold_is_right(rows: tuple[str, ...]) -> None:
+def test_valid_list_histories_pass(rows: tuple[str, ...]) -> None:
     assert judge_list(operations(*rows)) == []
 
 
@@ -77,7 +79,7 @@ def test_what_a_list_can_hold_is_right(rows: tuple[str, ...]) -> None:
         (("0-9 append a 2", "0-9 append b 2", "10-11 get b;a"), '"a" ends at byte 4'),
     ],
 )
-def test_what_it_cannot_hold_is_found(rows: tuple[str, ...], detail: str) -> None:
+def test_invalid_list_histories_are_found(rows: tuple[str, ...], detail: str) -> None:
     (finding,) = judge_list(operations(*rows))
     assert detail in finding.text()
     assert len(finding.operations) <= 3
@@ -89,12 +91,12 @@ def test_an_element_that_two_operations_append_cannot_be_judged() -> None:
 
 
 @pytest.mark.parametrize("element", [b"", b"a;b"])
-def test_an_element_is_something_without_a_separator(element: bytes) -> None:
+def test_an_element_must_be_non_empty_and_contain_no_separator(element: bytes) -> None:
     with pytest.raises(ValueError, match=r"input is .* does not fit op append"):
         Operation(1, OpKind.APPEND, b"l", 0, OpOutcome.OK, 1, input=element)
 
 
-def test_reads_that_asked_for_less_are_not_judged() -> None:
+def test_stale_reads_are_not_judged() -> None:
     asked = operations("0-1 append a", "2-3 get")
     asked[1].receipt = RecordedReceipt(1, level="stale")
     assert judge_list(asked) == []
@@ -102,7 +104,7 @@ def test_reads_that_asked_for_less_are_not_judged() -> None:
 
 @st.composite
 def small_lists(draw: st.DrawFn) -> list[Operation]:
-    """Up to six operations on one list, with few moments: good ones and bad ones."""
+    """Draws up to six operations on one list, valid or not, with few distinct times."""
     rows = []
     elements = ["a", "b", "c"]
     for element in elements[: draw(st.integers(0, 3))]:
@@ -120,7 +122,7 @@ def small_lists(draw: st.DrawFn) -> list[Operation]:
 
 
 def can_be_ordered(left: list[Operation], content: tuple[bytes, ...] = ()) -> bool:
-    """The definition: by trying all orders."""
+    """Decides by brute force whether the operations can be linearized."""
     if all(each.outcome is OpOutcome.UNKNOWN for each in left):
         return True
     for operation in left:
@@ -137,6 +139,6 @@ def can_be_ordered(left: list[Operation], content: tuple[bytes, ...] = ()) -> bo
 
 @settings(max_examples=200)
 @given(small_lists())
-def test_the_verdict_is_that_of_trying_all_orders(asked: list[Operation]) -> None:
+def test_the_verdict_agrees_with_brute_force(asked: list[Operation]) -> None:
     left = [each for each in asked if each.outcome is not OpOutcome.FAIL]
     assert (judge_list(asked) == []) == can_be_ordered(left)

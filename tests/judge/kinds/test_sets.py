@@ -1,4 +1,4 @@
-"""Sets."""
+"""The judge's checks of sets."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kvstore.proof.judge.sets import judge_set
 
 
 def operations(*rows: str) -> History:
-    """From rows such as `0-1 add a`, `2-? remove a`, `2-3! add a` (failed), `4-5 members a b`."""
+    """Parses rows such as `0-1 add a`, `2-? remove a`, `2-3! add a` (failed), `4-5 members a`."""
     history = History()
     for client, row in enumerate(rows):
         times, op, *elements = row.split()
@@ -49,7 +49,7 @@ def operations(*rows: str) -> History:
         ("0-1 add a", "1-2 members", "3-4 members a"),
     ],
 )
-def test_what_a_set_can_hold_is_right(rows: tuple[str, ...]) -> None:
+def test_valid_set_histories_pass(rows: tuple[str, ...]) -> None:
     assert judge_set(operations(*rows).operations) == []
 
 
@@ -69,28 +69,30 @@ def test_what_a_set_can_hold_is_right(rows: tuple[str, ...]) -> None:
         (("0-1 add a", "2-3 members a a"), '"a" is duplicated'),
     ],
 )
-def test_what_a_set_cannot_hold_is_found(rows: tuple[str, ...], detail: str) -> None:
+def test_lost_resurrected_made_up_and_duplicated_elements_are_found(
+    rows: tuple[str, ...], detail: str
+) -> None:
     findings = judge_set(operations(*rows).operations)
-    if not detail:  # an add without an answer may take effect after the remove
+    if not detail:  # an add of unknown outcome may take effect after the remove
         assert findings == []
         return
     (finding,) = findings
     assert detail in finding.text()
 
 
-def test_reads_that_asked_for_less_are_not_judged() -> None:
+def test_session_reads_are_not_judged() -> None:
     history = operations("0-1 add a", "2-3 members")
     history.operations[1].receipt = RecordedReceipt(0, level="session")
     assert judge_set(history.operations) == []
 
 
-def test_a_loss_is_told_once() -> None:
+def test_a_lost_element_is_reported_once() -> None:
     (finding,) = judge_set(operations("0-1 add a", "2-3 members", "4-5 members").operations)
     assert finding.operations[-1].invoked_ns == 2
 
 
 @pytest.mark.timeout(30)
-def test_members_that_come_and_go_take_time_in_proportion() -> None:
+def test_judging_many_adds_and_removes_takes_linear_time() -> None:
     rows = []
     for number in range(10_000):
         at = 10 * number
@@ -100,7 +102,7 @@ def test_members_that_come_and_go_take_time_in_proportion() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_an_atomic_set_is_not_accused(seed: int) -> None:
+def test_an_atomic_set_causes_no_false_positives(seed: int) -> None:
     random = Random(seed)
     members: list[bytes] = []
     history = History()

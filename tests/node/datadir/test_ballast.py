@@ -1,4 +1,5 @@
-"""Room that a start gives up, and takes back as far as there is any."""
+"""The ballast file reserves disk space, which a start releases and then reserves again if it
+can."""
 
 from __future__ import annotations
 
@@ -20,7 +21,7 @@ def files() -> MemoryFileSystem:
     return files
 
 
-def test_it_keeps_room_and_gives_all_of_it_up(files: MemoryFileSystem) -> None:
+def test_the_ballast_reserves_space_and_releases_all_of_it(files: MemoryFileSystem) -> None:
     ballast = Ballast(files, "/data", SIZE)
     ballast.restore()
     assert files.used_bytes == SIZE
@@ -33,7 +34,7 @@ def test_it_keeps_room_and_gives_all_of_it_up(files: MemoryFileSystem) -> None:
     ("room", "kept"),
     [(SIZE, SIZE), (SIZE - 1, SIZE // 2), (SIZE // 3, SIZE // 4), (1 << 16, 1 << 16), (1000, 0)],
 )
-def test_with_little_room_it_is_halved_and_made_whole_later(
+def test_the_ballast_is_halved_until_it_fits_and_is_restored_later(
     files: MemoryFileSystem, room: int, kept: int
 ) -> None:
     files.capacity_bytes = room
@@ -47,14 +48,14 @@ def test_with_little_room_it_is_halved_and_made_whole_later(
     assert files.used_bytes == SIZE
 
 
-def test_without_a_size_there_is_none(files: MemoryFileSystem) -> None:
+def test_a_tiny_ballast_size_creates_no_file(files: MemoryFileSystem) -> None:
     ballast = Ballast(files, "/data", 1000)
     ballast.restore()
     assert ballast.is_fully_reserved
     assert not files.exists(PATH)
 
 
-def test_a_disk_that_fails_is_no_lack_of_room(files: MemoryFileSystem) -> None:
+def test_an_io_error_is_not_mistaken_for_a_full_disk(files: MemoryFileSystem) -> None:
     files.fail("allocate", errno.EIO)
     with pytest.raises(OSError, match="Input/output error"):
         Ballast(files, "/data", SIZE).restore()

@@ -1,4 +1,4 @@
-"""The data directory: one process, one node, one cluster."""
+"""A data directory belongs to one process, one node and one cluster."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def snapshot(files: MemoryFileSystem) -> dict[str, bytes]:
 
 
 def refused(files: MemoryFileSystem, error: str, node_id: NodeId = N1) -> None:
-    """Opening fails with `error`, in one sentence, and changes nothing."""
+    """Asserts that opening fails with the one-line message `error`, and changes nothing."""
     before = snapshot(files)
     with pytest.raises(ConfigurationError, match=error) as failure:
         opened(files, node_id)
@@ -63,7 +63,7 @@ def refused(files: MemoryFileSystem, error: str, node_id: NodeId = N1) -> None:
     assert ": " in str(failure.value), "a reason, and what to do"
 
 
-def test_a_new_directory_is_made_and_knows_only_its_node() -> None:
+def test_a_new_directory_is_created_with_only_a_node_id() -> None:
     files = MemoryFileSystem()
     directory = opened(files)
     assert (directory.node_id, directory.cluster_id, directory.replica_id) == (N1, None, None)
@@ -72,7 +72,7 @@ def test_a_new_directory_is_made_and_knows_only_its_node() -> None:
     assert files.contents(f"{PATH}/LOCK") == b"%d\n" % os.getpid()
 
 
-def test_what_is_recorded_is_known_at_the_next_start_and_after_a_crash() -> None:
+def test_a_recorded_identity_survives_a_crash() -> None:
     files = MemoryFileSystem()
     directory = opened(files)
     directory.record_identity("c1", ReplicaId(7))
@@ -95,7 +95,7 @@ def test_the_identity_is_recorded_once() -> None:
     assert (directory.cluster_id, directory.replica_id) == ("c1", 7)
 
 
-def test_the_documented_identity_is_what_is_written() -> None:
+def test_the_identity_file_has_the_documented_format() -> None:
     identity = Identity(N1, "c1", ReplicaId(7), 12345, {ReplicaId(7): "10.0.0.1:7001"})
     assert encode_identity(identity).decode() == (
         "{\n"
@@ -113,7 +113,7 @@ def test_the_documented_identity_is_what_is_written() -> None:
     assert decode_identity(encode_identity(identity)) == identity
 
 
-def test_rebuilds_in_a_row_are_counted_until_they_are_forgotten() -> None:
+def test_consecutive_rebuilds_are_counted_until_they_are_reset() -> None:
     files, directory = used()
     for number in range(1, 4):
         directory.mark_damaged("a checksum is wrong")
@@ -150,10 +150,10 @@ def test_a_directory_of_format_1_is_given_an_incarnation() -> None:
     assert opened(files).incarnation == directory.incarnation
 
 
-# Lives
+# Incarnations
 
 
-def test_each_directory_has_an_incarnation_of_its_own_for_as_long_as_it_is_there() -> None:
+def test_each_directory_has_a_unique_and_durable_incarnation() -> None:
     first, second = MemoryFileSystem(), MemoryFileSystem()
     incarnations = {
         DataDirectory.open(PATH, N1, files, 1, random).incarnation
@@ -167,7 +167,7 @@ def test_each_directory_has_an_incarnation_of_its_own_for_as_long_as_it_is_there
 MEMBERS = {ReplicaId(1): "a:1", ReplicaId(9): "b:1"}
 
 
-def test_one_that_joins_keeps_its_incarnation_and_knows_the_others() -> None:
+def test_a_joining_node_keeps_its_incarnation_and_records_the_members() -> None:
     files = MemoryFileSystem()
     directory = opened(files)
     incarnation = directory.incarnation
@@ -193,7 +193,7 @@ def used() -> tuple[MemoryFileSystem, DataDirectory]:
     return files, directory
 
 
-def test_damage_is_remembered_with_the_incarnation_that_will_follow() -> None:
+def test_damage_is_recorded_with_the_next_incarnation() -> None:
     files, directory = used()
     assert directory.damage is None
     damage = directory.mark_damaged("a checksum is wrong")
@@ -231,7 +231,7 @@ def test_only_the_last_incarnation_is_kept_aside() -> None:
     assert files.list(f"{PATH}/set-aside/log") == ["other"]
 
 
-def test_the_power_may_go_at_every_operation_of_a_new_incarnation() -> None:
+def test_beginning_an_incarnation_survives_power_loss_at_every_operation() -> None:
     for seed in range(3):
         for point in range(100):
             files, directory = used()
@@ -249,7 +249,7 @@ def test_the_power_may_go_at_every_operation_of_a_new_incarnation() -> None:
                 assert (directory.damage, directory.replica_id) == (damage, 7)
                 directory.begin_incarnation("c1", ReplicaId(9), MEMBERS)
             assert (directory.replica_id, directory.incarnation) == (9, damage.next_incarnation)
-            assert not files.exists(f"{PATH}/log"), "what is damaged is never taken up again"
+            assert not files.exists(f"{PATH}/log"), "damaged data is never reused"
             assert files.contents(f"{PATH}/set-aside/log/file") == b"log"
             assert files.contents(f"{PATH}/set-aside/engine/file") == b"engine"
             if ended:
@@ -258,7 +258,7 @@ def test_the_power_may_go_at_every_operation_of_a_new_incarnation() -> None:
             pytest.fail("it never ended")
 
 
-def test_a_mark_that_is_damaged_itself_is_not_guessed_at() -> None:
+def test_a_corrupt_damage_marker_is_refused() -> None:
     files, directory = used()
     directory.mark_damaged("a checksum is wrong")
     content = files.contents(f"{PATH}/DAMAGED")
@@ -276,7 +276,7 @@ def test_a_directory_in_use_names_the_process_that_uses_it() -> None:
     opened(files).close()
 
 
-def test_a_directory_in_use_says_so_even_before_its_process_wrote_its_id() -> None:
+def test_a_locked_directory_is_refused_even_before_its_owner_writes_its_pid() -> None:
     files = made()
     files.lock(f"{PATH}/LOCK", b"")
     refused(files, r"in use by process \(unknown\)")
@@ -309,7 +309,7 @@ def test_the_format_rises_with_the_clusters_level() -> None:
     "content",
     [b"", b"{", b"[]", b"null", b"{}", b"\xff\xfe", b"[" * 60_000, bytes(200)],
 )
-def test_bytes_that_are_no_identity_are_refused(content: bytes) -> None:
+def test_a_malformed_identity_file_is_refused(content: bytes) -> None:
     files = made()
     files.replace(IDENTITY, content)
     refused(files, "IDENTITY is damaged .*: restore it")
@@ -323,7 +323,7 @@ def test_an_identity_without_a_field_is_damaged() -> None:
 
 
 def test_no_flipped_bit_changes_an_identity() -> None:
-    """Each is noticed, or changes only what carries no meaning, such as a space."""
+    """Each flip is detected, or changes only something insignificant, such as whitespace."""
     files = made(Identity(N1, "c1", ReplicaId(7)))
     whole = files.contents(IDENTITY)
     noticed = 0
@@ -341,7 +341,7 @@ def test_no_flipped_bit_changes_an_identity() -> None:
     assert noticed > 8 * len(whole.replace(b" ", b"").replace(b"\n", b"")) * 0.95
 
 
-def test_a_folder_with_other_things_in_it_is_refused() -> None:
+def test_a_folder_with_unrelated_files_is_refused() -> None:
     files = MemoryFileSystem()
     files.make_folder(PATH)
     files.put(f"{PATH}/thesis.tex", b"x")
@@ -349,8 +349,7 @@ def test_a_folder_with_other_things_in_it_is_refused() -> None:
 
 
 def lost(content: bytes | None) -> tuple[MemoryFileSystem, DataDirectory]:
-    """A directory with data, whose identity is gone or has other bytes; and what a start makes of
-    it."""
+    """Opens a directory with data after replacing its identity with `content`. None deletes it."""
     files, directory = used()
     directory.close()
     if content is None:
@@ -366,7 +365,7 @@ def lost(content: bytes | None) -> tuple[MemoryFileSystem, DataDirectory]:
     [(None, "IDENTITY is gone"), (b"", "is damaged: it is not JSON"), (bytes(99), "not JSON")],
 )
 def test_data_that_lost_their_identity_are_damaged(content: bytes | None, reason: str) -> None:
-    """Nobody can say which life's they are, so a new one has to take its place."""
+    """The incarnation of the data is unknown, so a new incarnation must replace it."""
     files, directory = lost(content)
     damage = directory.damage
     assert damage is not None
@@ -375,7 +374,7 @@ def test_data_that_lost_their_identity_are_damaged(content: bytes | None, reason
     assert (directory.cluster_id, directory.replica_id) == (None, None)
     files.crash()
     again = opened(files)
-    assert again.damage == damage, "the life to come is the one that was asked for"
+    assert again.damage == damage, "the next incarnation survives a crash"
     assert files.contents(f"{PATH}/log/file") == b"log", "nothing is touched yet"
     again.begin_incarnation("c1", ReplicaId(9), MEMBERS)
     files.crash()
@@ -385,7 +384,7 @@ def test_data_that_lost_their_identity_are_damaged(content: bytes | None, reason
     assert files.contents(f"{PATH}/set-aside/log/file") == b"log"
 
 
-def test_the_power_may_go_at_every_operation_after_an_identity_was_lost() -> None:
+def test_replacing_a_lost_identity_survives_power_loss_at_every_operation() -> None:
     for point in range(100):
         files, directory = lost(b"{")
         damage = directory.damage
@@ -409,8 +408,8 @@ def test_the_power_may_go_at_every_operation_after_an_identity_was_lost() -> Non
     pytest.fail("it never ended")
 
 
-def test_what_looks_like_a_data_directory_and_has_other_things_in_it_is_refused() -> None:
-    """The database of somebody else may have an IDENTITY and a log, too."""
+def test_a_foreign_database_that_resembles_a_data_directory_is_refused() -> None:
+    """Another program's database may also have an IDENTITY and a log."""
     files, directory = used()
     directory.close()
     files.replace(IDENTITY, b"5a0d2f0e-9d8e")
@@ -421,7 +420,7 @@ def test_what_looks_like_a_data_directory_and_has_other_things_in_it_is_refused(
 
 
 @pytest.mark.parametrize("name", ["lost+found", ".DS_Store"])
-def test_a_folder_is_empty_whatever_the_system_puts_into_each(name: str) -> None:
+def test_a_folder_with_only_system_files_counts_as_empty(name: str) -> None:
     files = MemoryFileSystem()
     files.make_folder(f"{PATH}/{name}")
     opened(files).close()
@@ -429,9 +428,11 @@ def test_a_folder_is_empty_whatever_the_system_puts_into_each(name: str) -> None
 
 @pytest.mark.parametrize("operation", ["make_folder", "create", "write", "sync", "rename"])
 @pytest.mark.parametrize("error", [errno.EACCES, errno.EROFS, errno.ENOSPC, errno.EIO])
-def test_what_the_system_refuses_is_a_configuration_error(operation: str, error: int) -> None:
+def test_a_file_system_error_while_opening_is_a_configuration_error(
+    operation: str, error: int
+) -> None:
     files = MemoryFileSystem()
-    # That there is no room for the process id in the lock file stops nobody: it is for people.
+    # The pid in the lock file is informational, so ENOSPC while writing it is ignored.
     is_of_lock = (operation, error) == ("write", errno.ENOSPC)
     files.fail(operation, error, after=1 if is_of_lock else 0)
     what = "free some space on its disk" if error == errno.ENOSPC else "make it a directory that"
@@ -440,7 +441,7 @@ def test_what_the_system_refuses_is_a_configuration_error(operation: str, error:
     opened(files).close()
 
 
-def test_a_mark_of_damage_takes_the_room_of_the_ballast_where_there_is_no_other() -> None:
+def test_marking_damage_on_a_full_disk_releases_the_ballast() -> None:
     files = made()
     files.put(f"{PATH}/{BALLAST_NAME}", bytes(100))
     directory = opened(files)
@@ -453,7 +454,7 @@ def test_a_mark_of_damage_takes_the_room_of_the_ballast_where_there_is_no_other(
     assert again.damage.reason == "a table is damaged"
 
 
-def test_a_mark_of_damage_that_finds_no_room_at_all_asks_for_some() -> None:
+def test_marking_damage_on_a_full_disk_without_ballast_asks_for_space() -> None:
     files = made()
     directory = opened(files)
     files.fail("write", errno.ENOSPC)
@@ -463,7 +464,7 @@ def test_a_mark_of_damage_that_finds_no_room_at_all_asks_for_some() -> None:
     assert directory.damage is None
 
 
-def test_an_identity_that_may_not_be_read_is_a_configuration_error() -> None:
+def test_an_unreadable_identity_is_a_configuration_error() -> None:
     files = made()
     files.fail("read", errno.EACCES)
     refused(files, "cannot be used .*IDENTITY: Permission denied.*: make it")
@@ -481,7 +482,7 @@ def test_an_identity_that_cannot_be_written_stays_as_it_was() -> None:
     assert opened(files).cluster_id == "c1"
 
 
-def test_the_power_may_go_at_every_operation_of_a_first_start() -> None:
+def test_a_first_start_survives_power_loss_at_every_operation() -> None:
     for seed in range(3):
         for point in range(100):
             files = MemoryFileSystem()
@@ -504,8 +505,8 @@ def test_the_power_may_go_at_every_operation_of_a_first_start() -> None:
         assert point > 10
 
 
-def test_an_identity_seen_after_the_process_died_stays_after_a_crash() -> None:
-    """Renamed, and the process died before the folder was synced."""
+def test_an_identity_read_after_a_process_crash_survives_power_loss() -> None:
+    """The process died after renaming the file, but before syncing the folder."""
     files = MemoryFileSystem()
     directory = opened(files)
     files.fail("sync_folder")
@@ -530,7 +531,7 @@ sys.stdin.read()
 """
 
 
-def test_another_process_keeps_the_directory_until_it_dies(tmp_path: Path) -> None:
+def test_another_process_holds_the_directory_lock_until_it_dies(tmp_path: Path) -> None:
     path = str(tmp_path / "n1")
     command = [sys.executable, "-c", HOLD, path]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:

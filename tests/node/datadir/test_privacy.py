@@ -1,4 +1,4 @@
-"""Only the node's user reads its data, whatever made the folder."""
+"""Only the node's user can read the data directory, whoever created it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def modes(folder: Path) -> set[str]:
     return {oct(stat.S_IMODE(path.stat().st_mode)) for path in (folder, *folder.rglob("*"))}
 
 
-def test_the_rights_of_others_are_taken_away(tmp_path: Path) -> None:
+def test_make_private_removes_the_permissions_of_group_and_others(tmp_path: Path) -> None:
     data = tmp_path / "data"
     (data / "log").mkdir(parents=True, mode=0o777)
     for name in ("IDENTITY", "log/0001"):
@@ -26,7 +26,7 @@ def test_the_rights_of_others_are_taken_away(tmp_path: Path) -> None:
     assert make_private(data) == 0
 
 
-def test_what_a_link_leads_to_elsewhere_is_left_alone(tmp_path: Path) -> None:
+def test_make_private_does_not_follow_symlinks_out_of_the_directory(tmp_path: Path) -> None:
     outside = tmp_path / "outside"
     outside.write_text("somebody's")
     outside.chmod(0o644)

@@ -1,4 +1,4 @@
-"""A disk that rots again and again is given up; long without damage, the count begins anew."""
+"""A node stops rebuilding after repeated damage. The count resets after hours without damage."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MEMBERS = {ReplicaId(1): "n1:7001"}
 
 
 def rebuilt(times: int) -> tuple[MemoryFileSystem, DataDirectory]:
-    """A node's directory that was rebuilt so often in a row."""
+    """Returns a data directory that was rebuilt `times` times in a row."""
     files = MemoryFileSystem()
     directory = DataDirectory.open(PATH, NodeId("n1"), files, 1, Random(1))
     for _ in range(times):
@@ -28,16 +28,16 @@ def rebuilt(times: int) -> tuple[MemoryFileSystem, DataDirectory]:
 
 
 @pytest.mark.parametrize(("times", "most"), [(0, 1), (2, 3), (5, 6)])
-def test_below_the_bound_damaged_data_are_replaced(times: int, most: int) -> None:
+def test_below_rebuilds_max_a_damaged_node_may_rebuild(times: int, most: int) -> None:
     _, directory = rebuilt(times)
     directory.mark_damaged("a bit has changed")
     check_rebuilds(directory, most)
 
 
 @pytest.mark.parametrize(("times", "most"), [(0, 0), (3, 3), (4, 3)])
-def test_from_then_on_the_node_stays_out(times: int, most: int) -> None:
+def test_at_rebuilds_max_a_damaged_node_refuses_to_start(times: int, most: int) -> None:
     files, directory = rebuilt(times)
-    check_rebuilds(directory, most)  # nothing is wrong with it
+    check_rebuilds(directory, most)  # passes while there is no damage
     directory.mark_damaged("a bit has changed")
     before = files.contents(f"{PATH}/IDENTITY")
     with pytest.raises(ConfigurationError) as refused:
@@ -51,7 +51,7 @@ def test_from_then_on_the_node_stays_out(times: int, most: int) -> None:
     assert files.contents(f"{PATH}/IDENTITY") == before
 
 
-def test_after_hours_without_damage_the_count_begins_anew() -> None:
+def test_the_rebuild_count_resets_after_hours_without_damage() -> None:
     _, directory = rebuilt(3)
     watch = RebuildResetTimer(directory, TICK_MS)
     for _ in range(REBUILDS_RESET_S - 1):
@@ -61,7 +61,7 @@ def test_after_hours_without_damage_the_count_begins_anew() -> None:
     assert directory.rebuilds == 0
 
 
-def test_a_restart_is_no_time_without_damage() -> None:
+def test_a_restart_resets_the_time_without_damage() -> None:
     _, directory = rebuilt(3)
     for _ in range(3):
         watch = RebuildResetTimer(directory, TICK_MS)
@@ -70,7 +70,7 @@ def test_a_restart_is_no_time_without_damage() -> None:
     assert directory.rebuilds == 3
 
 
-def test_nothing_is_written_where_nothing_was_counted() -> None:
+def test_the_reset_timer_writes_nothing_if_the_count_is_zero() -> None:
     files, directory = rebuilt(0)
     operations = files.operations
     watch = RebuildResetTimer(directory, TICK_MS)

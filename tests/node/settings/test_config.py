@@ -1,4 +1,4 @@
-"""The settings of a node: where they come from, and what is wrong with them."""
+"""Node settings: their sources, precedence and validation."""
 
 from __future__ import annotations
 
@@ -42,11 +42,11 @@ def test_a_node_needs_a_name_an_address_a_folder_and_the_initial_nodes() -> None
     assert settings.limits.value_bytes_max == 1 << 20
 
 
-def test_a_node_is_reached_by_its_address_in_initial_nodes_not_by_what_it_listens_on() -> None:
+def test_the_advertised_address_comes_from_initial_nodes_not_from_listen() -> None:
     assert load_settings(VALID).advertised_address == "10.0.0.1:7001"
 
 
-def test_a_way_to_a_peer_stands_for_its_address_and_changes_nothing_else() -> None:
+def test_peer_via_adds_a_route_and_leaves_initial_nodes_unchanged() -> None:
     assert load_settings(VALID).peer_routes == {}
     settings = load_settings(VALID | {"peer_via": "n3=localhost:9003"})
     assert settings.peer_routes == {"10.0.0.3:7001": "localhost:9003"}
@@ -119,7 +119,7 @@ def test_settings_cannot_be_changed() -> None:
         ({"colour": "red"}, "colour is not a setting"),
     ],
 )
-def test_wrong_settings_are_named_with_value_and_limit(
+def test_invalid_settings_are_reported_with_value_and_limit(
     changed: dict[str, object], sentence: str
 ) -> None:
     with pytest.raises(ConfigurationError) as caught:
@@ -128,7 +128,7 @@ def test_wrong_settings_are_named_with_value_and_limit(
     assert "\n" not in str(caught.value)
 
 
-def test_everything_that_is_missing_is_said_at_once() -> None:
+def test_all_missing_settings_are_reported_at_once() -> None:
     with pytest.raises(ConfigurationError) as caught:
         load_settings({})
     for name in ("node-id", "listen", "data-dir", "initial-nodes"):
@@ -150,7 +150,7 @@ def test_flags_win_over_the_environment_and_the_environment_over_the_file(
     assert settings.tick_ms == 50
 
 
-def test_variables_may_be_in_lower_case_and_an_empty_one_is_none(
+def test_variables_may_be_lower_case_and_empty_ones_are_ignored(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("kvstore_partitions", "5")
@@ -160,7 +160,7 @@ def test_variables_may_be_in_lower_case_and_an_empty_one_is_none(
     assert settings.replicas == NodeSettings.model_fields["replicas"].default
 
 
-def test_sizes_may_have_a_unit_wherever_they_stand(
+def test_sizes_accept_units_in_flags_variables_and_the_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "node.toml"
@@ -190,7 +190,7 @@ def test_the_file_may_hold_the_initial_nodes_as_a_table_or_as_one_string(tmp_pat
         ("partions = 3", "partions is not a setting"),
     ],
 )
-def test_a_file_that_cannot_be_used_is_named(
+def test_an_unusable_config_file_is_reported(
     tmp_path: Path, text: str | None, sentence: str
 ) -> None:
     file = tmp_path / "node.toml"
@@ -200,7 +200,7 @@ def test_a_file_that_cannot_be_used_is_named(
         load_settings(VALID, file)
 
 
-def test_variables_of_the_command_line_are_no_settings(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_variables_are_not_treated_as_node_settings(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KVSTORE_ENDPOINTS", "127.0.0.1:1")
     assert load_settings(VALID).node_id == "n1"
 
@@ -213,7 +213,7 @@ def test_every_setting_has_a_flag() -> None:
     assert "--election-timeout-ms MIN-MAX" in flags
 
 
-def test_what_only_the_chaos_tool_sets_is_not_shown(tmp_path: Path) -> None:
+def test_the_clock_file_flag_works_but_is_hidden_from_the_help(tmp_path: Path) -> None:
     assert "clock-file" not in parser_of("serve").format_help()
     assert load_settings(VALID).clock_file is None
     assert given(flags(f"--clock-file={tmp_path}")).clock_file == tmp_path
@@ -228,7 +228,7 @@ def flags(*more: str) -> list[str]:
     return [f"--{name.replace('_', '-')}={value}" for name, value in VALID.items()] + list(more)
 
 
-def test_the_command_line_gives_all_settings(tmp_path: Path) -> None:
+def test_settings_are_parsed_from_the_command_line(tmp_path: Path) -> None:
     settings = given(flags("--election-timeout-ms", "900-1800", "--log-json", "--partitions", "4"))
     assert (settings.election_timeout_ms_min, settings.election_timeout_ms_max) == (900, 1800)
     assert settings.log_json is True
@@ -260,10 +260,10 @@ def test_a_wrong_command_line_is_a_configuration_error(more: list[str], sentence
         given(flags(*more))
 
 
-def test_addresses_are_taken_apart() -> None:
+def test_addresses_are_parsed_into_host_and_port() -> None:
     assert parse_address("host.example:7001") == ("host.example", 7001)
     assert parse_address("[::1]:7001") == ("::1", 7001)
 
 
-def test_nodes_keep_their_order_and_may_be_spaced() -> None:
+def test_a_node_list_keeps_its_order_and_may_contain_spaces() -> None:
     assert list(parse_nodes("b=h:1, a=h:2,")) == ["b", "a"]

@@ -38,7 +38,7 @@ def test_the_buffers_leave_a_third_of_the_memory_even_with_1024_partitions(mib: 
     assert sum(sizes) <= mib * MIB * 2 // 3
 
 
-def test_pending_writes_follow_the_memory_unless_they_are_set() -> None:
+def test_the_pending_write_quota_scales_with_memory_unless_it_is_set() -> None:
     assert memory_plan(settings_with(memory_bytes="512MiB")).pending_bytes == 32 * MIB
     explicit = settings_with(memory_bytes="512MiB", pending_bytes_max="64MiB")
     assert memory_plan(fit_memory(explicit, None)).pending_bytes == 64 * MIB
@@ -52,7 +52,7 @@ def test_pending_writes_follow_the_memory_unless_they_are_set() -> None:
         ({"memory_bytes": "256MiB", "value_bytes_max": "16MiB"}, 112, 64),
     ],
 )
-def test_requests_and_responses_follow_the_memory_but_the_largest_fit(
+def test_request_and_response_quotas_scale_with_memory_but_fit_the_largest_message(
     flags, requests_mib, responses_mib
 ):
     plan = memory_plan(settings_with(**flags))
@@ -116,7 +116,7 @@ def test_the_limit_is_the_lowest_of_the_cgroup_and_its_ancestors(
     assert memory_limit_bytes(tmp_path) == expected
 
 
-def test_the_engine_keeps_to_its_sizes(tmp_path: Path) -> None:
+def test_the_engine_respects_its_cache_and_memtable_sizes(tmp_path: Path) -> None:
     engine = RocksEngine(str(tmp_path), block_cache_bytes=20 * MIB, memtables_bytes=24 * MIB)
     with closing(engine):
         assert engine.int_property("block-cache-capacity") == 20 * MIB

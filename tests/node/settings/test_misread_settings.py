@@ -1,4 +1,4 @@
-"""Settings that would be passed over, or taken for something else, without a word."""
+"""Settings that could be silently ignored or misinterpreted."""
 
 from __future__ import annotations
 
@@ -36,9 +36,7 @@ def _home(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
         ("KVSTORE_XYZZY", ""),
     ],
 )
-def test_a_variable_that_is_no_setting_is_named_with_the_nearest_one(
-    variable: str, hint: str
-) -> None:
+def test_an_unknown_variable_is_reported_with_the_closest_match(variable: str, hint: str) -> None:
     (sentence,) = unknown_variables({variable: "100"}, NodeSettings.model_fields)
     assert sentence == f"{variable} is not a setting, and is ignored{hint}"
 
@@ -65,13 +63,17 @@ def test_a_variable_that_is_no_setting_is_named_with_the_nearest_one(
         "KVSTORE_NAME=/web/kvstore",
     ],
 )
-def test_what_commands_tests_and_containers_set_passes(variable: str) -> None:
+def test_variables_of_the_cli_tests_and_containers_are_not_reported_as_unknown(
+    variable: str,
+) -> None:
     name, _, value = variable.partition("=")
     assert not list(unknown_variables({name: value}, NodeSettings.model_fields))
 
 
-def test_line_ends_of_windows_are_no_part_of_a_variable(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As `docker run --env-file` hands them on."""
+def test_a_trailing_carriage_return_is_stripped_from_variables(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """`docker run --env-file` passes on the line endings of a Windows file."""
     for name, value in {**OWN, "data_dir": "/data", "partitions": "3"}.items():
         monkeypatch.setenv(f"KVSTORE_{name.upper()}", f"{value}\r")
     settings = load_settings({})
@@ -83,14 +85,14 @@ def test_line_ends_of_windows_are_no_part_of_a_variable(monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("text", ["a,b", "a, b", "a;b", "a b", " a ,b, ", "a\nb\n", "a,,b"])
-def test_lists_take_commas_semicolons_and_spaces_in_any_mix(text: str) -> None:
+def test_lists_accept_any_mix_of_commas_semicolons_and_spaces(text: str) -> None:
     assert split_list(text) == ["a", "b"]
 
 
 @pytest.mark.parametrize(
     "text", ["n1=h:1,n2=h:2", "n1=h:1; n2=h:2;", "n1=h:1 n2=h:2", "n1 = h:1,\nn2 = h:2,"]
 )
-def test_nodes_are_such_a_list(text: str) -> None:
+def test_node_lists_accept_the_same_separators(text: str) -> None:
     assert parse_nodes(text) == {"n1": "h:1", "n2": "h:2"}
 
 
@@ -99,21 +101,21 @@ def test_nodes_are_such_a_list(text: str) -> None:
 
 @pytest.mark.parametrize("path", ["~/data", "$HOME/data", "${HOME}/data"])
 def test_the_data_directory_may_begin_with_the_home_directory(path: str) -> None:
-    """Shells leave `--data-dir=~/data` as it stands, and nobody else looks into a file."""
+    """Shells do not expand `--data-dir=~/data`, and nothing expands the paths in a config file."""
     assert load_settings({**OWN, "data_dir": path}).data_dir == Path("/home/ada/data")
 
 
-def test_a_folder_that_has_that_very_name_stays_the_data_directory() -> None:
+def test_an_existing_folder_named_tilde_is_not_expanded() -> None:
     Path("~/data").mkdir(parents=True)
     assert load_settings({**OWN, "data_dir": "~/data"}).data_dir == Path("~/data")
 
 
-def test_a_user_that_is_not_there_is_named() -> None:
+def test_the_home_directory_of_an_unknown_user_is_an_error() -> None:
     with pytest.raises(ConfigurationError, match="there is no user nobody-of-that-name"):
         expand_home(Path("~nobody-of-that-name/data"))
 
 
-# The file
+# The config file
 
 
 @pytest.mark.parametrize(
@@ -126,33 +128,35 @@ def test_a_user_that_is_not_there_is_named() -> None:
         (b"", "utf-16-le"),
     ],
 )
-def test_the_file_may_be_written_by_any_editor(mark: bytes, encoding: str) -> None:
+def test_the_config_file_may_be_utf_8_or_utf_16_with_or_without_a_bom(
+    mark: bytes, encoding: str
+) -> None:
     file = Path("node.toml")
     file.write_bytes(mark + '# n1\r\ndata_dir = "/données"\r\npartitions = 3\r\n'.encode(encoding))
     settings = load_settings(OWN, file)
     assert (settings.data_dir, settings.partitions) == (Path("/données"), 3)
 
 
-def test_another_encoding_is_told_what_to_do() -> None:
+def test_a_config_file_in_another_encoding_is_refused() -> None:
     Path("node.toml").write_bytes('data_dir = "/données"'.encode("latin-1"))
     with pytest.raises(ConfigurationError, match=r"node\.toml is not UTF-8"):
         load_settings(OWN, Path("node.toml"))
 
 
-def test_the_file_takes_names_as_flags_have_them_and_nodes_as_an_array() -> None:
+def test_the_config_file_accepts_dashed_names_and_an_array_of_nodes() -> None:
     text = 'data-dir = "/data"\ninitial-nodes = ["n1=h:1", "n2=h:2"]\n'
     Path("node.toml").write_text(text)
     settings = load_settings({"node_id": "n1", "listen": "h:1"}, Path("node.toml"))
     assert (settings.data_dir, list(settings.initial_nodes)) == (Path("/data"), ["n1", "n2"])
 
 
-def test_a_name_is_not_given_twice_in_two_ways() -> None:
+def test_a_setting_given_with_both_dashes_and_underscores_is_refused() -> None:
     Path("node.toml").write_text('data-dir = "/a"\ndata_dir = "/b"\n')
     with pytest.raises(ConfigurationError, match="has data_dir twice"):
         load_settings(OWN, Path("node.toml"))
 
 
-def test_an_unknown_name_in_the_file_is_told_the_nearest_one() -> None:
+def test_an_unknown_name_in_the_config_file_is_reported_with_the_closest_match() -> None:
     Path("node.toml").write_text("partition = 3\n")
     with pytest.raises(
         ConfigurationError, match=r"partition is not a setting: did you mean partitions\?"

@@ -114,7 +114,9 @@ def outcome(settings: NodeSettings, hosts: Mapping[str, Response]) -> object:
         "one is down",
     ],
 )
-def test_what_an_initial_node_does(hosts: dict[str, Response], expected: object) -> None:
+def test_an_initial_node_founds_joins_or_waits_depending_on_its_peers(
+    hosts: dict[str, Response], expected: object
+) -> None:
     assert outcome(settings_of("n1"), hosts) == expected
 
 

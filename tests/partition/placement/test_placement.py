@@ -1,4 +1,4 @@
-"""The first map: the same on every node, and as even as can be."""
+"""The initial map: identical on every node, and as balanced as possible."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def test_the_order_in_which_nodes_are_named_does_not_matter(
     assert shuffled == map_of(nodes, partitions)
 
 
-def test_the_placement_of_three_nodes_and_sixteen_partitions_stays_as_it_is() -> None:
+def test_the_placement_of_three_nodes_and_sixteen_partitions_is_pinned() -> None:
     # Every node of a new cluster works this out for itself, perhaps by another release: a change
     # here is a change of the protocol.
     assert [info.replicas for info in map_of(3, 16).partitions] == [
@@ -102,7 +102,7 @@ def test_the_placement_of_three_nodes_and_sixteen_partitions_stays_as_it_is() ->
     ]
 
 
-def test_the_placement_of_five_nodes_and_eight_partitions_stays_as_it_is() -> None:
+def test_the_placement_of_five_nodes_and_eight_partitions_is_pinned() -> None:
     assert [info.replicas for info in map_of(5, 8).partitions] == [
         (4, 5, 3),
         (2, 5, 3),
@@ -133,18 +133,18 @@ def test_replica_ids_follow_the_natural_order_of_names() -> None:
         ["eu-1-n9", "eu-1-n10", "eu-2-n1", "us-1-n1"],
     ],
 )
-def test_numbers_in_names_count_as_numbers(ordered: list[NodeId]) -> None:
+def test_natural_order_sorts_numbers_in_names_numerically(ordered: list[NodeId]) -> None:
     turned = ordered[::-1]
     assert sorted(turned, key=natural_order) == ordered
 
 
 @given(st.lists(st.text("n-é٣0129"), unique=True))
-def test_any_names_have_one_order(names: list[NodeId]) -> None:
+def test_natural_order_is_a_total_order(names: list[NodeId]) -> None:
     turned = names[::-1]
     assert sorted(turned, key=natural_order) == sorted(names, key=natural_order)
 
 
-def test_a_first_map_is_of_epoch_one_and_carries_the_settings() -> None:
+def test_the_initial_map_has_epoch_one_and_carries_the_settings() -> None:
     cluster_map = map_of(cluster_id="c-9")
     assert (cluster_map.cluster_id, cluster_map.epoch) == ("c-9", 1)
     assert cluster_map.settings == settings_of()

@@ -1,4 +1,4 @@
-"""The planner: who gets what, that little moves, and that it comes to rest."""
+"""The planner: it balances partitions over nodes, moves few of them, and converges."""
 
 from __future__ import annotations
 
@@ -45,12 +45,12 @@ def test_in_a_cluster_that_is_balanced_nothing_moves(nodes: int) -> None:
     assert cluster.moves == []
 
 
-def test_before_the_level_rises_nothing_is_planned() -> None:
+def test_nothing_is_planned_at_feature_level_0() -> None:
     cluster = ElasticCluster(map_of(9, 16))
     assert cluster.plan().commands == ()
 
 
-def test_a_heavier_node_gets_more() -> None:
+def test_a_node_with_a_higher_weight_gets_more_partitions() -> None:
     cluster = settled(elastic(4, 64))
     heavy = cluster.join("heavy", weight=2)
     cluster.rest()
@@ -58,7 +58,7 @@ def test_a_heavier_node_gets_more() -> None:
     assert set(cluster.received) == {heavy}
 
 
-def test_a_node_never_gets_more_than_every_partition_once() -> None:
+def test_a_node_never_gets_more_than_one_replica_of_a_partition() -> None:
     cluster = settled(elastic(4, 16))
     heavy = cluster.join("heavy", weight=64)
     cluster.rest()
@@ -92,7 +92,7 @@ def test_a_node_that_returns_gets_most_of_what_it_had() -> None:
 # Replicas that are missing
 
 
-def test_a_cluster_that_grows_from_one_node_to_three_comes_to_have_three_replicas() -> None:
+def test_a_single_node_cluster_adds_replicas_only_once_it_has_three_nodes() -> None:
     """With two of three replicas, one that fails would stop the partition: so it waits."""
     cluster = settled(elastic(1))
     cluster.join("second")
@@ -103,8 +103,8 @@ def test_a_cluster_that_grows_from_one_node_to_three_comes_to_have_three_replica
     assert loads(cluster) == {1: 16, 2: 16, 3: 16}
 
 
-def test_a_group_grows_by_one_member_at_a_time_which_learns_first() -> None:
-    """Or a node that stops would stop writes (pd#11236)."""
+def test_a_group_grows_by_one_member_at_a_time_which_starts_as_a_learner() -> None:
+    """Otherwise a node that stops would block writes (pd#11236)."""
     cluster = settled(elastic(1, 1))
     second, third = cluster.join("second"), cluster.join("third")
     cluster.step()
@@ -119,10 +119,10 @@ def test_a_group_grows_by_one_member_at_a_time_which_learns_first() -> None:
     assert set(cluster.map.partitions_of(second + third - coming)) == {0}
 
 
-# What cannot be done, and what is busy
+# Blocked and cancelled moves
 
 
-def test_nothing_goes_to_a_node_that_is_silent_or_unknown_or_has_no_room() -> None:
+def test_nothing_moves_to_a_node_that_is_silent_unknown_or_out_of_space() -> None:
     """Unknown: the planner may be new, and know little yet (pd#5976)."""
     cluster = settled(elastic(4))
     newcomer = cluster.join("newcomer")
@@ -151,7 +151,7 @@ def with_a_move() -> tuple[ElasticCluster, ReplicaId]:
 
 
 @pytest.mark.parametrize("trouble", ["silent", "draining", "full"])
-def test_a_move_is_taken_back_when_its_target_can_receive_no_more(trouble: str) -> None:
+def test_a_move_is_cancelled_when_its_target_is_silent_draining_or_full(trouble: str) -> None:
     cluster, target = with_a_move()
     before = cluster.map.partitions[0]
     if trouble == "silent":
@@ -165,8 +165,8 @@ def test_a_move_is_taken_back_when_its_target_can_receive_no_more(trouble: str) 
     assert set(before.leaving) < set(cluster.map.partitions[0].members)
 
 
-def test_a_move_goes_on_that_was_taken_back_too_late_when_the_old_member_is_gone() -> None:
-    """The planner did not know yet that the group had put the old member out, which then died."""
+def test_a_move_cancelled_too_late_resumes_if_the_old_member_is_down() -> None:
+    """The planner did not know yet that the group had removed the old member, which then died."""
     cluster, target = with_a_move()
     info = cluster.map.partitions[0]
     for _ in range(3):
@@ -178,9 +178,9 @@ def test_a_move_goes_on_that_was_taken_back_too_late_when_the_old_member_is_gone
     assert target in cluster.map.replicas_of(info.partition)
 
 
-def test_a_group_does_not_shrink_to_members_of_which_too_few_answer() -> None:
+def test_a_group_does_not_shrink_to_members_without_a_live_majority() -> None:
     """Its next configuration would have no majority, and a dead member could not be replaced while
-    the move is under way."""
+    the move is in progress."""
     cluster = settled(elastic(4, 1))
     going, dead, _ = cluster.map.partitions[0].members
     cluster.change(Move(PartitionId(0), going, ReplicaId(0)))
@@ -192,7 +192,7 @@ def test_a_group_does_not_shrink_to_members_of_which_too_few_answer() -> None:
 
 
 @pytest.mark.parametrize("trouble", ["dead", "draining", "none"])
-def test_a_group_with_too_many_members_shrinks_by_the_one_that_is_needed_least(
+def test_an_over_replicated_group_drops_a_dead_or_draining_member_first(
     trouble: str,
 ) -> None:
     cluster = settled(elastic(4, 1))
@@ -209,14 +209,14 @@ def test_a_group_with_too_many_members_shrinks_by_the_one_that_is_needed_least(
     assert (second in cluster.map.partitions[0].replicas) == (trouble == "none")
 
 
-def test_a_moving_partition_without_a_leader_is_named() -> None:
+def test_a_moving_partition_without_a_leader_is_reported() -> None:
     cluster, target = with_a_move()
     cluster.fail(*(set(cluster.map.replicas_of(PartitionId(0))) - {target}), silent_s=21)
     assert cluster.plan().waiting[target].startswith("partition 0 has no leader")
 
 
-def test_a_move_whose_target_votes_is_not_taken_back() -> None:
-    """Its group may have put out the old member already."""
+def test_a_move_whose_target_is_already_a_voter_is_not_cancelled() -> None:
+    """Its group may have removed the old member already."""
     cluster, target = with_a_move()
     for _ in range(3):
         cluster.follow(cluster.first_group)
@@ -229,7 +229,7 @@ def test_a_move_whose_target_votes_is_not_taken_back() -> None:
 
 
 def quickest_s(work: Callable[[], object]) -> float:
-    """The processor time of the quickest of a few tries."""
+    """The processor time of the quickest of a few attempts."""
     took_s = []
     for _ in range(5):
         started_s = time.process_time()

@@ -1,4 +1,4 @@
-"""When the replicas of a silent node go to others, and when they do not."""
+"""Repair: when the planner replaces the replicas of a silent node, and when it does not."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ def test_a_node_that_is_silent_for_long_is_replaced() -> None:
     cluster.fail(TWO, silent_s=DEAD_S)
     cluster.rest()
     assert loads(cluster) == {1: 15, 2: 0, 3: 15, 4: 15, 5: 15}
-    assert 12 <= len(cluster.moves) <= 14  # the last places may leave little choice
+    assert 12 <= len(cluster.moves) <= 14  # the last moves may leave little choice
 
 
 def test_a_node_that_only_restarts_is_not_replaced() -> None:
-    """Taken for dead, its replicas would be gone when it is back (consul#8118)."""
+    """If it were considered dead, its replicas would be gone when it returns (consul#8118)."""
     cluster = settled(elastic(5))
     cluster.fail(TWO, silent_s=DEAD_S - 2)
     assert cluster.rest().waiting == {
@@ -46,7 +46,7 @@ def test_while_two_nodes_are_silent_at_once_nothing_is_replaced() -> None:
     assert loads(cluster)[TWO] == 0
 
 
-def test_a_dead_node_that_was_replaced_does_not_keep_the_next_from_it() -> None:
+def test_an_already_replaced_dead_node_does_not_block_the_next_repair() -> None:
     cluster = settled(elastic(7, 14))
     cluster.fail(2, silent_s=DEAD_S)
     cluster.rest()
@@ -64,8 +64,8 @@ def test_a_dead_node_that_returns_gets_its_share_again() -> None:
     assert set(loads(cluster).values()) == {12}
 
 
-def test_where_no_place_is_left_that_is_said() -> None:
-    """And not only in a log (scylladb#19504)."""
+def test_the_plan_reports_when_no_node_can_take_a_replica() -> None:
+    """A line in a log would not be enough (scylladb#19504)."""
     cluster = settled(elastic(3))
     cluster.fail(2, silent_s=DEAD_S)
     assert cluster.rest().waiting == {TWO: "no other node can take partition 0"}
@@ -77,7 +77,7 @@ def test_where_no_place_is_left_that_is_said() -> None:
     assert loads(cluster) == {1: 16, 2: 0, 3: 16, newcomer: 16}
 
 
-def test_a_node_that_has_not_said_what_is_free_gets_nothing_yet() -> None:
+def test_a_node_that_has_not_reported_its_free_space_gets_nothing_yet() -> None:
     cluster = settled(elastic(4))
     cluster.drain(TWO)
     nodes = {replica: NodeReport(0) for replica in cluster.map.members}
@@ -86,8 +86,8 @@ def test_a_node_that_has_not_said_what_is_free_gets_nothing_yet() -> None:
     assert planned.waiting[TWO].startswith("no other node has reported free space for partition")
 
 
-def test_a_dead_replica_is_replaced_in_a_group_of_full_size() -> None:
-    """Put out first, it would leave two voters, and one more failure would stop the group for days
+def test_a_group_keeps_its_voter_count_while_a_dead_replica_is_replaced() -> None:
+    """Removing it first would leave two voters, and one more failure would stop the group for days
     (pd#6559, pd#9304)."""
     cluster = settled(elastic(4, 1))
     group = cluster.first_group
@@ -108,7 +108,7 @@ def test_a_new_incarnation_that_dies_before_it_has_caught_up_is_replaced() -> No
 
 @pytest.mark.parametrize("replication_factor", [1, 2])
 def test_a_partition_without_a_majority_is_left_alone(replication_factor: int) -> None:
-    """Nobody could say what was acknowledged."""
+    """No surviving replica is known to have all acknowledged writes."""
     cluster = settled(elastic(5, 20, replication_factor))
     cluster.fail(2, silent_s=DEAD_S)
     assert cluster.rest().waiting[TWO].endswith("has no leader")

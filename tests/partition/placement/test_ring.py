@@ -35,16 +35,16 @@ def placed_freely(
     count: int,
     hashed: Callable[[bytes], int] = hash64,
 ) -> list[tuple[NodeId, ...]]:
-    """With room for everything everywhere."""
+    """Assigns replicas without capacity limits."""
     return assign(points, count, dict.fromkeys(nodes, len(points)), hashed)
 
 
 def spots_at(spots: dict[str, int]) -> Callable[[bytes], int]:
-    """A hash by which all virtual nodes of a node stand together."""
+    """Returns a hash function that puts all virtual nodes of a node at one position."""
     return lambda key: spots[key.decode()[0]]
 
 
-def test_replicas_are_the_nodes_as_the_circle_meets_them() -> None:
+def test_replicas_are_the_next_nodes_clockwise_on_the_ring() -> None:
     hashed = spots_at({"a": 10, "b": 20, "c": 30})
     placed = placed_freely(nodes_named("cab"), [10, 11, 30, 31], 3, hashed)
     assert ["".join(replicas) for replicas in placed] == ["abc", "bca", "cab", "abc"]
@@ -58,13 +58,13 @@ def test_nodes_whose_points_all_collide_are_still_told_apart() -> None:
 
 @property_test
 @given(st.integers(0, HASH_SPACE - 1))
-def test_the_nearest_node_is_the_first_that_the_circle_meets(point: int) -> None:
+def test_assignment_orders_nodes_by_their_distance_on_the_ring(point: int) -> None:
     nodes = plain_nodes(5)
     by_distance = sorted(nodes, key=lambda node: distance(point, virtual_nodes(node, hash64)))
     assert placed_freely(nodes, [point], 5) == [tuple(by_distance)]
 
 
-def test_distances_go_round_the_circle() -> None:
+def test_distances_wrap_around_the_ring() -> None:
     assert distance(10, [10, 20]) == 0
     assert distance(11, [10, 20]) == 9
     assert distance(21, [10, 20]) == HASH_SPACE - 11
@@ -73,7 +73,7 @@ def test_distances_go_round_the_circle() -> None:
 @pytest.mark.parametrize("count", [1, 3])
 @pytest.mark.parametrize("nodes", [3, 5, 9, 20])
 @pytest.mark.parametrize("prefix", ["n", "node-", "kv.example.org/"])
-def test_a_node_that_joins_wins_about_its_share_and_nobody_else_wins(
+def test_a_joining_node_gains_about_its_share_and_no_other_node_gains(
     nodes: int, count: int, prefix: str
 ) -> None:
     *others, joining = plain_nodes(nodes + 1, prefix)
@@ -91,7 +91,7 @@ def test_a_node_that_joins_wins_about_its_share_and_nobody_else_wins(
 
 @property_test
 @given(st.integers(1, 4), st.integers(1, 12), st.data())
-def test_capacities_that_can_suffice_do_and_others_are_refused(
+def test_assignment_respects_sufficient_capacities_and_refuses_insufficient_ones(
     count: int, partitions: int, data: st.DataObject
 ) -> None:
     nodes = plain_nodes(data.draw(st.integers(count, 6)))

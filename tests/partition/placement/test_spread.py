@@ -1,4 +1,4 @@
-"""`spread` gives each thing to one of its candidates, as evenly as any choice could."""
+"""`spread` assigns each item to one of its candidates, as evenly as any choice could."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def cost(chosen: list[ReplicaId] | tuple[ReplicaId, ...]) -> int:
 
 @settings(max_examples=200)
 @given(small_cases)
-def test_no_choice_is_more_even(candidates: list[list[ReplicaId]]) -> None:
+def test_spread_finds_the_most_even_assignment(candidates: list[list[ReplicaId]]) -> None:
     chosen = spread(candidates)
     assert all(choice in options for choice, options in zip(chosen, candidates, strict=True))
     assert cost(chosen) == min(cost(choice) for choice in product(*candidates))

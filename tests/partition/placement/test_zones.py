@@ -22,7 +22,7 @@ def shared(cluster: ElasticCluster) -> int:
 
 @pytest.mark.parametrize("joining", ["abc", "aabbcc", "aaabbbccc"])
 @pytest.mark.parametrize("at_once", [True, False])
-def test_where_zones_are_equal_no_partition_has_two_members_in_one(
+def test_with_equally_large_zones_no_partition_has_two_members_in_one_zone(
     joining: str, at_once: bool
 ) -> None:
     cluster = settled(elastic(3, 32))
@@ -39,8 +39,8 @@ def test_where_zones_are_equal_no_partition_has_two_members_in_one(
     assert max(held) - min(held) <= 1
 
 
-def test_founding_nodes_in_zones_come_to_share_no_partition_within_one() -> None:
-    """What their settings name is in the map before anything moves."""
+def test_partitions_are_spread_over_the_zones_of_the_founding_nodes() -> None:
+    """The zones from their settings are recorded in the map before anything moves."""
     cluster = elastic(6, 32)
     cluster.said = {ReplicaId(node): ("aabbcc"[node - 1], None) for node in range(1, 7)}
     described = [DescribeNode(ReplicaId(node), "aabbcc"[node - 1], 1) for node in range(1, 7)]
@@ -52,10 +52,10 @@ def test_founding_nodes_in_zones_come_to_share_no_partition_within_one() -> None
 
 @settings(max_examples=30)
 @given(st.lists(st.sampled_from("abc"), min_size=4, max_size=9), st.sampled_from([3, 16]))
-def test_whatever_the_zones_of_founding_nodes_are_partitions_come_to_rest(
+def test_placement_converges_for_any_zones_of_the_founding_nodes(
     zones: list[str], partitions: int
 ) -> None:
-    """No move is planned to a node that has the partition already: it would be refused for ever."""
+    """No move is planned to a node that has the partition already: it would be refused forever."""
     cluster = elastic(len(zones), partitions)
     cluster.said = {ReplicaId(node): (zone, None) for node, zone in enumerate(zones, 1)}
     cluster.rest()
@@ -72,7 +72,7 @@ def test_a_node_that_is_started_with_another_weight_gets_another_share() -> None
     assert set(loads(cluster).values()) == {15}
 
 
-def test_where_zones_are_unequal_no_node_holds_more_for_it() -> None:
+def test_unequal_zones_do_not_unbalance_the_nodes() -> None:
     cluster = settled(elastic(3, 16))
     for number, zone in enumerate("aab"):
         cluster.join(f"x{number}", zone)

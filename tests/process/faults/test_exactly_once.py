@@ -1,4 +1,4 @@
-"""Real nodes apply each write once, although answers are lost (kills and pauses: tests/chaos)."""
+"""Real nodes apply each write once despite lost responses. tests/chaos adds kills and pauses."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 RETRIES = 200
 
 
-async def test_what_is_sent_again_because_its_answer_was_lost_counts_once(tmp_path: Path) -> None:
+async def test_a_write_retried_after_a_lost_response_is_applied_once(tmp_path: Path) -> None:
     cuts = Cuts(0.5, Random(1))
     with LocalCluster(data_dir=tmp_path / "cluster") as cluster:
         async with (

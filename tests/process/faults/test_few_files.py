@@ -1,4 +1,4 @@
-"""A real node that may open few files, and more clients than that."""
+"""A real node with more client connections than its open file limit allows."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ FILES = 256
 DIRECT = frames.PREFACE + frames.settings([(Setting.DIRECT, 1)])
 
 
-def test_a_node_refuses_clients_beyond_its_files_and_serves_the_others() -> None:
+def test_a_node_at_its_open_file_limit_refuses_new_clients_and_serves_the_others() -> None:
     with LocalCluster(nodes=1, partitions=2) as cluster, Client(cluster.endpoints) as early:
         early.put("key", "value")
         (node,) = cluster.status()
@@ -36,7 +36,7 @@ def test_a_node_refuses_clients_beyond_its_files_and_serves_the_others() -> None
                 visitor.sendall(DIRECT)
             with Client(cluster.endpoints, timeout_s=1) as late, pytest.raises(Unavailable):
                 late.get("key")
-            for number in range(20):  # 1 MiB each, so that the log and the engine turn over
+            for number in range(20):  # 1 MiB each, so the log and the engine rotate their files
                 early.put("key", bytes([number]) * (1 << 20))
         with Client(cluster.endpoints) as later:
             assert later.get("key") == bytes([19]) * (1 << 20)

@@ -1,4 +1,4 @@
-"""Real nodes on small disks that are filled under load, restarted full, and given room again."""
+"""Real nodes on small disks, which fill under load, are restarted while full, and then grow."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class SmallDisks:
         self._folders: list[Path] = []
 
     def mount(self, folder: Path) -> None:
-        """Puts `folder`, as it is, on a small disk."""
+        """Moves `folder`, with its contents, onto a small disk."""
         aside = folder.with_name(f"{folder.name}-aside")
         folder.rename(aside)
         folder.mkdir()
@@ -58,7 +58,7 @@ class SmallDisks:
             subprocess.run(["mount", "-o", size, str(folder)], check=True)
 
     def stuff(self) -> None:
-        """Somebody else takes all that is left, to the last byte."""
+        """Uses up all remaining space, as another program might."""
         for folder in self._folders:
             found = os.statvfs(folder)
             descriptor = os.open(folder / "stuffing", os.O_RDWR | os.O_CREAT)
@@ -91,8 +91,7 @@ def on_small_disks(cluster: LocalCluster, disks: SmallDisks, *nodes: str) -> Ite
 
 
 class Writers:
-    """Puts keys of their own with values that cannot be compressed, and remembers what came of
-    them."""
+    """Writes unique keys with incompressible values, and records the outcomes."""
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
@@ -103,7 +102,7 @@ class Writers:
         self._count = 0
 
     async def fill(self, until: Callable[[], bool]) -> None:
-        """Puts until it is so."""
+        """Writes until `until` returns true."""
         async with asyncio.timeout(FILL_S_MAX):
             await asyncio.gather(*(self._write(until) for _ in range(WRITERS)))
 
@@ -125,7 +124,7 @@ class Writers:
             self.acknowledged[key] = value
 
     async def verify(self) -> None:
-        """Every acknowledged write is there."""
+        """Asserts that every acknowledged write can be read."""
         for key, value in self.acknowledged.items():
             assert await self._client.get(key, timeout_s=TIMEOUT_S) == value
 
@@ -147,7 +146,7 @@ async def writes_again(writers: Writers) -> None:
             await writers.put()
 
 
-async def test_where_all_disks_are_full_writes_are_refused_and_all_else_goes_on(
+async def test_when_all_disks_are_full_writes_are_refused_and_reads_continue(
     tmp_path: Path, disks: SmallDisks
 ) -> None:
     folder = tmp_path / "cluster"
@@ -167,7 +166,7 @@ async def test_where_all_disks_are_full_writes_are_refused_and_all_else_goes_on(
                 cluster.kill(node)
             await asyncio.to_thread(cluster.up)
             await eventually(client, lambda s: s.is_healthy)
-            # What was acknowledged and not yet applied may wait for room, and reads with it.
+            # Acknowledged writes may need space before they are applied, and reads wait for them.
             await eventually(client, lambda s: all(n.short_of_space for n in s.nodes))
             with pytest.raises(ResourceExhausted):
                 await client.put(b"more", bytes(VALUE_BYTES), timeout_s=TIMEOUT_S)
@@ -177,7 +176,7 @@ async def test_where_all_disks_are_full_writes_are_refused_and_all_else_goes_on(
             await eventually(client, lambda s: not any(n.short_of_space for n in s.nodes))
 
 
-async def test_a_node_on_a_full_disk_leads_nothing_and_the_others_take_writes(
+async def test_a_node_on_a_full_disk_gives_up_leadership_and_the_others_accept_writes(
     tmp_path: Path, disks: SmallDisks
 ) -> None:
     folder = tmp_path / "cluster"
@@ -204,7 +203,7 @@ async def test_a_node_on_a_full_disk_leads_nothing_and_the_others_take_writes(
             await writers.verify()
             disks.make_room()
             await eventually(client, lambda s: not any(n.short_of_space for n in s.nodes))
-            # It catches up, and is given back what it is meant to lead.
+            # The node catches up, and regains its share of leaderships.
             await eventually(client, lambda s: all(n.leads for n in s.nodes))
             await writers.verify()
             assert not [p for p in writers.problems if not isinstance(p, OutcomeUnknown)]

@@ -1,5 +1,4 @@
-"""Real nodes, of which all but a leader have disks that hang for a moment, or are full: it leads
-on, and serves reads."""
+"""A leader keeps its leadership and serves reads while its followers' disks stall or are full."""
 
 from __future__ import annotations
 
@@ -23,16 +22,16 @@ HANG_S = 1.25
 HANGS = 3
 FULL_S = 5.0
 PACE_S = 0.02
-"""Between two puts: a load that leaves no tick without a request."""
+"""The interval between puts, short enough that every tick has a request."""
 PUTS_A_GET = 50
-"""More would hide a fault: who confirms a leader for its reads is heard, whatever its disk does."""
+"""More gets would hide a bug: confirming a read counts as contact, even with a stalled disk."""
 TIMEOUT_S = 5.0
 CLIENTS = 64
-"""One alone would hold its puts back while those before them wait."""
+"""A single client would hold back its puts while the earlier ones wait."""
 
 
 def loops_refusal() -> str | None:
-    """Why no file can be mounted as a disk here; None: one can."""
+    """Returns why loop devices cannot be mounted here, or None if they can."""
     if os.geteuid() != 0:
         return "only root may mount disks and make them hang"
     if any(shutil.which(tool) is None for tool in ("mkfs.ext4", "fsfreeze", "mount")):
@@ -42,14 +41,14 @@ def loops_refusal() -> str | None:
 
 pytestmark = [
     pytest.mark.process,
-    pytest.mark.chaos,  # tests/replica/faults/test_hampered_followers.py is quick, and in memory
+    pytest.mark.chaos,  # tests/replica/faults has a quick in-memory version
     pytest.mark.timeout(120),
     pytest.mark.skipif(loops_refusal() is not None, reason=str(loops_refusal())),
 ]
 
 
 class Disks:
-    """File systems of their own, in files, under the nodes of a cluster that is down."""
+    """A loop-mounted file system for each node of a stopped cluster."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self.cluster = cluster
@@ -69,7 +68,7 @@ class Disks:
             shutil.copytree(aside, folder, dirs_exist_ok=True)
 
     async def pause_process(self, nodes: list[str]) -> None:
-        """Nothing that is written there returns for a while; all that is read does."""
+        """Blocks writes to the disks of `nodes` for `HANG_S`. Reads still work."""
         try:
             for node in nodes:
                 run("fsfreeze", "--freeze", str(self._folders[node]))
@@ -79,7 +78,7 @@ class Disks:
                 run("fsfreeze", "--unfreeze", str(self._folders[node]))
 
     def fill(self, node: str) -> None:
-        """Somebody else takes all that is left."""
+        """Uses up all remaining space, as another program might."""
         folder = self._folders[node]
         found = os.statvfs(folder)
         with (folder / "stuffing").open("wb") as file:
@@ -95,7 +94,7 @@ def run(*command: str) -> None:
 
 
 class Load:
-    """Puts at a steady pace, and now and then a get, whatever becomes of those before."""
+    """An open-loop workload: puts at a steady rate, with an occasional get."""
 
     def __init__(self, clients: list[AsyncClient]) -> None:
         self._clients = clients
@@ -103,7 +102,7 @@ class Load:
         self.refused_reads: list[KVStoreError] = []
 
     async def run(self) -> None:
-        """Until it is over, and all was answered."""
+        """Sends requests until it is stopped, and then waits for their responses."""
         async with asyncio.TaskGroup() as asked:
             for number in count():
                 if self.is_over:
@@ -115,7 +114,7 @@ class Load:
                 await asyncio.sleep(PACE_S)
 
     async def _put(self, client: AsyncClient, key: bytes) -> None:
-        with contextlib.suppress(KVStoreError):  # without room on a majority they are refused
+        with contextlib.suppress(KVStoreError):  # refused if a majority is out of space
             await client.put(key, b"value", timeout_s=TIMEOUT_S)
 
     async def _get(self, client: AsyncClient, key: bytes) -> None:
@@ -140,14 +139,14 @@ def disks(tmp_path: Path) -> Iterator[Disks]:
 
 
 async def partition_of(client: AsyncClient) -> GroupStatus:
-    """The only one."""
+    """Returns the status of the cluster's only partition."""
     (partition,) = (await client.status()).partitions
     return partition
 
 
 @contextlib.asynccontextmanager
 async def steady_load(disks: Disks) -> AsyncIterator[AsyncClient]:
-    """The same leader leads when it ends as when it began, and all reads were answered."""
+    """Runs the workload, then asserts that leader and term are unchanged and no read failed."""
     async with contextlib.AsyncExitStack() as stack:
         clients = [
             await stack.enter_async_context(AsyncClient(disks.cluster.endpoints))
@@ -170,14 +169,14 @@ async def followers(client: AsyncClient) -> list[str]:
     return [node for node in partition.replicas if node != partition.leader]
 
 
-async def test_leaders_stay_while_the_disks_of_their_followers_hang(disks: Disks) -> None:
+async def test_a_leader_keeps_leading_while_its_followers_disks_stall(disks: Disks) -> None:
     async with steady_load(disks) as client:
         for _ in range(HANGS):
             await disks.pause_process(await followers(client))
             await asyncio.sleep(0.5)
 
 
-async def test_leaders_stay_while_the_disks_of_their_followers_are_full(disks: Disks) -> None:
+async def test_a_leader_keeps_leading_while_its_followers_disks_are_full(disks: Disks) -> None:
     async with steady_load(disks) as client:
         for node in await followers(client):
             disks.fill(node)

@@ -1,4 +1,4 @@
-"""Real nodes are killed with -9 under load: acknowledged writes stay, reads are never old."""
+"""SIGKILL of real nodes under load: no acknowledged write is lost, and no read is stale."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def test_nodes_killed_under_load_one_by_one_and_all_at_once_lose_nothing(
             assert load.tally.reads > 0
 
 
-def test_a_thread_that_counts_alone_counts_each_once_while_leaders_are_killed(
+def test_a_single_threads_increments_apply_exactly_once_while_leaders_are_killed(
     tmp_path: Path,
 ) -> None:
     with (

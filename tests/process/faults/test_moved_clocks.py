@@ -1,4 +1,4 @@
-"""Clocks of real nodes, moved by the file that each follows."""
+"""Clock jumps and drift on real nodes, injected through each node's clock file."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def until(condition: Callable[[], Awaitable[bool]]) -> None:
             await asyncio.sleep(0.05)
 
 
-async def test_a_clock_that_jumps_takes_timers_and_ttls_with_it_and_no_data(
+async def test_a_clock_jump_advances_timers_and_ttls_and_loses_no_other_data(
     target: LocalTarget,
 ) -> None:
     async with AsyncClient(target.endpoints, timeout_s=WAIT_S) as client:
@@ -59,12 +59,12 @@ async def test_a_clock_that_jumps_takes_timers_and_ttls_with_it_and_no_data(
         await target.move_clocks("n2", ClockMove(ahead_s=AHEAD_S, wall_s=-3600.0))
         assert await uptime_s("n2") > AHEAD_S
         assert await uptime_s("n3") < AHEAD_S
-        # The leader's clock says that the key has lived long enough; nothing else has changed.
+        # By the leader's clock the TTL has expired. Nothing else has changed.
         await until(has_ended)
         assert await client.get(b"stays") == b"1"
-        # Its timers are the event loop's, which found itself so late.
+        # The event loop's timers use the same clock, so the jump shows as loop lag.
         assert ((await status("n2")).loop_lag_ms_max or 0.0) > AHEAD_S * 1000 / 2
-        # Set right, it runs as before and stays ahead; a fast one gains.
+        # After a reset, n2's clock runs normally and stays ahead. The fast clock of n3 gains time.
         await target.move_clocks("n2", ClockMove())
         await target.move_clocks("n3", ClockMove(rate=20.0))
 

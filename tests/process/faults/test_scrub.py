@@ -1,4 +1,4 @@
-"""A value that changes on a real node's disk, with checksums that fit, is found and named."""
+"""A scrub detects a value that changed on a real node's disk, although its checksums are valid."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ GROUP = GroupId(1)
 
 
 def change_a_value(folder: Path) -> None:
-    """Writes one value of partition 0 anew, as RocksDB would: all its checksums are right."""
+    """Overwrites one value of partition 0 through RocksDB, so that all checksums are valid."""
     engine = RocksEngine(str(folder / "engine"))
     start = keyspace_prefix(GROUP, 0, Keyspace.DATA)
     end = keyspace_end(GROUP, 0, Keyspace.DATA)
@@ -41,7 +41,7 @@ def change_a_value(folder: Path) -> None:
 
 
 def with_other_replicas(newest: ClusterMap) -> ClusterMap:
-    """The map as it was before all nodes were rebuilt."""
+    """Returns the map with other replica ids, as if all nodes had been rebuilt since."""
 
     def other(replica: ReplicaId) -> ReplicaId:
         return ReplicaId(replica + 100)
@@ -56,7 +56,7 @@ def with_other_replicas(newest: ClusterMap) -> ClusterMap:
     )
 
 
-async def test_a_scrub_goes_on_with_nodes_that_have_become_other_replicas(
+async def test_a_scrub_continues_when_nodes_have_new_replica_ids(
     cluster: LocalCluster,
 ) -> None:
     async with AsyncClient(cluster.endpoints) as client:
@@ -78,7 +78,9 @@ async def test_a_scrub_goes_on_with_nodes_that_have_become_other_replicas(
     assert nodes == set(cluster.node_ids)
 
 
-def test_a_node_whose_data_changed_is_named_and_rebuilt(command: Command, tmp_path: Path) -> None:
+def test_a_scrub_identifies_a_diverged_node_which_then_rebuilds_itself(
+    command: Command, tmp_path: Path
+) -> None:
     with LocalCluster(nodes=3, partitions=2, data_dir=tmp_path / "cluster") as cluster:
         at = ("--endpoints", cluster.endpoints, "--timeout", "20")
         for number in range(40):
@@ -101,7 +103,7 @@ def test_a_node_whose_data_changed_is_named_and_rebuilt(command: Command, tmp_pa
         assert findings == {"n1": "sound", "n2": "sound", "n3": "damaged"}
 
         status = json.loads(command(*at, "status", "--output", "json").out)
-        # A command that loses an answer has the states compared again. The leader logs each time.
+        # The command repeats the scrub if it loses a response. The leader logs each mismatch.
         logged = "".join(map(cluster.logs, cluster.node_ids))
         times = logged.count("scrub: replicas have a damaged state")
         assert times
@@ -109,7 +111,7 @@ def test_a_node_whose_data_changed_is_named_and_rebuilt(command: Command, tmp_pa
         for number in range(40):
             got = command(*at, "get", f"key{number}")
             assert got.out == f"value {number}".encode()
-        # It gives its data up, and gets them anew from the others.
+        # n3 discards its data, and rebuilds from its peers.
         deadline_s = time.monotonic() + 60
         while findings != {"n1": "sound", "n2": "sound", "n3": "sound"}:
             assert time.monotonic() < deadline_s, cluster.logs("n3", lines=20)

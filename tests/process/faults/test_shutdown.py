@@ -1,4 +1,4 @@
-"""SIGTERM: leadership goes first, what is applied is flushed, and the next start replays little."""
+"""On SIGTERM a node transfers its leaderships and flushes, so its next start replays little."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ EXIT_S_MAX = 5.0
 
 
 def entries_to_replay(cluster: LocalCluster, node: str) -> int:
-    """Of the node's last start, by its log."""
+    """Returns how many entries the node replayed at its last start, according to its log."""
     return int(re.findall(r"entries_to_replay=(\d+)", cluster.logs(node))[-1])
 
 
-async def test_a_node_asked_to_end_under_load_does_so_in_time_and_costs_no_write(
+async def test_a_graceful_shutdown_under_load_is_quick_and_fails_no_write(
     tmp_path: Path,
 ) -> None:
     with LocalCluster(data_dir=tmp_path / "cluster") as cluster:
@@ -42,4 +42,4 @@ async def test_a_node_asked_to_end_under_load_does_so_in_time_and_costs_no_write
         cluster.down()
         await asyncio.to_thread(cluster.up)
         for node in cluster.node_ids:
-            assert entries_to_replay(cluster, node) < 50, "it flushed what it had applied"
+            assert entries_to_replay(cluster, node) < 50, "shutdown flushes applied entries"

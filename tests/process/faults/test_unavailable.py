@@ -1,4 +1,4 @@
-"""A minority refuses, clearly and before the deadline; it never guesses."""
+"""A node without a quorum refuses requests with a definite error before their deadline."""
 
 from __future__ import annotations
 
@@ -24,8 +24,10 @@ KEYS = [b"%d" % i for i in range(32)]
 
 @pytest.fixture(scope="module")
 def minority(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """Three nodes of which n1 and n2 were paused, and n3 has noticed. It had passed calls on to
-    both, so that its connections to them are open and look well."""
+    """Three nodes, of which n1 and n2 are paused, and n3 has noticed.
+
+    n3 has forwarded calls to both, so its connections to them are open and look healthy.
+    """
     with LocalCluster(data_dir=tmp_path_factory.mktemp("minority") / "cluster") as cluster:
 
         async def begin() -> None:
@@ -58,7 +60,7 @@ async def cut_off(cluster: LocalCluster) -> None:
 
 
 async def ask(cluster: LocalCluster, key: bytes, write: bool) -> None:
-    """A plain call to n3; raises what it answers."""
+    """Makes a gateway call to n3, and raises the error that it returns."""
     async with grpc.aio.insecure_channel(cluster.addresses["n3"]) as channel:
         name = "Put" if write else "Get"
         request = kv_pb2.PutRequest(key=key, value=b"x") if write else kv_pb2.GetRequest(key=key)
@@ -71,20 +73,20 @@ async def ask(cluster: LocalCluster, key: bytes, write: bool) -> None:
 
 
 async def refusal(cluster: LocalCluster, key: bytes, write: bool) -> grpc.aio.AioRpcError:
-    """The error that n3 gives to a plain call."""
+    """Returns the error with which n3 refuses a gateway call."""
     with pytest.raises(grpc.aio.AioRpcError) as raised:
         await ask(cluster, key, write)
     return raised.value
 
 
 def outcome_of(error: grpc.aio.AioRpcError) -> str | None:
-    """What the trailing metadata say of the call's outcome."""
+    """Returns the call's outcome, from the trailing metadata."""
     trailing = cast("list[tuple[str, str]]", list(error.trailing_metadata() or ()))
     return dict(trailing).get("kvstore-outcome")
 
 
 @pytest.mark.parametrize("write", [False, True], ids=["read", "write"])
-async def test_every_partition_answers_unavailable_before_the_deadline(
+async def test_every_partition_returns_unavailable_before_the_deadline(
     minority: LocalCluster, write: bool
 ) -> None:
     """A response after the deadline would reach the caller as DEADLINE_EXCEEDED."""
@@ -93,7 +95,7 @@ async def test_every_partition_answers_unavailable_before_the_deadline(
     assert {outcome_of(error) for error in errors} == {"definite"}
 
 
-async def test_the_client_raises_unavailable_and_says_that_nothing_was_applied(
+async def test_the_client_raises_unavailable_with_a_definite_outcome(
     minority: LocalCluster,
 ) -> None:
     async with AsyncClient(minority.addresses["n3"], timeout_s=1.5) as client:
@@ -112,7 +114,9 @@ def test_the_command_line_exits_with_3(
     assert finished.out == b""
 
 
-async def test_nothing_refused_was_applied(minority: LocalCluster) -> None:
+async def test_a_refused_write_is_not_applied_when_the_quorum_returns(
+    minority: LocalCluster,
+) -> None:
     async with AsyncClient(minority.addresses["n3"], timeout_s=1.5) as lonely:
         with pytest.raises(Unavailable):
             await lonely.put(KEYS[0], b"refused")

@@ -1,4 +1,4 @@
-"""Transactions over partitions whose client dies in the middle: what others find of their keys."""
+"""What other clients see when a client dies during a cross-partition transaction."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kvstore.codec.record import record_value
 pytestmark = pytest.mark.process
 
 KEYS = [f"held/{number}" for number in range(12)]
-"""In many partitions."""
+"""These keys span many partitions."""
 NOTHING_HELD_S = 10.0
 
 
@@ -39,7 +39,7 @@ async def _write_all(client: AsyncClient) -> None:
 
 
 async def _dies_after_the_decision(client: AsyncClient, patch: pytest.MonkeyPatch) -> None:
-    """The caller was told of its success, and all parts but one are still to be done."""
+    """Commits a transaction, but resolves no intents outside its primary partition."""
 
     async def nothing(*_: Any) -> None:
         pass
@@ -50,7 +50,7 @@ async def _dies_after_the_decision(client: AsyncClient, patch: pytest.MonkeyPatc
 
 
 async def _dies_before_the_decision(client: AsyncClient, patch: pytest.MonkeyPatch) -> None:
-    """All partitions but one hold their keys."""
+    """Abandons a prepared transaction, which leaves intents in all partitions but the primary."""
     prepared = asyncio.Event()
 
     async def nothing(*_: Any) -> None:
@@ -95,7 +95,7 @@ async def _delete(txn: Any) -> None:
         txn.delete(key)
 
 
-async def test_a_backup_has_all_that_was_committed(
+async def test_a_backup_includes_committed_writes_with_unresolved_intents(
     kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await _dies_after_the_decision(kv, monkeypatch)
@@ -109,7 +109,7 @@ async def test_a_backup_has_all_that_was_committed(
     assert found == {key.encode(): b"new" for key in KEYS}
 
 
-async def test_what_was_not_decided_is_not_seen_and_soon_ends(
+async def test_an_undecided_transaction_is_invisible_and_is_soon_aborted(
     kv: AsyncClient, cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(two_phase, "TIMEOUT_MS_MAX", 700)
@@ -124,7 +124,7 @@ async def test_what_was_not_decided_is_not_seen_and_soon_ends(
             await asyncio.sleep(0.05)
 
 
-async def test_a_node_that_dies_leaves_nothing_half_done(
+async def test_a_committed_transaction_stays_atomic_when_a_node_dies(
     kv: AsyncClient, cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await _dies_after_the_decision(kv, monkeypatch)

@@ -14,7 +14,7 @@ async def expiry_of(kv: AsyncClient, key: str) -> int:
     return (await kv.read(key)).record.expiry_ms
 
 
-async def test_only_a_new_key_gets_the_ttl(cluster: LocalCluster) -> None:
+async def test_with_keep_ttl_only_a_new_key_gets_the_ttl(cluster: LocalCluster) -> None:
     async with AsyncClient(cluster.endpoints, timeout_s=30) as kv:
         keys = [f"keep-ttl/{number}" for number in range(8)]
         for key in keys:

@@ -1,4 +1,4 @@
-"""Answers of the largest values: many of them in one call never exceed what a message can carry."""
+"""Responses never exceed the message size limit, even with many maximum-size values in a call."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def one_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]
 
 
 async def test_six_values_of_16_mib_are_replaced_and_read_at_once(one_node: LocalCluster) -> None:
-    """Together 96 MiB: more than a message, as previous values and as what is read."""
+    """The 96 MiB exceed one message, both as read results and as previous values."""
     values = {b"large/%d" % number: bytes((number,)) * VALUE_BYTES_MAX for number in range(6)}
     async with AsyncClient(one_node.endpoints, timeout_s=120) as kv:
         for key, value in values.items():

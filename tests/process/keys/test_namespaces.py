@@ -1,4 +1,4 @@
-"""A cluster whose nodes run in network namespaces, which iptables breaks: as root only."""
+"""Network partitions by iptables, between nodes in network namespaces. Needs root."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(150)]
 
 @pytest.fixture(autouse=True)
 def _where_they_can_be_made() -> None:
-    """Root in a container may have all commands, and not be allowed to use them."""
+    """Skips the test without namespaces. Root in a container may have the tools but no
+    privilege."""
     lacking = commands.why_namespaces_unavailable()
     if lacking is None:
         name = f"kvprobe-{os.getpid()}"
@@ -49,12 +50,14 @@ async def until(condition: Callable[[], Awaitable[bool]]) -> None:
 
 
 def own_names() -> list[str]:
-    """Namespaces and links of this process."""
+    """Returns the namespaces and links that this process has created."""
     found = [*commands.namespaces(), *commands.links()]
     return [name for name in found if name.startswith(f"kvchaos-{os.getpid()}")]
 
 
-async def test_a_leader_that_is_cut_off_loses_its_partitions_and_comes_back(tmp_path: Path) -> None:
+async def test_an_isolated_leader_loses_its_leaderships_and_recovers_after_healing(
+    tmp_path: Path,
+) -> None:
     target = LocalTarget(nodes=3, partitions=4, network=NetworkKind.NAMESPACES)
     try:
         await target.open(frozenset({ClusterPart.LINKS}), tmp_path / "cluster")
@@ -84,7 +87,7 @@ async def test_a_leader_that_is_cut_off_loses_its_partitions_and_comes_back(tmp_
 
             await until(is_whole)
             assert await client.get(b"key") == b"2"
-            # The process that is known is the node itself, not what put it into its namespace.
+            # The recorded process must be the node itself, not its namespace wrapper.
             await target.kill("n1")
             await target.start("n1")
             await until(is_whole)

@@ -1,4 +1,4 @@
-"""What a client sees of its own transaction over partitions, before all parts are resolved."""
+"""What a client sees of its own cross-partition transaction before all intents are resolved."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(120)]
 
 
 async def two_keys(kv: AsyncClient, prefix: str) -> tuple[str, str]:
-    """A key of a partition that prepares, and one of the partition that decides."""
+    """Returns a key of a partition that prepares, and a key of the primary partition."""
     keys = [f"{prefix}/{number}" for number in range(20)]
     partitions = {key: (await kv.locate(key)).partition for key in keys}
     return min(keys, key=partitions.__getitem__), max(keys, key=partitions.__getitem__)
 
 
 def slow_down(patch: pytest.MonkeyPatch, between: Callable[[], Awaitable[object]]) -> None:
-    """Transactions await `between` after their prepare, and their resolve is a little late."""
+    """Makes transactions await `between` after they prepare, and delays resolving their intents."""
     decide, do_parts = TwoPhaseCommit._decide, TwoPhaseCommit._resolve_intents
 
     async def decide_later(*arguments: Any) -> None:
@@ -58,7 +58,7 @@ async def test_a_session_read_sees_the_sessions_transaction(
         assert await reader.get(keys[0], consistency="session") == b"new"
 
 
-async def test_a_watch_that_has_reached_the_receipts_has_given_all_writes(
+async def test_a_watch_whose_progress_reaches_the_receipts_has_delivered_all_writes(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with AsyncClient(cluster.endpoints, timeout_s=30) as kv:
@@ -74,7 +74,7 @@ async def test_a_watch_that_has_reached_the_receipts_has_given_all_writes(
     assert given == {key.encode() for key in keys}
 
 
-def test_the_near_cache_of_the_client_for_threads_sees_its_transaction(
+def test_the_near_cache_of_the_blocking_client_sees_its_own_transaction(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with Client(cluster.endpoints, timeout_s=30, near_cache_bytes=1 << 20) as kv:

@@ -114,7 +114,9 @@ async def test_a_reader_does_not_close_a_cycle_of_two_writers(table: Table) -> N
     assert not await commits(writer)
 
 
-async def test_one_of_many_books_the_room(table: Table, cluster: LocalCluster) -> None:
+async def test_only_one_concurrent_transaction_inserts_into_an_empty_range(
+    table: Table, cluster: LocalCluster
+) -> None:
     async def book(name: str) -> bool:
         async def if_free(txn: Txn) -> bool:
             if await txn.scan(prefix="room/"):
@@ -130,7 +132,9 @@ async def test_one_of_many_books_the_room(table: Table, cluster: LocalCluster) -
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-async def test_a_limit_protects_the_range_up_to_the_last_key(table: Table, reverse: bool) -> None:
+async def test_a_scan_with_a_limit_conflicts_only_up_to_its_last_key(
+    table: Table, reverse: bool
+) -> None:
     await table.kv.put_many({"q/2": "", "q/4": "", "q/6": ""})
     before, behind = ("q/5", "q/3") if reverse else ("q/3", "q/5")
     for key, is_harmless in ((behind, True), (before, False)):
@@ -169,7 +173,7 @@ async def test_scans_agree_with_a_dict(table: Table, monkeypatch: pytest.MonkeyP
         assert {key: value async for key, value in table.kv.scan()} == model
 
 
-async def test_a_deleted_range_carries_the_fence(table: Table) -> None:
+async def test_a_range_delete_in_a_transaction_is_fenced(table: Table) -> None:
     lock = table.kv._prefix + b"lock"
     await table.kv.put(table.y, "21", fence=Fence(lock, 2))
 
@@ -183,7 +187,9 @@ async def test_a_deleted_range_carries_the_fence(table: Table) -> None:
     assert await table.kv.count() == 0
 
 
-def test_the_client_for_threads_has_ranges_with_its_codec(cluster: LocalCluster) -> None:
+def test_the_blocking_client_applies_its_codec_to_ranges_in_transactions(
+    cluster: LocalCluster,
+) -> None:
     with Client(cluster.endpoints, timeout_s=30) as client:
         kv = client.prefixed("ranges/threads/").with_codec(Codec.JSON)
         kv.put_many({"a/1": [1], "a/2": [2], "b/1": [3]})
@@ -197,7 +203,7 @@ def test_the_client_for_threads_has_ranges_with_its_codec(cluster: LocalCluster)
         assert list(kv.scan_keys()) == [b"a/2", b"b/1"]
 
 
-def test_a_range_may_have_as_many_keys_as_the_limit_says(cluster: LocalCluster) -> None:
+def test_a_transactions_ranges_may_hold_at_most_10000_keys(cluster: LocalCluster) -> None:
     with Client(cluster.endpoints, timeout_s=60) as client:
         kv = client.prefixed("ranges/{limit}")
         kv.put_many({b"%05d" % number: b"" for number in range(10_001)})

@@ -23,7 +23,7 @@ TASKS = 32
 READS = 1000
 
 
-async def test_sessions_never_go_back_while_a_leader_is_killed(tmp_path: Path) -> None:
+async def test_session_reads_are_monotonic_while_a_leader_is_killed(tmp_path: Path) -> None:
     with LocalCluster(data_dir=tmp_path / "cluster") as cluster:
         async with AsyncClient(cluster.endpoints, random=Random(1)) as client:
             load = SessionWorkload(client, TASKS, pause_s=0.01)
@@ -39,7 +39,7 @@ async def test_sessions_never_go_back_while_a_leader_is_killed(tmp_path: Path) -
             assert load.failed == 0, load.last_error
 
 
-async def test_a_session_goes_on_in_another_client_and_its_history_is_judged_good(
+async def test_a_token_carries_a_session_to_another_client_without_violations(
     cluster: LocalCluster,
 ) -> None:
     history = History()
@@ -81,7 +81,7 @@ async def test_a_session_goes_on_in_another_client_and_its_history_is_judged_goo
     assert judge_sessions(history) == []
 
 
-async def test_stale_reads_go_on_without_a_leader_as_long_as_their_bound_allows(
+async def test_stale_reads_continue_without_a_leader_within_their_bound(
     tmp_path: Path,
 ) -> None:
     with LocalCluster(nodes=3, partitions=1, data_dir=tmp_path / "cluster") as cluster:
@@ -101,7 +101,7 @@ async def test_stale_reads_go_on_without_a_leader_as_long_as_their_bound_allows(
             assert leader not in nodes
 
 
-async def test_a_fresh_stale_read_sees_what_was_written_just_before(cluster: LocalCluster) -> None:
+async def test_a_read_with_zero_staleness_sees_the_latest_write(cluster: LocalCluster) -> None:
     async with AsyncClient(cluster.endpoints) as client, AsyncClient(cluster.endpoints) as other:
         for number in range(30):
             await client.put("levels/fresh", str(number))
@@ -110,7 +110,9 @@ async def test_a_fresh_stale_read_sees_what_was_written_just_before(cluster: Loc
             assert answer.receipt.age_s == 0.0
 
 
-async def test_plain_calls_name_levels_and_get_receipts(cluster: LocalCluster) -> None:
+async def test_gateway_calls_accept_consistency_levels_and_return_receipts(
+    cluster: LocalCluster,
+) -> None:
     async with grpc.aio.insecure_channel(cluster.addresses["n2"]) as channel:
         put = channel.unary_unary(
             "/kvstore.v1.KV/Put",
@@ -137,7 +139,9 @@ async def test_plain_calls_name_levels_and_get_receipts(cluster: LocalCluster) -
             await get(pb.GetRequest(key=b"levels/plain", consistency=9), timeout=10)  # type: ignore[arg-type]
 
 
-def test_the_client_of_threads_has_levels_and_tokens(cluster: LocalCluster) -> None:
+def test_the_blocking_client_supports_consistency_levels_and_session_tokens(
+    cluster: LocalCluster,
+) -> None:
     with Client(cluster.endpoints) as one, Client(cluster.endpoints) as two:
         one.put("levels/threads", "1")
         two.merge_token(one.token())

@@ -1,4 +1,4 @@
-"""Scans of real nodes: as of one moment under load, and over the end of a node."""
+"""Scans on real nodes: consistent scans during writes, and scans across a node failure."""
 
 from __future__ import annotations
 
@@ -27,9 +27,7 @@ async def fill(kv: AsyncClient) -> None:
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-async def test_a_consistent_scan_is_of_its_revisions_while_writes_go_on(
-    kv: AsyncClient, reverse: bool
-) -> None:
+async def test_a_consistent_scan_ignores_concurrent_writes(kv: AsyncClient, reverse: bool) -> None:
     await fill(kv)
     scan = kv.scan_records(prefix=b"scans/", consistent=True, reverse=reverse)
     found = [await anext(scan)]
@@ -47,7 +45,7 @@ async def test_a_consistent_scan_is_of_its_revisions_while_writes_go_on(
     assert await kv.delete_range(prefix=b"scans/") == 3000
 
 
-async def test_a_scan_by_cursor_goes_on_when_a_node_is_gone_and_a_consistent_one_ends(
+async def test_after_a_node_dies_a_cursor_resumes_and_a_consistent_scan_may_expire(
     kv: AsyncClient, cluster: LocalCluster
 ) -> None:
     await fill(kv)
@@ -59,7 +57,7 @@ async def test_a_scan_by_cursor_goes_on_when_a_node_is_gone_and_a_consistent_one
     try:
         found += [key async for key in kv.scan_keys(cursor=scan.cursor)]
         assert found == KEYS
-        # What n2 led is led by others now, who have no view of it; unless its pages had all come.
+        # The new leaders lack n2's views, so the scan fails unless it already had all their pages.
         try:
             seen += [key async for key, _ in consistent]
         except (ScanExpired, Unavailable):

@@ -37,15 +37,15 @@ async def kv(cluster: LocalCluster, request: pytest.FixtureRequest) -> AsyncIter
 
 @pytest.fixture
 async def tags(kv: AsyncClient) -> tuple[str, str]:
-    """Hash tags of a partition that prepares, and of the home."""
+    """Hash tags of a partition that prepares, and of the primary partition."""
     partitions = {f"{{{n}}}": (await kv.locate(f"{{{n}}}")).partition for n in range(8)}
     return min(partitions, key=partitions.__getitem__), max(partitions, key=partitions.__getitem__)
 
 
-async def test_an_error_from_a_state_that_never_was_is_tried_again(
+async def test_a_transaction_that_raises_after_inconsistent_reads_is_retried(
     kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A job is always under one of two keys, and moves away before each look."""
+    """A job is always under one of two keys, but moves between the two reads."""
     here, there = tags
     await kv.put(there, "job")
     tries = 0
@@ -67,7 +67,7 @@ async def test_an_error_from_a_state_that_never_was_is_tried_again(
     assert tries > 1
 
 
-async def test_an_error_from_keys_that_are_absent_is_raised(
+async def test_an_error_after_consistent_reads_of_absent_keys_is_raised(
     kv: AsyncClient, tags: tuple[str, str]
 ) -> None:
     async def find(txn: Any) -> None:
@@ -80,7 +80,7 @@ async def test_an_error_from_keys_that_are_absent_is_raised(
     assert await kv.get(tags[0]) is None
 
 
-async def test_a_get_after_a_put_has_the_revisions_that_are_stored(
+async def test_a_get_after_a_put_returns_the_stored_revisions(
     kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     prepared, home = tags
@@ -99,7 +99,7 @@ async def test_a_get_after_a_put_has_the_revisions_that_are_stored(
 
 
 @pytest.mark.parametrize("is_new", [True, False])
-async def test_revisions_are_found_when_a_node_resolves_the_part_first(
+async def test_revisions_are_found_when_a_node_resolves_the_intents_first(
     kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch, is_new: bool
 ) -> None:
     prepared, home = tags
@@ -110,7 +110,7 @@ async def test_revisions_are_found_when_a_node_resolves_the_part_first(
         await decide(*arguments)
 
     async def after_a_reader(*arguments: Any) -> None:
-        await kv.get(prepared)  # makes the node resolve the part
+        await kv.get(prepared)  # makes the node resolve the intent
         await do_parts(*arguments)
 
     if not is_new:
@@ -129,7 +129,7 @@ async def test_a_revision_that_the_client_cannot_learn_is_zero(
     do_parts = TwoPhaseCommit._resolve_intents
 
     async def after_a_reader(*arguments: Any) -> None:
-        await kv.get(prepared)  # makes the node resolve the part
+        await kv.get(prepared)  # makes the node resolve the intent
         if later == "recreate":
             await kv.delete(prepared)
         await (kv.touch(prepared, 60) if later == "touch" else kv.put(prepared, "1"))
@@ -141,7 +141,7 @@ async def test_a_revision_that_the_client_cannot_learn_is_zero(
 
 
 @pytest.mark.parametrize("turns", range(12))
-async def test_closing_during_a_commit_tells_the_outcome_and_leaves_no_task(
+async def test_closing_during_a_commit_reports_the_outcome_and_leaks_no_task(
     cluster: LocalCluster, kv: AsyncClient, tags: tuple[str, str], turns: int
 ) -> None:
     client = AsyncClient(cluster.endpoints, timeout_s=30)
@@ -159,7 +159,7 @@ async def test_closing_during_a_commit_tells_the_outcome_and_leaves_no_task(
         assert isinstance(outcome, OutcomeUnknown | TransactionResult)
 
 
-async def test_a_watched_change_counts_as_read_while_a_transaction_is_open(
+async def test_a_watched_change_raises_the_session_floor_while_a_transaction_is_open(
     cluster: LocalCluster, kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The open transaction keeps the stream's own index behind the change."""
@@ -187,7 +187,7 @@ async def test_a_branch_without_operations_succeeds(kv: AsyncClient, tags: tuple
     assert (done.succeeded, done.results) == (True, [])
 
 
-async def test_gets_that_return_too_much_fail_only_their_own_transaction(
+async def test_gets_with_oversized_results_fail_only_their_own_transaction(
     kv: AsyncClient, tags: tuple[str, str]
 ) -> None:
     prepared, home = tags

@@ -1,4 +1,4 @@
-"""A cluster of real processes grows and shrinks while clients use it. They notice nothing."""
+"""A cluster of real processes grows and shrinks under load, and no client operation fails."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 CALLERS = 4
 PAUSE_S = 0.3
-"""Between the rounds of a caller: other tests need the processor, too."""
+"""The pause between a caller's rounds, which leaves CPU time for other tests."""
 
 
 class Load:
-    """Callers that count, write and read back, each its own keys, until they are told to stop.
+    """Callers that increment, write and read back keys of their own until they are stopped.
 
-    An operation that fails ends the load, and the test with it.
+    A failed operation stops the workload and fails the test.
     """
 
     def __init__(self, endpoints: str) -> None:
@@ -95,7 +95,7 @@ def test_a_cluster_grows_and_shrinks_again_under_load() -> None:
         assert cluster.node_ids == ("n2", "n3", "n4")
 
 
-def test_one_node_grows_to_the_replicas_that_were_asked_for_under_load() -> None:
+def test_a_single_node_cluster_grows_to_its_replication_factor_under_load() -> None:
     with (
         LocalCluster(1, partitions=4, replicas=3) as cluster,
         Client(cluster.endpoints, timeout_s=20.0) as client,
@@ -107,7 +107,7 @@ def test_one_node_grows_to_the_replicas_that_were_asked_for_under_load() -> None
         assert all(len(group.replicas) == 3 for group in client.status().partitions)
 
 
-def test_a_node_that_stays_silent_is_replaced_by_itself() -> None:
+def test_a_node_that_stays_down_is_replaced_automatically() -> None:
     with (
         LocalCluster(4, partitions=4, settings={"replace_after": "20s"}) as cluster,
         Client(cluster.endpoints, timeout_s=20.0) as client,

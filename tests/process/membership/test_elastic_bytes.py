@@ -1,4 +1,5 @@
-"""What a node that joins receives, in bytes: its fair share, and the others get nothing."""
+"""Snapshot traffic when a node joins: it receives its fair share, and the others receive
+nothing."""
 
 from __future__ import annotations
 
@@ -33,12 +34,12 @@ NAMES = ("n1", "n2", "n3")
 REPLICAS = 3
 RECORDS = 20_000
 VALUE_BYTES = 1000
-"""All together more than the nodes keep in their logs, so that whole states move."""
+"""The total exceeds what the nodes keep in their logs, so moves need snapshots."""
 SETTLED_S_MAX = 200.0
 
 
 class Cluster:
-    """Nodes in this process: the test can look into them."""
+    """In-process nodes, which the test can inspect."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -72,7 +73,7 @@ class Cluster:
         return max((each for each in maps if each is not None), key=lambda each: each.epoch)
 
     def have_compacted(self) -> bool:
-        """Whether no log holds all that was ever written to its partition."""
+        """Returns whether the log of every partition replica has been compacted."""
         return all(
             replica.log.bounds.index
             for node in self.nodes
@@ -91,7 +92,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
         yield cluster
     finally:
         await asyncio.gather(*(node.stop() for node in cluster.nodes))
-        await settled()  # transports that are closed end some turns later
+        await settled()  # closed transports release their sockets some turns later
 
 
 async def test_a_node_that_joins_receives_its_fair_share_and_nothing_moves_between_the_others(

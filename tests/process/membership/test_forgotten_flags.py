@@ -1,4 +1,5 @@
-"""A node that joins, restarts or is rebuilt without a flag does not weaken its cluster."""
+"""A node that joins, restarts or rebuilds without its TLS or auth flags does not weaken
+security."""
 
 from __future__ import annotations
 
@@ -76,14 +77,14 @@ async def stop_all(cluster: Guarded) -> None:
 
 
 def as_of_older_release(cluster: Guarded, name: str) -> None:
-    """Release 0.2.0 recorded no requirements."""
+    """Removes the security requirements from a node's identity, since 0.2.0 recorded none."""
     file = cluster.folder / name / IDENTITY_NAME
     identity = replace(decode_identity(file.read_bytes()), requirements=SecurityRequirements())
     file.write_bytes(encode_identity(identity))
 
 
 @pytest.mark.usefixtures("peers_of_any_release")
-async def test_a_node_inherits_from_its_peers(cluster: Guarded) -> None:
+async def test_a_node_inherits_security_requirements_from_its_peers(cluster: Guarded) -> None:
     await cluster.stop("n3")
     as_of_older_release(cluster, "n3")
     with pytest.raises(ConfigurationError, match="requires TLS, and no certificate is given"):
@@ -99,7 +100,7 @@ async def test_a_node_inherits_from_its_peers(cluster: Guarded) -> None:
     assert not await answers_anybody(cluster, "n3")
 
 
-async def test_a_new_node_inherits_also_from_nodes_that_it_was_not_told_of(
+async def test_a_joining_node_inherits_auth_from_nodes_that_are_not_in_its_join_list(
     cluster: Guarded,
 ) -> None:
     await cluster.stop("n1")
@@ -110,7 +111,9 @@ async def test_a_new_node_inherits_also_from_nodes_that_it_was_not_told_of(
     assert not await answers_anybody(cluster, "n4")
 
 
-async def test_a_node_that_is_alone_inherits_from_its_last_start(cluster: Guarded) -> None:
+async def test_a_node_without_peers_inherits_security_requirements_from_its_last_start(
+    cluster: Guarded,
+) -> None:
     await stop_all(cluster)
     with pytest.raises(ConfigurationError, match="at its last start this node required TLS"):
         await cluster.start("n1", **NO_CERTIFICATES)
@@ -121,7 +124,7 @@ async def test_a_node_that_is_alone_inherits_from_its_last_start(cluster: Guarde
 
 
 @pytest.mark.parametrize("how", ["stopped", "crashed"])
-async def test_a_node_does_not_guess_whether_the_users_of_older_data_were_required(
+async def test_older_data_with_users_needs_an_explicit_auth_setting(
     cluster: Guarded, how: str, tmp_path: Path
 ) -> None:
     if how == "crashed":  # the engine has not flushed the users: only the commit log has them
@@ -136,7 +139,7 @@ async def test_a_node_does_not_guess_whether_the_users_of_older_data_were_requir
     await cluster.start("n1", auth="on")
 
 
-async def test_the_status_warns_of_an_older_node_that_serves_anybody(tmp_path: Path) -> None:
+async def test_the_status_warns_of_an_older_node_that_serves_without_auth(tmp_path: Path) -> None:
     cluster = Guarded(tmp_path)
     try:
         await cluster.start("n1")
@@ -151,7 +154,7 @@ async def test_the_status_warns_of_an_older_node_that_serves_anybody(tmp_path: P
         await stop_all(cluster)
 
 
-def test_a_node_inherits_from_a_peer_that_starts_later(tmp_path: Path) -> None:
+def test_a_node_inherits_auth_from_a_peer_that_starts_later(tmp_path: Path) -> None:
     certs = Certs(tmp_path / "certs")
     certs.make(nodes=["n3"])
     settings: dict[str, dict[str, object]] = {

@@ -1,4 +1,4 @@
-"""Nodes join a running cluster of real processes, and stay in it."""
+"""Nodes join a running cluster of real processes, and remain members after a restart."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def cluster() -> Iterator[LocalCluster]:
         yield cluster
 
 
-def test_a_node_joins_a_running_cluster_and_is_in_it_after_a_restart(
+def test_a_node_joins_a_running_cluster_and_is_still_a_member_after_a_restart(
     cluster: LocalCluster,
 ) -> None:
     with Client(cluster.endpoints, timeout_s=20.0) as client:
@@ -29,12 +29,12 @@ def test_a_node_joins_a_running_cluster_and_is_in_it_after_a_restart(
         cluster.kill("n4")
         cluster.start("n4")
         assert client.status().is_healthy
-    # It holds nothing, and serves all the same: others answer for it.
+    # n4 has no replicas, but serves requests by routing them to the other nodes.
     with Client(cluster.addresses["n4"], timeout_s=20.0) as client:
         assert client.get("key") == b"value"
 
 
-def test_a_node_that_lost_its_data_takes_its_place_anew_and_no_second_one(
+def test_a_wiped_node_cannot_join_again_but_rejoins_under_a_new_replica_id(
     cluster: LocalCluster,
 ) -> None:
     cluster.add()
@@ -47,7 +47,9 @@ def test_a_node_that_lost_its_data_takes_its_place_anew_and_no_second_one(
         assert [node.replica for node in client.status().nodes] == [1, 2, 3, 5]
 
 
-def test_a_name_that_is_taken_is_refused_and_nothing_is_left_behind(cluster: LocalCluster) -> None:
+def test_a_duplicate_or_invalid_node_name_is_refused_and_adds_no_node(
+    cluster: LocalCluster,
+) -> None:
     with pytest.raises(ConfigurationError, match="node n2 already exists"):
         cluster.add("n2")
     with pytest.raises(ConfigurationError, match="'n 4' is not a node's name"):

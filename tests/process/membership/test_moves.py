@@ -31,7 +31,7 @@ WRITERS = 8
 
 
 class Cluster:
-    """Four nodes in this process, on a loop with the test: it can look into them."""
+    """Four nodes on the test's event loop, so that the test can inspect them."""
 
     def __init__(self, folder: Path) -> None:
         ports = free_ports(HOST, len(NAMES))
@@ -76,7 +76,7 @@ class Cluster:
         leader.host.propose_meta(command)
 
     async def move(self, partition: int, old: MemberId, new: ReplicaId) -> None:
-        """Returns when the partition has moved, and whoever left has nothing of it."""
+        """Moves a replica, and waits until the old node has deleted its copy."""
         self.propose(Move(self.info(partition).partition, old, new))
         await self.until(lambda: self.info(partition).is_moving)
         await self.until(lambda: not self.info(partition).is_moving)
@@ -93,7 +93,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     cluster = Cluster(tmp_path)
     await asyncio.gather(*map(cluster.start, NAMES))
     await cluster.until(lambda: cluster.map is not None and cluster.map.level)
-    # Else the planner would undo what these tests do.
+    # Otherwise the planner would undo the moves of these tests.
     cluster.propose(PauseBalance(True))
     await cluster.until(lambda: cluster.map is not None and cluster.map.is_paused)
     yield cluster
@@ -102,7 +102,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
 
 
 class Load:
-    """Writers that count in one key and put each value once; all that they were told holds."""
+    """Writers that increment a shared counter, and put and read back keys of their own."""
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
@@ -143,7 +143,9 @@ async def test_partitions_move_under_load_and_nothing_is_lost(cluster: Cluster) 
         assert list(found.values()) == [value.encode() for value in load.put.values()]
 
 
-async def test_a_node_that_restarts_knows_what_it_has_left(cluster: Cluster) -> None:
+async def test_a_moved_replica_stays_deleted_after_a_restart_and_can_return_as_a_new_member(
+    cluster: Cluster,
+) -> None:
     async with AsyncClient(cluster.endpoints, timeout_s=20) as client:
         await client.put("key", "value")
         info = cluster.info(0)

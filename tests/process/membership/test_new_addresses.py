@@ -1,4 +1,4 @@
-"""Nodes that come back under other addresses than those by which their cluster knows them."""
+"""Nodes that restart at addresses other than those in the cluster map."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SERVES_WITHIN_S = 10
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    """Three nodes that may change their addresses, with a key."""
+    """Three nodes with one key, at a feature level that allows address changes."""
     with LocalCluster(3, partitions=4, data_dir=tmp_path / "cluster") as cluster:
         with Client(cluster.endpoints, timeout_s=20.0) as client:
             client.put("key", "value")
@@ -37,7 +37,9 @@ def known_addresses(client: Client) -> dict[str, str]:
     return {node.node_id: node.address for node in client.status().nodes}
 
 
-def test_a_cluster_serves_soon_after_all_its_nodes_have_moved(cluster: LocalCluster) -> None:
+def test_a_cluster_serves_soon_after_all_its_nodes_change_their_addresses(
+    cluster: LocalCluster,
+) -> None:
     places = dict(zip(cluster.node_ids, new_addresses(3), strict=True))
     with Client([cluster.addresses["n1"], places["n3"]], timeout_s=30.0) as older:
         assert older.get("key") == b"value"
@@ -48,7 +50,7 @@ def test_a_cluster_serves_soon_after_all_its_nodes_have_moved(cluster: LocalClus
         with Client(cluster.endpoints, timeout_s=20.0) as client:
             client.put("key", "new value")
             assert time.monotonic() - began_s < SERVES_WITHIN_S
-            assert older.get("key") == b"new value", "it knows one living name"
+            assert older.get("key") == b"new value", "one of its endpoints is still valid"
             while known_addresses(client) != places:
                 time.sleep(0.05)
 
@@ -67,7 +69,7 @@ def test_nodes_swap_their_addresses(cluster: LocalCluster) -> None:
             time.sleep(0.05)
 
 
-async def test_a_node_moves_under_load(cluster: LocalCluster) -> None:
+async def test_a_node_changes_its_address_under_load(cluster: LocalCluster) -> None:
     (place,) = new_addresses(1)
     async with AsyncClient(cluster.endpoints, timeout_s=30) as client:
         load = Workload(client, 16, pause_s=0.01)
@@ -85,7 +87,7 @@ async def test_a_node_moves_under_load(cluster: LocalCluster) -> None:
 
 
 def test_a_copy_of_a_nodes_data_is_refused(cluster: LocalCluster) -> None:
-    """The cluster goes on with the node that is at work."""
+    """The cluster continues with the original node, which is still running."""
     cluster.stop("n3")
     shutil.copytree(cluster.data_dir / "n3", cluster.data_dir / "copy")
     cluster.start("n3")
@@ -114,8 +116,8 @@ def test_a_clusters_only_node_may_change_its_address(tmp_path: Path) -> None:
             assert client.status().nodes[0].address == cluster.endpoints
 
 
-def test_nodes_may_have_other_names_for_their_addresses(cluster: LocalCluster) -> None:
-    """Such a name need not lead to the node from elsewhere: the cluster keeps the one it knows."""
+def test_an_alias_of_a_nodes_address_does_not_change_the_cluster_map(cluster: LocalCluster) -> None:
+    """Other hosts may not reach the node by the alias, so the cluster keeps the known address."""
     known = cluster.addresses
     cluster.down()
     move(cluster, {name: at.replace("127.0.0.1", "localhost") for name, at in known.items()})

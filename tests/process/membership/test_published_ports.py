@@ -1,4 +1,4 @@
-"""Nodes whose own addresses lead nowhere from here: published ports are all that can be reached."""
+"""Nodes that clients can reach only through published ports, not at their advertised addresses."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
 NODES = ("n1", "n2", "n3")
 KEYS = [f"key/{number}" for number in range(30)]
-"""Of all partitions, or nearly."""
+"""Enough keys to cover nearly all partitions."""
 
 
 class Published:
@@ -32,7 +32,7 @@ class Published:
 
     @property
     def addresses(self) -> dict[str, str]:
-        """Those in the map."""
+        """The advertised addresses, which are in the cluster map."""
         return {node: f"127.9.9.{number}" for number, node in enumerate(NODES, 1)}
 
     @property
@@ -58,7 +58,7 @@ class Published:
             self.kill(node)
 
     def run(self, *words: str, said: str | None = None) -> str:
-        """What a command writes; it has to end well."""
+        """Runs a command, asserts that it succeeds, and returns its output."""
         command = [sys.executable, "-m", "kvstore", "--endpoints", self.endpoints, *words]
         done = subprocess.run(
             command, input=said, capture_output=True, text=True, timeout=120, check=False
@@ -81,7 +81,7 @@ def published(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Published]:
         published.end()
 
 
-def test_every_command_works(published: Published, tmp_path: Path) -> None:
+def test_cli_commands_work_through_published_ports(published: Published, tmp_path: Path) -> None:
     file = tmp_path / "a.backup"
     commands = [
         f"get {KEYS[0]}",
@@ -100,8 +100,10 @@ def test_every_command_works(published: Published, tmp_path: Path) -> None:
     assert published.run("restore", "--check", str(file))
 
 
-def test_keys_stay_in_reach_while_a_node_is_gone_and_when_it_is_back(published: Published) -> None:
-    """The nodes' own addresses do not even refuse connections."""
+def test_keys_stay_available_while_a_node_is_down_and_after_it_returns(
+    published: Published,
+) -> None:
+    """The advertised addresses are black holes, which do not even refuse connections."""
     with ExitStack() as stack:
         for host in published.addresses.values():
             stack.enter_context(hole(host, published.own_port))

@@ -1,4 +1,4 @@
-"""Real nodes lose their data, or find them damaged: they are refused, rejoin, and rebuild."""
+"""Real nodes with lost or damaged data are refused, rejoin, and rebuild from their peers."""
 
 from __future__ import annotations
 
@@ -41,19 +41,22 @@ async def until(condition: Callable[[], bool], within_s: float = 60.0) -> None:
 
 
 async def all_incarnations_are_recorded(cluster: LocalCluster) -> None:
-    """On stable storage everywhere: before, nobody can be refused (docs/running-nodes.md)."""
+    """Waits until all nodes have persisted all incarnations.
+
+    Until then, a wiped node cannot be detected (docs/running-nodes.md).
+    """
     said = re.compile(r"incarnations are on stable storage.*\[1, 2, 3\]")
     await until(lambda: all(said.search(cluster.logs(node)) for node in cluster.node_ids))
 
 
 async def serves_without(cluster: LocalCluster, away: str, load: Workload) -> None:
-    """Writes go on when another node is killed: so the one that was rebuilt votes."""
+    """Checks that the rebuilt node votes: writes must continue while the node `away` is down."""
     cluster.kill(away)
     await load.acknowledges_more(4 * REGISTERS)
     await asyncio.to_thread(cluster.start, away)
 
 
-async def test_a_wiped_node_is_refused_and_takes_its_place_anew_under_load(tmp_path: Path) -> None:
+async def test_a_wiped_node_is_refused_and_then_rejoins_under_load(tmp_path: Path) -> None:
     with LocalCluster(data_dir=tmp_path / "cluster") as cluster:
         await all_incarnations_are_recorded(cluster)
         async with AsyncClient(cluster.endpoints) as client:
@@ -75,7 +78,7 @@ async def test_a_wiped_node_is_refused_and_takes_its_place_anew_under_load(tmp_p
             assert await replica_of(client, "n2") == 4
             await serves_without(cluster, "n3", load)
             cluster.kill("n2")
-            await asyncio.to_thread(cluster.start, "n2")  # as ever, from now on
+            await asyncio.to_thread(cluster.start, "n2")  # later starts need no flag
             assert await replica_of(client, "n2") == 4
             await load.finish()
             await load.verify()
@@ -90,7 +93,7 @@ def flip_bits(path: Path, first: int, count: int = 64) -> None:
 
 
 def flip_in_log(data: Path) -> None:
-    """In the middle of what was written, so that it is no torn end."""
+    """Corrupts the middle of the commit log, where damage cannot pass for a torn write."""
     segment = min((data / "log").glob("*.segment"))
     content = bytearray(segment.read_bytes())
     content[20_000] ^= 0xFF
@@ -103,7 +106,7 @@ def flip_in_engine(data: Path) -> None:
 
 
 def flip_in_last_batch(data: Path) -> None:
-    """Nothing follows that could tell it from a torn write."""
+    """Corrupts the last batch, where no later data distinguishes damage from a torn write."""
     _batch, begins, ends = last_batch(data)
     segment = max((data / "log").glob("*.segment"))
     content = bytearray(segment.read_bytes())
@@ -137,7 +140,7 @@ QUICK_LOOK = flip_in_last_batch
 @pytest.mark.parametrize(
     "damage",
     [
-        # The others take as long, and go by the same way: with the rounds of make chaos-storage.
+        # The other cases are as slow and take the same path, so make chaos-storage runs them.
         pytest.param(damage, marks=[] if damage is QUICK_LOOK else pytest.mark.chaos)
         for damage in DAMAGES
     ],
@@ -176,7 +179,7 @@ async def test_a_damaged_node_rebuilds_itself_and_nothing_is_lost(
 
 
 async def caught_up(client: AsyncClient, node: str) -> None:
-    """By the word of all leaders, for what they have now."""
+    """Waits until every leader reports that `node` lags by fewer than 100 entries."""
     async with asyncio.timeout(60):
         while True:
             status = await client.status()
@@ -189,7 +192,9 @@ async def caught_up(client: AsyncClient, node: str) -> None:
             await asyncio.sleep(0.1)
 
 
-async def test_the_last_copy_is_not_touched(tmp_path: Path) -> None:
+async def test_a_damaged_node_with_the_last_copy_refuses_to_start_and_keeps_its_log(
+    tmp_path: Path,
+) -> None:
     with LocalCluster(nodes=1, data_dir=tmp_path / "cluster") as cluster:
         async with AsyncClient(cluster.endpoints) as client:
             for number in range(50):
@@ -208,7 +213,9 @@ async def test_the_last_copy_is_not_touched(tmp_path: Path) -> None:
 
 
 @pytest.mark.chaos
-async def test_a_node_whose_disk_rots_again_and_again_stays_out(tmp_path: Path) -> None:
+async def test_a_repeatedly_damaged_node_refuses_to_start_after_rebuilds_max(
+    tmp_path: Path,
+) -> None:
     settings = {"rebuilds_max": 1}
     with LocalCluster(data_dir=tmp_path / "cluster", settings=settings) as cluster:
         await all_incarnations_are_recorded(cluster)

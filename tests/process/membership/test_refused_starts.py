@@ -1,4 +1,4 @@
-"""A node that cannot start says why in one sentence, exits with 2 and touches nothing."""
+"""A node that cannot start prints a one-line error, exits with code 2 and changes no files."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """A cluster of one, n1, that runs."""
+    """A running cluster with the single node n1."""
     folder = tmp_path_factory.mktemp("running") / "cluster"
     with LocalCluster(nodes=1, partitions=1, data_dir=folder) as cluster:
         yield cluster
@@ -35,7 +35,7 @@ def free_address() -> str:
 
 
 def serve(data_dir: Path, *, node: str = "n1", address: str | None = None) -> tuple[int, str]:
-    """Exit code and standard error of a node that is meant to be refused."""
+    """Starts a node that is expected to fail, and returns its exit code and standard error."""
     if address is None:
         address = free_address()
     command = [sys.executable, "-m", "kvstore", "serve", "--node-id", node, "--listen", address]
@@ -63,7 +63,7 @@ def refused(data_dir: Path, said: str, **start: str) -> None:
 
 @pytest.fixture(scope="module")
 def ended(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The data directory of a node n1 that has ended; to be copied, not to be changed."""
+    """The data directory of a stopped node n1. Tests must copy it, not change it."""
     folder = tmp_path_factory.mktemp("ended") / "cluster"
     with LocalCluster(nodes=1, partitions=1, data_dir=folder) as cluster:
         return cluster.data_dir / "n1" / "data"
@@ -71,17 +71,19 @@ def ended(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def stopped_node(ended: Path, tmp_path: Path) -> Path:
-    """A data directory of a node n1 that has ended, for this test alone."""
+    """This test's own copy of the data directory of a stopped node n1."""
     return shutil.copytree(ended, tmp_path / "n1" / "data")
 
 
-def test_a_busy_port(tmp_path: Path) -> None:
+def test_a_node_refuses_to_start_on_a_busy_port(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         refused(tmp_path / "data", f"cannot listen on {address}", address=address)
 
 
-def test_a_data_directory_that_another_process_uses(running: LocalCluster, tmp_path: Path) -> None:
+def test_a_node_refuses_a_data_directory_that_another_process_uses(
+    running: LocalCluster, tmp_path: Path
+) -> None:
     data_dir = running.data_dir / "n1" / "data"
     assert data_dir.is_dir()
     code, err = serve(data_dir)
@@ -90,7 +92,7 @@ def test_a_data_directory_that_another_process_uses(running: LocalCluster, tmp_p
     assert running.status()[0].serving
 
 
-def test_a_data_directory_of_another_node(stopped_node: Path) -> None:
+def test_a_node_refuses_the_data_directory_of_another_node(stopped_node: Path) -> None:
     address = free_address()
     before = contents(stopped_node)
     command = [sys.executable, "-m", "kvstore", "serve", "--node-id", "n2", "--listen", address]
@@ -117,7 +119,7 @@ def damaged(folder: Path) -> None:
     path.write_bytes(path.read_bytes()[:-20])
 
 
-def test_a_data_directory_of_a_newer_format(stopped_node: Path) -> None:
+def test_a_node_refuses_a_data_directory_of_a_newer_format(stopped_node: Path) -> None:
     newer(stopped_node)
     refused(stopped_node, "newer")
 
@@ -131,10 +133,10 @@ def gone(folder: Path) -> None:
 
 
 @pytest.mark.parametrize(("change", "said"), [(damaged, "is damaged"), (gone, "is gone")])
-def test_a_data_directory_that_lost_its_identity_where_nobody_else_has_its_data(
+def test_a_node_with_the_last_copy_of_the_data_refuses_to_start_without_its_identity(
     stopped_node: Path, change: Callable[[Path], None], said: str
 ) -> None:
-    """In a cluster of several it would be rebuilt."""
+    """In a cluster of several nodes, it would rebuild from its peers."""
     change(stopped_node)
     before = data_of(stopped_node)
     code, err = serve(stopped_node)
@@ -146,27 +148,27 @@ def test_a_data_directory_that_lost_its_identity_where_nobody_else_has_its_data(
     assert (stopped_node / DAMAGED_NAME).exists()
 
 
-def test_a_folder_that_is_no_data_directory(tmp_path: Path) -> None:
+def test_a_node_refuses_a_folder_that_is_not_a_data_directory(tmp_path: Path) -> None:
     folder = tmp_path / "photos"
     folder.mkdir()
     (folder / "holiday.jpg").write_bytes(b"not ours")
     refused(folder, str(folder))
 
 
-def test_a_file_in_place_of_the_data_directory(tmp_path: Path) -> None:
+def test_a_node_refuses_a_file_in_place_of_the_data_directory(tmp_path: Path) -> None:
     path = tmp_path / "data"
     path.write_bytes(b"a file")
     refused(path, str(path))
 
 
-def test_a_node_that_the_initial_nodes_do_not_name(tmp_path: Path) -> None:
+def test_a_node_that_is_not_in_initial_nodes_refuses_to_start(tmp_path: Path) -> None:
     refused(tmp_path / "data", "node-id n9 is not in initial-nodes (n1)", node="n9")
 
 
-def test_a_new_node_beside_a_cluster_that_began_without_it(
+def test_a_new_node_refuses_to_start_if_its_peers_founded_a_cluster_without_it(
     running: LocalCluster, tmp_path: Path
 ) -> None:
-    """With a third one it would begin another cluster, and clients would write to either."""
+    """With a third node it would found a second cluster, and clients would write to either."""
     address = free_address()
     nodes = f"n1={running.endpoints},n2={address}"
     command = [sys.executable, "-m", "kvstore", "serve", "--node-id", "n2", "--listen", address]

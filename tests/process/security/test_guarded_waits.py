@@ -1,4 +1,4 @@
-"""Locks and watches on a cluster that requires users."""
+"""Locks and watches on a cluster that requires authentication."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Guarded]:
         yield running
 
 
-async def test_the_rights_for_a_lock_are_enough_to_wait_for_it_and_to_fence(
+async def test_the_permissions_for_a_lock_suffice_to_wait_for_it_and_to_fence(
     cluster: Guarded,
 ) -> None:
     async with cluster.client("alice") as kv:
@@ -42,7 +42,7 @@ async def test_the_rights_for_a_lock_are_enough_to_wait_for_it_and_to_fence(
         await second.release()
 
 
-async def test_a_revoked_caller_is_told_why_however_long_wrong_tokens_are_delayed(
+async def test_waiting_calls_with_a_revoked_token_fail_as_unauthenticated_despite_throttling(
     cluster: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(slowdown, "DELAY_S_MIN", slowdown.DELAY_S_MAX)

@@ -1,7 +1,7 @@
-"""Every RPC of proto/, by everybody who may come, over our connections and those of gRPC's library.
+"""Every RPC in proto/, called by every kind of caller, over kvstore's transport and grpcio.
 
-The RPCs and their messages come from proto/: one that is new fails here until somebody says who may
-call it, and how.
+The RPCs and their messages come from proto/, so a new RPC fails here until the tables say who may
+call it, and with what request.
 """
 
 from __future__ import annotations
@@ -49,9 +49,9 @@ ROLES: Final = {
     "admin": (Role("admin", is_admin=True),),
 }
 UNCONNECTED: Final = ("expired", "wrong CA")
-"""Their certificates are refused before they can call, whatever token they show."""
+"""Callers whose certificates are refused in the handshake, whatever token they present."""
 CALLERS: Final = (*ROLES, "nobody", "revoked", "stranger", *UNCONNECTED, "node", "passed on")
-"""The last one is the reader, for whom a node calls."""
+""""passed on" is the reader, whose call a node forwards."""
 
 READS: Final = frozenset({"reader", "owner", "auditor", "passed on"})
 WRITES: Final = frozenset({"writer", "owner"})
@@ -72,7 +72,7 @@ KEYS: Final[dict[str, tuple[dict[str, Any], frozenset[str]]]] = {
     "Events": ({"ranges": [{"start": b"app/", "end": b"app0"}]}, READS),
     "Snapshot": ({"step": "SNAPSHOT_STEP_CHECK", "partition_ids": [0]}, READS | {"other"}),
 }
-"""The calls about keys: a request, and who is answered."""
+"""For each RPC on keys: a request, and the callers that are allowed."""
 BY_NEED: Final[dict[RequiredCaller, frozenset[str]]] = {
     RequiredCaller.USER: frozenset({*ROLES, "node", "passed on"}),
     RequiredCaller.READ_ALL: frozenset({"auditor"}),
@@ -90,14 +90,14 @@ ROUNDS: Final = "/cluster.v1.Peer/Rounds"
 BATCH: Final = "/kvstore.v1.KV/Batch"
 REFUSAL_S: Final = 20.0
 ANSWER_S: Final = 3.0
-"""Some calls that are allowed wait for what will not happen."""
+"""The timeout of allowed calls, some of which wait for an event that never comes."""
 REFUSED: Final = {Code.UNAUTHENTICATED, Code.PERMISSION_DENIED}
 LOST: Final = Code.UNAVAILABLE
-"""Of calls without a connection."""
+"""The status code of calls that have no connection."""
 
 
 def expected(path: str, caller: str) -> Code | None:
-    """How a call is refused; None: it is not."""
+    """Returns the code with which the call must be refused, or None if it is allowed."""
     if caller in UNCONNECTED:
         return LOST
     if caller in STRANGERS and path != ROUNDS:  # which no token can open
@@ -108,7 +108,7 @@ def expected(path: str, caller: str) -> Code | None:
 
 
 def request_of(path: str) -> Any:
-    """A call about keys that begin with "app/", or one that can change nothing."""
+    """Returns a request for keys with the prefix "app/", or one that changes nothing."""
     name = path.rpartition("/")[2]
     if name == "Batch":
         return kv_pb2.BatchRequest(
@@ -125,14 +125,14 @@ def request_of(path: str) -> Any:
 
 
 class Ours:
-    """Calls over a connection of kvstore's own."""
+    """Makes calls over kvstore's own transport."""
 
     def __init__(self, link: ClientLink | None) -> None:
-        """None: none could be opened."""
+        """`link` is None if the connection could not be opened."""
         self._link = link
 
     async def __call__(self, path: str, request: Any, headers: Headers, timeout_s: float) -> Any:
-        """The answer, or the first of many; raises CallFailed."""
+        """Returns the response, or the first one of a stream. Raises CallFailed."""
         method, data = METHODS[path], request.SerializeToString()
         decode = GetMessageClass(method.output_type).FromString
         if self._link is None:
@@ -147,13 +147,13 @@ class Ours:
 
 
 class Foreign:
-    """The same over gRPC's own library, as programs in other languages call."""
+    """Makes calls over grpcio, as programs in other languages do."""
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self._channel = channel
 
     async def __call__(self, path: str, request: Any, headers: Headers, timeout_s: float) -> Any:
-        """See Ours."""
+        """Returns the response, or the first one of a stream. Raises CallFailed."""
         method = METHODS[path]
         serializers = (
             GetMessageClass(method.input_type).SerializeToString,
@@ -176,7 +176,7 @@ class Foreign:
 async def refusal(
     call: Ours | Foreign, path: str, request: Any, headers: Headers, timeout_s: float
 ) -> Code | None:
-    """With which code a caller is refused for who it is; None: it is not."""
+    """Returns the code with which the caller is denied access, or None if it is not."""
     try:
         answer = await call(path, request, headers, timeout_s)
     except CallFailed as error:
@@ -188,7 +188,7 @@ async def refusal(
 
 
 def in_grpc(tls: Tls) -> grpc.ChannelCredentials:
-    """The same files, as gRPC's library takes them."""
+    """Converts TLS files to grpcio credentials."""
     files = [file and Path(file).read_bytes() for file in (tls.ca, tls.key, tls.cert)]
     return grpc.ssl_channel_credentials(*files)
 
@@ -204,7 +204,7 @@ def tls_of(cluster: Guarded, caller: str) -> Tls:
 
 
 def make_bad_certificates(cluster: Guarded) -> None:
-    """One that has expired, and one that another CA has signed."""
+    """Creates an expired certificate, and one that another CA has signed."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(certificates, "_CLOCK_SKEW", timedelta(days=9))
         certificates.create_certificates(cluster.certs, [], ["old"], days=-1)
@@ -212,7 +212,7 @@ def make_bad_certificates(cluster: Guarded) -> None:
 
 
 async def make_callers(cluster: Guarded) -> dict[str, Headers]:
-    """What each caller shows."""
+    """Creates the users, and returns the headers that each caller presents."""
     for user, roles in ROLES.items():
         await cluster.make(user, *roles)
     await cluster.make("revoked")
@@ -223,12 +223,12 @@ async def make_callers(cluster: Guarded) -> dict[str, Headers]:
     return shown | {"passed on": forwarding_login("reader").headers}
 
 
-def test_each_call_of_proto_has_its_place_in_the_table() -> None:
+def test_the_permission_table_covers_every_rpc() -> None:
     assert METHODS.keys() == REQUIRED_CALLERS.keys()
     assert {path.rpartition("/")[2] for path in METHODS if "/kvstore.v1.KV/" in path} == KEYS.keys()
 
 
-async def test_each_caller_is_answered_what_its_roles_allow(
+async def test_each_caller_is_allowed_exactly_the_rpcs_that_its_roles_permit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(auth_interceptor, "delay_s", lambda _count: 0.0)
@@ -246,7 +246,7 @@ async def test_each_caller_is_answered_what_its_roles_allow(
                 found = await refusal(call, path, request_of(path), headers, timeout_s)
             if found is LOST and caller not in UNCONNECTED:  # as where another node leads
                 found = None
-            if caller == "node":  # it is refused for itself, or as nobody's messenger
+            if caller == "node":  # either code is a valid refusal for a node
                 return (found is None) == (wanted is None)
             return found is wanted
 
@@ -267,6 +267,6 @@ async def test_each_caller_is_answered_what_its_roles_allow(
                     cells[cell] = call, path, caller
         right = await asyncio.gather(*(is_right(*cell) for cell in cells.values()))
         in_doubt = [name for name, is_so in zip(cells, right, strict=True) if not is_so]
-        # All at once, some may take too long: these are looked at again, one by one.
+        # Concurrent calls may time out, so the doubtful ones are repeated one at a time.
         wrong = [name for name in in_doubt if not await is_right(*cells[name])]
     assert not wrong, "\n".join(wrong)

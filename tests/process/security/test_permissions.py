@@ -1,4 +1,4 @@
-"""What users see of a cluster that asks who calls."""
+"""Authentication and authorization, as the users of a cluster see them."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ from tests.support.solo_time import unstalled_s
 pytestmark = [
     pytest.mark.process,
     pytest.mark.timeout(300),
-    pytest.mark.asyncio(loop_scope="module"),  # where the nodes run, too
+    pytest.mark.asyncio(loop_scope="module"),  # the nodes run on this loop, too
 ]
 
 Client = AsyncClient[bytes]
@@ -50,7 +50,7 @@ WRITER = Role("writer", write=(b"app/",))
 ALL = Role("all", read=(b"",), write=(b"",))
 GET = "/kvstore.v1.KV/Get"
 LATE_S = 1.0
-"""By then a change of permissions has taken effect."""
+"""A change of permissions must take effect within this time."""
 
 
 @asynccontextmanager
@@ -69,7 +69,7 @@ async def shared(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Guar
 
 @pytest_asyncio.fixture(loop_scope="module")
 async def cluster(shared: Guarded) -> Guarded:
-    """Without keys. What alice and root may do stays as it is."""
+    """The shared cluster, emptied of keys. Tests must not change what alice and root may do."""
     async with shared.client("root") as root:
         await root.delete_range(prefix="")
     return shared
@@ -115,10 +115,10 @@ async def test_users_read_and_write_their_own_keys_and_no_others(cluster: Guarde
             await stranger.get("app/1")
 
 
-async def test_what_is_denied_to_one_caller_does_not_fail_others_of_the_same_client(
+async def test_a_denied_operation_does_not_fail_other_operations_of_the_same_client(
     cluster: Guarded,
 ) -> None:
-    """All of them travel in the same sections."""
+    """Allowed and denied operations are batched into the same sections."""
     async with cluster.client("alice") as alice:
         await alice.put("app/0", "0")
         names = [f"{place}/{number}" for number in range(50) for place in ("app", "web")]
@@ -132,7 +132,7 @@ async def test_what_is_denied_to_one_caller_does_not_fail_others_of_the_same_cli
             assert got == b"x" if name.startswith("app") else isinstance(got, PermissionDenied)
 
 
-async def test_who_may_only_write_learns_no_values(cluster: Guarded) -> None:
+async def test_a_write_only_user_cannot_learn_values(cluster: Guarded) -> None:
     await cluster.make("writer", WRITER)
     async with cluster.client("alice") as alice:
         await alice.put("app/n", "7")
@@ -151,7 +151,7 @@ async def test_who_may_only_write_learns_no_values(cluster: Guarded) -> None:
         assert (await writer.transaction([], [Put("app/{t}", "x")])).succeeded
 
 
-async def test_nobody_shuts_out_the_holders_of_a_lock_that_he_may_not_write(
+async def test_fencing_with_a_lock_needs_write_permission_on_the_lock(
     cluster: Guarded,
 ) -> None:
     async with cluster.client("root") as root, cluster.client("alice") as alice:
@@ -162,8 +162,10 @@ async def test_nobody_shuts_out_the_holders_of_a_lock_that_he_may_not_write(
             await alice.put("app/1", "mine", fence=lock.fence)
 
 
-async def test_who_holds_a_key_tells_no_other_keys(own_cluster: Guarded) -> None:
-    """A transaction over partitions whose home key is not alice's."""
+async def test_an_intent_does_not_reveal_the_other_keys_of_its_transaction(
+    own_cluster: Guarded,
+) -> None:
+    """Alice may not read the primary key of this cross-partition transaction."""
     put = Operations(bytes((OperationKind.PUT,)), [b"app/1"], [b"x"])
     step = Prepare(bytes(16), 30_000, b"secret/home", Transaction([], put, Operations()))
     async with own_cluster.client("root") as root, own_cluster.client("alice") as alice:
@@ -176,7 +178,7 @@ async def test_who_holds_a_key_tells_no_other_keys(own_cluster: Guarded) -> None
         await denied(holder_of(alice, b"web/1"))
 
 
-async def test_nodes_end_what_a_client_has_left_open(cluster: Guarded) -> None:
+async def test_nodes_abort_a_transaction_that_its_client_abandoned(cluster: Guarded) -> None:
     put = Operations(bytes((OperationKind.PUT,)), [b"app/1"], [b"lost"])
     step = Prepare(bytes(16), 100, b"secret/home", Transaction([], put, Operations()))
     async with cluster.client("root") as root, cluster.client("alice") as alice:
@@ -190,7 +192,7 @@ async def test_nodes_end_what_a_client_has_left_open(cluster: Guarded) -> None:
                 await asyncio.sleep(0.05)
 
 
-async def test_a_watch_that_is_not_allowed_does_not_disturb_one_that_is(cluster: Guarded) -> None:
+async def test_a_denied_watch_does_not_disturb_an_allowed_one(cluster: Guarded) -> None:
     async with cluster.client("alice") as alice, alice.watch(prefix="app/") as changes:
         for keys in ({"prefix": "web/"}, {"prefix": "ap"}, {}):
             with pytest.raises(PermissionDenied):
@@ -203,10 +205,10 @@ async def test_a_watch_that_is_not_allowed_does_not_disturb_one_that_is(cluster:
         assert [change.key for change in await changes.take(1, wait_s=20)] == [b"app/1"]
 
 
-async def test_one_client_watches_many_prefixes_between_which_it_may_not_read(
+async def test_a_client_watches_many_readable_prefixes_with_forbidden_gaps_between_them(
     cluster: Guarded,
 ) -> None:
-    """So many that questions to the nodes would name neighbours as one range."""
+    """There are so many prefixes that requests to the nodes would merge adjacent ones."""
     prefixes = [f"tenants/{number:03}/" for number in range(0, 200, 2)]
     for number in range(2):
         part = tuple(each.encode() for each in prefixes[50 * number : 50 * (number + 1)])
@@ -231,7 +233,7 @@ async def test_one_client_watches_many_prefixes_between_which_it_may_not_read(
 async def ends_soon(
     cluster: Guarded, change: Callable[[UserManager], Awaitable[None]], kind: type[Exception]
 ) -> None:
-    """Whether a watch that waits for changes ends within a second of `change`."""
+    """Asserts that a waiting watch fails with `kind` within a second of `change`."""
     async with (
         cluster.client("root") as root,
         cluster.client("alice") as alice,
@@ -240,7 +242,7 @@ async def ends_soon(
         await root.put("app/1", "x")
         assert await changes.take(1, wait_s=20)
         waiting = asyncio.create_task(changes.take(1, wait_s=30))
-        await asyncio.sleep(0.1)  # its question is with the nodes by then
+        await asyncio.sleep(0.1)  # its request has reached the nodes by then
         await change(UserManager(root))
         began_s = unstalled_s()
         with pytest.raises(kind):
@@ -250,21 +252,21 @@ async def ends_soon(
             await alice.get("app/1")
 
 
-async def test_a_watch_ends_when_the_role_allows_something_else(own_cluster: Guarded) -> None:
+async def test_a_watch_fails_when_its_role_loses_the_prefix(own_cluster: Guarded) -> None:
     await ends_soon(
         own_cluster, lambda users: users.set_role(Role("app", read=(b"web/",))), PermissionDenied
     )
 
 
-async def test_a_watch_ends_when_the_token_is_revoked(own_cluster: Guarded) -> None:
+async def test_a_watch_fails_when_the_token_is_revoked(own_cluster: Guarded) -> None:
     await ends_soon(own_cluster, lambda users: users.revoke_token("alice"), Unauthenticated)
 
 
-async def test_a_watch_ends_when_the_user_is_removed(own_cluster: Guarded) -> None:
+async def test_a_watch_fails_when_the_user_is_removed(own_cluster: Guarded) -> None:
     await ends_soon(own_cluster, lambda users: users.remove("alice"), Unauthenticated)
 
 
-async def test_a_long_scan_ends_when_it_is_not_allowed_any_more(own_cluster: Guarded) -> None:
+async def test_a_long_scan_fails_when_its_permission_is_revoked(own_cluster: Guarded) -> None:
     async with own_cluster.client("root") as root, own_cluster.client("alice") as alice:
         await root.put_many({f"app/{number:05}": "x" * 1000 for number in range(8000)})
         scan = alice.scan(prefix="app/", consistent=True)
@@ -275,7 +277,7 @@ async def test_a_long_scan_ends_when_it_is_not_allowed_any_more(own_cluster: Gua
                 pass
 
 
-async def test_a_program_goes_on_when_the_token_in_its_file_is_replaced(
+async def test_a_client_keeps_working_when_the_token_in_its_file_is_rotated(
     own_cluster: Guarded, tmp_path: Path
 ) -> None:
     file = tmp_path / "token"
@@ -292,7 +294,9 @@ async def test_a_program_goes_on_when_the_token_in_its_file_is_replaced(
         assert [change.key for change in await changes.take(1, wait_s=20)] == [b"app/2"]
 
 
-async def test_users_are_made_once_and_what_cannot_be_done_is_said(own_cluster: Guarded) -> None:
+async def test_adding_a_user_is_idempotent_and_invalid_changes_are_refused(
+    own_cluster: Guarded,
+) -> None:
     async with own_cluster.client("root") as root:
         users = UserManager(root)
         await users.add("bob")
@@ -309,20 +313,20 @@ async def test_users_are_made_once_and_what_cannot_be_done_is_said(own_cluster: 
             await users.add("b o b")
 
 
-async def test_a_certificate_proves_a_user_as_a_token_does(cluster: Guarded) -> None:
+async def test_a_certificate_authenticates_a_user_as_a_token_does(cluster: Guarded) -> None:
     async with cluster.client(certificate="ada") as ada:
         with pytest.raises(Unauthenticated, match="there is no user ada"):
             await ada.get("app/1")
         await cluster.make("ada", APP)
         await ada.put("app/1", "x")
         await denied(ada.get("web/1"))
-    # Who shows both is whom the token names.
+    # If a caller presents both, the token decides who it is.
     async with cluster.client("root", certificate="ada") as root:
         await root.put("web/1", "x")
 
 
-async def test_only_nodes_of_the_cluster_speak_for_users(cluster: Guarded) -> None:
-    """Not those that were removed, though they have their certificates, nor users."""
+async def test_only_nodes_of_the_cluster_may_forward_calls_for_users(cluster: Guarded) -> None:
+    """Users may not, and neither may removed nodes that still have their certificates."""
     certificates.create_certificates(cluster.certs, ["n9"])
     for certificate in ("n9", "ada", None):
         async with cluster.client(certificate=certificate) as stranger:
@@ -346,7 +350,7 @@ async def test_a_node_that_joins_knows_the_users(own_cluster: Guarded) -> None:
     request = kv_pb2.GetRequest(key=b"app/1").SerializeToString()
 
     async def ask(*headers: Any) -> str:
-        """How it refuses; empty: it does not. At first it sends callers on to others."""
+        """Returns the node's refusal, or "" on success. Retries while it is unavailable."""
         async with asyncio.timeout(30):
             while True:
                 try:
@@ -365,7 +369,7 @@ async def test_a_node_that_joins_knows_the_users(own_cluster: Guarded) -> None:
         link.disconnect("the test is over")
 
 
-async def test_wrong_tokens_are_slowed_down_and_others_are_not(own_cluster: Guarded) -> None:
+async def test_wrong_tokens_are_throttled_and_valid_ones_are_not(own_cluster: Guarded) -> None:
     tls = TlsCredentials(own_cluster.tls())
     link = await connect(own_cluster.addresses["n1"], 20, tls=tls)
 
@@ -394,7 +398,7 @@ async def test_wrong_tokens_are_slowed_down_and_others_are_not(own_cluster: Guar
         link.disconnect("the test is over")
 
 
-async def test_clients_are_served_while_one_node_after_another_begins_to_ask(
+async def test_clients_are_served_while_auth_is_enabled_node_by_node(
     tmp_path: Path,
 ) -> None:
     async with guarded(tmp_path, auth="off") as cluster:
@@ -424,7 +428,7 @@ async def test_clients_are_served_while_one_node_after_another_begins_to_ask(
             await denied(alice.get("web/1"))
 
 
-async def test_a_change_that_comes_late_does_not_undo_a_later_one(
+async def test_a_delayed_duplicate_of_a_grant_does_not_undo_a_later_revoke(
     cluster: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with cluster.client("root") as root:

@@ -1,4 +1,4 @@
-"""Real nodes that encrypt their connections, and the way there of a cluster that runs."""
+"""Real nodes with TLS and authentication, and the migration of a running cluster to TLS."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.process
 
 
 class Writer:
-    """A program that writes all the time, in a `with` block; fails if a write does."""
+    """Writes continuously during a `with` block, and fails if any write fails."""
 
     def __init__(self, cluster: LocalCluster, name: str, tls: Tls | None = None) -> None:
         self._client = Client(cluster.endpoints, timeout_s=20, tls=tls)
@@ -71,7 +71,7 @@ class Writer:
 def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     folder = tmp_path_factory.mktemp("secure")
     cluster = LocalCluster(nodes=3, data_dir=folder, secure=True)
-    with cold_nodes():  # their command lines are looked at
+    with cold_nodes():  # tests inspect the nodes' command lines
         cluster.up()
     with cluster:
         yield cluster
@@ -95,7 +95,7 @@ async def metrics_of(cluster: LocalCluster, node: str) -> str:
     return (await call_once(channel, METRICS, MetricsRequest(), 20)).text
 
 
-def test_a_cluster_goes_over_to_tls_node_by_node_while_it_serves(tmp_path: Path) -> None:
+def test_a_rolling_restart_migrates_a_cluster_to_tls_without_downtime(tmp_path: Path) -> None:
     certs = Certs(tmp_path)
     certs.make(nodes=["n3"])
 
@@ -127,7 +127,7 @@ def test_a_node_joins_and_leaves_a_secure_cluster(secure: LocalCluster) -> None:
 
 
 @pytest.mark.usefixtures("patient_short_commands")
-def test_commands_take_the_files_from_options_and_variables(
+def test_commands_read_tls_files_from_options_and_environment_variables(
     secure: LocalCluster, command: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     files = files_of(secure)
@@ -147,7 +147,7 @@ def test_commands_take_the_files_from_options_and_variables(
     assert found.code == 0, found.err
 
 
-def test_the_files_of_a_user_do_not_make_a_plain_cluster_secure(
+def test_tls_variables_of_the_user_do_not_enable_tls_in_a_local_cluster(
     secure: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     set_variables(monkeypatch, secure)
@@ -158,7 +158,7 @@ def test_the_files_of_a_user_do_not_make_a_plain_cluster_secure(
             LocalCluster(data_dir=cluster.data_dir, secure=True).up()
 
 
-def test_a_certificate_that_expires_is_announced(
+def test_an_expiring_certificate_is_reported_in_status_logs_and_metrics(
     secure: LocalCluster, command: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     set_variables(monkeypatch, secure)
@@ -176,8 +176,8 @@ def test_a_certificate_that_expires_is_announced(
     assert round((float(at_s) - time.time()) / 86_400) == 20
 
 
-def test_the_port_is_the_only_way_in(secure: LocalCluster) -> None:
-    """Sockets with a name, an abstract one too, would be open to all users of the machine."""
+def test_a_node_listens_on_no_socket_but_its_port(secure: LocalCluster) -> None:
+    """Named Unix sockets, even abstract ones, would be open to all users of the machine."""
     named = {
         line.split()[6]
         for line in Path("/proc/net/unix").read_text().splitlines()
@@ -197,7 +197,7 @@ def test_the_port_is_the_only_way_in(secure: LocalCluster) -> None:
         assert ports == [int(report.address.rpartition(":")[2])]
 
 
-def test_no_secret_is_in_logs_and_command_lines(secure: LocalCluster) -> None:
+def test_private_keys_are_not_in_logs_or_command_lines(secure: LocalCluster) -> None:
     keys = [path.read_text().splitlines()[1] for path in secure.data_dir.rglob("*.key")]
     assert len(keys) >= 5
     listed = subprocess.run(["ps", "axeww"], capture_output=True, text=True, check=True).stdout
@@ -207,7 +207,7 @@ def test_no_secret_is_in_logs_and_command_lines(secure: LocalCluster) -> None:
 
 
 @pytest.mark.usefixtures("patient_short_commands")
-def test_users_come_with_tokens_of_which_nothing_is_seen(
+def test_tokens_authenticate_commands_and_are_not_in_logs_or_command_lines(
     secure: LocalCluster, command: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     assert secure.tls is not None
@@ -244,7 +244,7 @@ def test_users_come_with_tokens_of_which_nothing_is_seen(
     assert command("get", "app/1", "--token-file", str(file)).code == 5
 
 
-def test_a_secure_cluster_is_one_command_that_tells_what_others_need(
+def test_local_up_secure_prints_the_variables_that_clients_need(
     command: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     (port,) = free_ports("127.0.0.1", 1)

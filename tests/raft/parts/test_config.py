@@ -1,4 +1,4 @@
-"""Settings and configurations that cannot work are refused."""
+"""RaftConfig rejects invalid settings."""
 
 from __future__ import annotations
 
@@ -19,6 +19,6 @@ from kvstore.cluster.raft.config import RaftConfig
         ({"inflight_bytes_max": 100, "append_bytes_max": 101}, "inflight_bytes_max"),
     ],
 )
-def test_settings_that_do_not_fit_are_refused(settings: dict[str, Any], complaint: str) -> None:
+def test_invalid_settings_are_refused(settings: dict[str, Any], complaint: str) -> None:
     with pytest.raises(ValueError, match=complaint):
         RaftConfig(**settings)

@@ -1,4 +1,4 @@
-"""Configurations as values: what follows what, and their bytes."""
+"""Raft configurations: validation, transitions, encoding and history."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tests.raft.solo import change, entry, members, membership_entry, replicas
         (((1,), (1, 2), (), (1,)), "are outgoing voters"),
     ],
 )
-def test_sets_that_do_not_fit_are_refused(sets: tuple[tuple[int, ...]], complaint: str) -> None:
+def test_inconsistent_member_sets_are_refused(sets: tuple[tuple[int, ...]], complaint: str) -> None:
     with pytest.raises(ValueError, match=complaint):
         members(*sets)
 
@@ -40,7 +40,7 @@ def test_sets_that_do_not_fit_are_refused(sets: tuple[tuple[int, ...]], complain
     ("voters", "learners", "complaint"),
     [((), (1,), "at least one voter"), ((1, 2), (2,), r"\[2\] cannot be")],
 )
-def test_a_change_without_voters_or_with_one_twice_is_refused(
+def test_a_change_without_voters_or_with_a_voter_as_learner_is_refused(
     voters: tuple[int, ...], learners: tuple[int, ...], complaint: str
 ) -> None:
     with pytest.raises(ValueError, match=complaint):
@@ -100,11 +100,11 @@ def configurations(draw: st.DrawFn) -> Configuration:
 
 
 @given(configurations())
-def test_a_configuration_comes_back_from_its_bytes(group: Configuration) -> None:
+def test_a_configuration_round_trips_through_its_encoding(group: Configuration) -> None:
     assert decode_configuration(encode_configuration(group)) == group
 
 
-def test_the_bytes_are_those_of_the_format() -> None:
+def test_the_encoding_matches_the_specified_format() -> None:
     assert encode_configuration(members((2, 1), (1, 3), (5,), (3,))).hex() == (
         "01"
         "0200" "0100000000000000" "0200000000000000"
@@ -115,7 +115,7 @@ def test_the_bytes_are_those_of_the_format() -> None:
 
 
 @given(configurations(), st.data())
-def test_bytes_that_are_no_encoding_are_refused_and_nothing_else_is_raised(
+def test_decoding_malformed_bytes_raises_only_value_error(
     group: Configuration, data: st.DataObject
 ) -> None:
     good = encode_configuration(group)
@@ -135,17 +135,17 @@ def test_bytes_that_are_no_encoding_are_refused_and_nothing_else_is_raised(
 
 
 @pytest.mark.parametrize("ids", [(2, 1), (1, 1)])
-def test_replicas_that_do_not_rise_are_refused(ids: tuple[int, int]) -> None:
+def test_decoding_refuses_replica_ids_that_are_not_ascending(ids: tuple[int, int]) -> None:
     good = encode_configuration(members((1, 2)))
     changed = good[:3] + b"".join(i.to_bytes(8, "little") for i in ids) + good[19:]
     with pytest.raises(ValueError, match="not in ascending order"):
         decode_configuration(changed)
 
 
-# Which is in force
+# Which configuration is in force
 
 
-def test_what_is_appended_is_in_force_and_what_is_cut_is_not() -> None:
+def test_a_configuration_takes_effect_when_appended_and_reverts_when_truncated() -> None:
     first, second, third = members((1,)), members((1, 2)), members((1, 2, 3))
     held = ConfigurationHistory(Index(5), first)
     held.add(Index(7), second)
@@ -180,7 +180,7 @@ def test_the_configuration_of_the_applied_state_is_kept() -> None:
         (4, members((2,)), members((2,))),
     ],
 )
-def test_a_restart_finds_in_the_log_what_came_after_the_applied_state(
+def test_a_restart_recovers_configurations_from_the_unapplied_part_of_the_log(
     applied: int, given_one: Configuration, expected: Configuration
 ) -> None:
     storage = MemoryLogStorage()
@@ -204,7 +204,7 @@ def test_a_restart_finds_in_the_log_what_came_after_the_applied_state(
     assert core.configuration == core.status().configuration == expected
 
 
-def test_an_entry_that_holds_no_configuration_is_a_broken_invariant() -> None:
+def test_an_undecodable_membership_entry_is_an_invariant_violation() -> None:
     storage = MemoryLogStorage()
     bad = membership_entry(1, 1, members((1,)))
     bad.data = b"nonsense"

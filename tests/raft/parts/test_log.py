@@ -18,7 +18,7 @@ from tests.raft.solo import configuration, entry, indexes, log_of
 
 
 class Host:
-    """A log and its storage; `hand_out` does what a host does."""
+    """A RaftLog and its storage. `hand_out` moves unstable entries to storage, as a host does."""
 
     def __init__(
         self, terms: Sequence[int] = (), *, commit: int = 0, applied: int = 0, compacted: int = 0
@@ -55,14 +55,14 @@ class Host:
         ([1, 1, 1], 0, 1, 2, "applied up to 1, but the log is"),
     ],
 )
-def test_a_log_that_lost_something_is_not_opened(
+def test_opening_a_log_that_lacks_committed_or_applied_entries_fails(
     terms: list[int], commit: int, applied: int, compacted: int, complaint: str
 ) -> None:
     with pytest.raises(InvariantViolation, match=complaint):
         Host(terms, commit=commit, applied=applied, compacted=compacted)
 
 
-def test_what_was_applied_is_committed_even_if_the_hard_state_is_older() -> None:
+def test_applied_entries_count_as_committed_even_if_the_hard_state_is_older() -> None:
     log = Host([1, 1, 1], commit=1, applied=2).log
     assert (log.commit, log.applying, log.persisted, log.last_index) == (2, 2, 3, 3)
 
@@ -75,16 +75,16 @@ LOG = [1, 1, 2, 3, 3]
     [
         (6, [], LOG, []),
         (6, [3, 4], [*LOG, 3, 4], [6, 7]),
-        (4, [3, 3], LOG, []),  # all is there
-        (1, [1, 1], LOG, []),  # a late request: what follows stays
-        (4, [3, 3, 4], [*LOG, 4], [6]),  # only what is new
-        (5, [4], [1, 1, 2, 3, 4], [5]),  # a conflict cuts
+        (4, [3, 3], LOG, []),  # all entries are already there
+        (1, [1, 1], LOG, []),  # a delayed request keeps the later entries
+        (4, [3, 3, 4], [*LOG, 4], [6]),  # only the new entry
+        (5, [4], [1, 1, 2, 3, 4], [5]),  # a conflict truncates
         (4, [3, 4, 4], [1, 1, 2, 3, 4, 4], [5, 6]),
         (3, [4], [1, 1, 4], [3]),
     ],
 )
 @pytest.mark.parametrize("unstable", [0, 2, 5])
-def test_merging_cuts_only_at_a_conflict(
+def test_merging_truncates_only_at_a_conflict(
     first: int, terms: list[int], expected: list[int], handed_out: list[int], unstable: int
 ) -> None:
     host = Host(LOG[: 5 - unstable], commit=2 if unstable < 5 else 0)
@@ -96,18 +96,18 @@ def test_merging_cuts_only_at_a_conflict(
     assert new[-len(handed_out) :] == handed_out if handed_out else set(new) <= {1, 2, 3, 4, 5}
 
 
-def test_cutting_what_is_committed_is_a_broken_invariant() -> None:
+def test_truncating_committed_entries_is_an_invariant_violation() -> None:
     host = Host(LOG, commit=4)
     with pytest.raises(InvariantViolation, match="cut at 4, but all up to 4 is committed"):
         host.log.merge(log_of([5], 4))
 
 
-def test_a_gap_is_a_broken_invariant() -> None:
+def test_a_gap_in_the_log_is_an_invariant_violation() -> None:
     with pytest.raises(InvariantViolation, match="entry 7 does not follow 5"):
         Host(LOG).log.merge(log_of([5], 7))
 
 
-def test_committing_beyond_the_log_is_a_broken_invariant() -> None:
+def test_committing_beyond_the_log_is_an_invariant_violation() -> None:
     with pytest.raises(InvariantViolation, match="commit of 6, but the log ends at 5"):
         Host(LOG).log.commit_to(Index(6))
 
@@ -141,7 +141,7 @@ def test_a_later_last_term_beats_a_longer_log(
         (1, 3, 4, 4),
     ],
 )
-def test_the_last_that_could_match_has_no_higher_term(
+def test_find_conflict_by_term_returns_the_last_index_without_a_higher_term(
     index: int, term: int, floor: int, expected: int
 ) -> None:
     assert Host(LOG).log.find_conflict_by_term(index, term, floor) == expected
@@ -152,7 +152,7 @@ def test_the_last_that_could_match_has_no_higher_term(
     st.integers(0, 25),
     st.integers(0, 7),
 )
-def test_searching_by_halves_finds_what_searching_one_by_one_finds(
+def test_find_conflict_by_term_agrees_with_a_linear_search(
     terms: list[int], index: int, term: int
 ) -> None:
     expected = min(index, len(terms))
@@ -161,7 +161,7 @@ def test_searching_by_halves_finds_what_searching_one_by_one_finds(
     assert Host(terms).log.find_conflict_by_term(index, term, 0) == expected
 
 
-def test_below_what_was_compacted_only_the_position_is_known() -> None:
+def test_find_conflict_by_term_stops_at_the_compacted_prefix() -> None:
     log = Host(LOG, compacted=3, applied=3).log
     assert log.find_conflict_by_term(5, 1, 0) == 2
     assert log.find_conflict_by_term(2, 9, 0) == 2
@@ -179,7 +179,7 @@ def test_below_what_was_compacted_only_the_position_is_known() -> None:
         (6, 100, [6]),
     ],
 )
-def test_entries_are_cut_to_size_across_stored_and_unstable(
+def test_entries_respect_the_size_limit_across_stored_and_unstable_entries(
     stored: int, low: int, bytes_max: int, expected: list[int]
 ) -> None:
     host = Host()
@@ -190,7 +190,7 @@ def test_entries_are_cut_to_size_across_stored_and_unstable(
     assert indexes(host.log.entries(low, bytes_max)) == expected
 
 
-def test_a_completion_confirms_what_its_bundle_and_those_below_wrote() -> None:
+def test_a_disk_completion_confirms_its_bundle_and_all_earlier_ones() -> None:
     host = Host()
     for index in (1, 2, 3):
         host.log.append(entry(index, 1))
@@ -201,7 +201,7 @@ def test_a_completion_confirms_what_its_bundle_and_those_below_wrote() -> None:
     assert host.log.persisted == 3
 
 
-def test_a_completion_does_not_confirm_what_was_overwritten_since() -> None:
+def test_a_disk_completion_does_not_confirm_entries_overwritten_since() -> None:
     """Async append ABA: the same index, another entry."""
     host = Host([1, 1])
     host.log.merge(log_of([1, 1, 1], 3))
@@ -215,7 +215,7 @@ def test_a_completion_does_not_confirm_what_was_overwritten_since() -> None:
     assert host.log.persisted == 6
 
 
-def test_what_was_persisted_is_no_longer_once_it_is_overwritten() -> None:
+def test_overwriting_persisted_entries_lowers_the_persisted_index() -> None:
     host = Host([1, 1, 1])
     host.log.merge(log_of([2], 2))
     assert host.log.persisted == 1
@@ -247,7 +247,7 @@ def test_committed_entries_come_in_bundles_of_bounded_size() -> None:
 
 
 @pytest.mark.parametrize("index", [1, 4])
-def test_applied_moves_forward_and_not_beyond_what_was_handed_out(index: int) -> None:
+def test_the_applied_index_cannot_move_back_or_pass_the_entries_handed_out(index: int) -> None:
     host = Host(LOG, commit=3, applied=2)
     host.log.take_committed(100)
     host.log.on_applied(Index(3))
@@ -304,7 +304,9 @@ class Model:
 
 
 @given(st.lists(STEPS, max_size=40))
-def test_persisted_is_always_true_of_the_disk(steps: list[tuple[str, int, int]]) -> None:
+def test_the_persisted_index_never_claims_more_than_is_on_disk(
+    steps: list[tuple[str, int, int]],
+) -> None:
     host, model = Host(), Model()
     term = 1
     for kind, one, count in steps:
@@ -331,7 +333,7 @@ def test_persisted_is_always_true_of_the_disk(steps: list[tuple[str, int, int]])
     assert host.log.applied == model.first - 1
 
 
-def test_terms_are_known_one_before_the_first_entry() -> None:
+def test_the_term_of_the_last_compacted_entry_is_still_known() -> None:
     log = Host(LOG, compacted=2, applied=2).log
     assert (log.first_index(), log.term(2), log.term(3)) == (3, Term(1), Term(2))
     with pytest.raises(IndexError):
@@ -341,7 +343,7 @@ def test_terms_are_known_one_before_the_first_entry() -> None:
 # Snapshots
 
 
-def test_a_restored_log_begins_behind_the_snapshot_before_the_host_has_it() -> None:
+def test_a_restored_log_starts_after_the_snapshot_even_before_it_is_installed() -> None:
     host = Host(LOG, commit=2)
     host.log.restore(meta(9, 4))
     log = host.log
@@ -356,7 +358,7 @@ def test_a_restored_log_begins_behind_the_snapshot_before_the_host_has_it() -> N
 
 
 @pytest.mark.parametrize("index", [1, 3])
-def test_a_snapshot_that_undoes_a_commit_is_a_broken_invariant(index: int) -> None:
+def test_a_snapshot_that_undoes_a_commit_is_an_invariant_violation(index: int) -> None:
     with pytest.raises(InvariantViolation, match=f"a snapshot of {index} would undo"):
         Host(LOG, commit=3).log.restore(meta(index, 1))
 
@@ -373,7 +375,7 @@ def test_a_snapshot_is_handed_out_once_and_installed_when_persisted() -> None:
     assert (host.log.applied, host.log.persisted, host.log.is_installing) == (9, 10, False)
 
 
-def test_a_conflict_behind_a_snapshot_does_not_undo_it() -> None:
+def test_a_conflict_after_a_snapshot_does_not_undo_the_snapshot() -> None:
     host = Host()
     host.log.restore(meta(9, 4))
     host.log.merge(log_of([4, 4], 10))
@@ -383,7 +385,7 @@ def test_a_conflict_behind_a_snapshot_does_not_undo_it() -> None:
     assert (host.log.persisted, host.log.applied, host.log.last_index) == (9, 9, 10)
 
 
-def test_what_is_appended_after_a_compaction_reads_as_before_it() -> None:
+def test_a_compacted_log_can_still_be_read_overwritten_and_compacted() -> None:
     host = Host(LOG, commit=4, applied=4, compacted=3)
     assert indexes(host.log.entries(4, 100)) == [4, 5]
     host.log.merge(log_of([4, 4], 5))

@@ -1,4 +1,4 @@
-"""Progress: its transitions, and a window that neither overflows nor leaks."""
+"""Progress: its state transitions, and an in-flight window that neither overflows nor leaks."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def window(made: Progress) -> tuple[int, int]:
     return made.inflight_messages, made.inflight_bytes
 
 
-def test_a_probe_is_sent_once_until_something_is_heard() -> None:
+def test_a_probe_is_not_repeated_until_the_follower_responds() -> None:
     made = progress()
     assert made.sendable_bytes() == 100
     made.on_sent(2, 20, NOW)
@@ -38,7 +38,7 @@ def test_a_probe_is_sent_once_until_something_is_heard() -> None:
     assert made.sendable_bytes() == 100
 
 
-def test_an_accepted_probe_starts_replication_behind_what_was_accepted() -> None:
+def test_an_accepted_probe_starts_replication_after_the_accepted_index() -> None:
     made = progress()
     made.on_sent(2, 20, NOW)
     assert made.on_accepted(12)
@@ -76,7 +76,7 @@ def test_the_window_is_bounded_by_messages_and_by_bytes(
     assert made.needs_append(99) is (room > 0)
 
 
-def test_a_request_larger_than_the_window_goes_only_alone() -> None:
+def test_a_request_larger_than_the_window_is_sent_only_when_the_window_is_empty() -> None:
     made = replicating()
     assert made.fits(500)
     made.on_sent(1, 1, NOW)
@@ -98,7 +98,7 @@ def test_match_never_moves_back(late: int) -> None:
     assert (made.state, made.match, made.next) == (REPLICATE, 10, 11)
 
 
-def test_a_repeated_acknowledgement_is_no_news() -> None:
+def test_a_duplicate_acknowledgement_changes_nothing() -> None:
     made = replicating(10)
     made.on_sent(2, 5, NOW)
     assert not made.on_accepted(10)
@@ -116,7 +116,7 @@ def test_a_late_acceptance_does_not_end_a_probe_below_it() -> None:
 @pytest.mark.parametrize(
     ("rejected", "could_match", "next_index"),
     [
-        (15, 12, 13),  # the hint is taken
+        (15, 12, 13),  # the hint is used
         (15, 3, 11),  # but never below match
         (15, 40, 15),  # and never above what was rejected
     ],
@@ -131,7 +131,7 @@ def test_a_rejection_goes_back_to_probing(rejected: int, could_match: int, next_
 
 
 @pytest.mark.parametrize("index", [0, 9, 10])
-def test_a_rejection_at_or_below_match_is_late(index: int) -> None:
+def test_a_rejection_at_or_below_match_is_ignored_as_stale(index: int) -> None:
     made = replicating(10)
     made.on_sent(5, 50, NOW)
     assert not made.on_rejected(index, 0)
@@ -139,14 +139,14 @@ def test_a_rejection_at_or_below_match_is_late(index: int) -> None:
 
 
 @pytest.mark.parametrize("index", [9, 11])
-def test_a_rejection_of_another_probe_is_late(index: int) -> None:
+def test_a_rejection_of_another_probe_is_ignored_as_stale(index: int) -> None:
     made = progress(11)
     made.on_sent(0, 0, NOW)
     assert not made.on_rejected(index, 0)
     assert (made.next, made.is_request_due) == (11, False)
 
 
-def test_a_heartbeat_asks_a_follower_that_lacks_something() -> None:
+def test_a_heartbeat_response_of_a_lagging_follower_triggers_an_append() -> None:
     made = replicating(10)
     made.on_heartbeat_response(10)
     assert not made.needs_append(10)
@@ -157,7 +157,7 @@ def test_a_heartbeat_asks_a_follower_that_lacks_something() -> None:
     assert (made.is_request_due, made.next, window(made)) == (False, 13, (1, 5))
 
 
-def test_a_follower_that_acknowledges_what_is_under_way_is_not_asked() -> None:
+def test_a_heartbeat_response_triggers_no_append_while_acknowledgements_advance() -> None:
     made = replicating(10)
     made.on_sent(2, 5, NOW)
     made.on_sent(2, 5, NOW)
@@ -169,7 +169,7 @@ def test_a_follower_that_acknowledges_what_is_under_way_is_not_asked() -> None:
     assert made.is_request_due
 
 
-def test_requests_are_counted_once_a_tick() -> None:
+def test_sending_ticks_counts_each_tick_with_requests_once() -> None:
     made = progress()
     for now in (5, 5, 6, 6, 6, 8):
         made.on_sent(0, 0, now)
@@ -188,7 +188,7 @@ def test_an_acknowledgement_beyond_next_moves_next() -> None:
     assert (made.match, made.next) == (15, 16)
 
 
-# A snapshot under way
+# A snapshot in flight
 
 
 def snapshotting(match: int = 10, index: int = 50) -> Progress:
@@ -198,14 +198,14 @@ def snapshotting(match: int = 10, index: int = 50) -> Progress:
     return made
 
 
-def test_while_a_snapshot_is_under_way_no_entries_are() -> None:
+def test_no_entries_are_sent_while_a_snapshot_is_in_flight() -> None:
     made = snapshotting()
     assert (made.state, made.match, made.next) == (SNAPSHOT, 10, 51)
     assert (made.snapshot_index, made.snapshot_at) == (50, 7)
     assert (window(made), made.sendable_bytes(), made.needs_append(99)) == ((0, 0), 0, False)
 
 
-def test_a_heartbeat_asks_whether_the_snapshot_has_arrived_and_sends_nothing_else() -> None:
+def test_a_heartbeat_response_during_a_snapshot_triggers_only_an_empty_probe() -> None:
     made = snapshotting()
     made.on_heartbeat_response(99)
     assert (made.needs_append(99), made.sendable_bytes()) == (True, 0)
@@ -220,10 +220,10 @@ def test_a_heartbeat_asks_whether_the_snapshot_has_arrived_and_sends_nothing_els
         (12, SNAPSHOT, 12, 51, True),  # what was sent before the snapshot
         (49, SNAPSHOT, 49, 51, True),
         (50, REPLICATE, 50, 51, True),
-        (60, REPLICATE, 60, 61, True),  # a later state was sent
+        (60, REPLICATE, 60, 61, True),  # a newer snapshot was sent
     ],
 )
-def test_only_an_acknowledgement_of_the_snapshot_ends_it(
+def test_only_an_acknowledgement_of_the_snapshot_ends_the_snapshot_state(
     accepted: int, state: ProgressState, match: int, next_index: int, moved: bool
 ) -> None:
     made = snapshotting()
@@ -233,13 +233,13 @@ def test_only_an_acknowledgement_of_the_snapshot_ends_it(
 
 
 @pytest.mark.parametrize("index", [0, 10, 12, 50, 60])
-def test_a_rejection_does_not_end_a_snapshot(index: int) -> None:
+def test_a_rejection_does_not_end_the_snapshot_state(index: int) -> None:
     made = snapshotting()
     assert not made.on_rejected(index, 0)
     assert (made.state, made.next, made.is_request_due) == (SNAPSHOT, 51, False)
 
 
-def test_after_a_snapshot_that_failed_nothing_is_sent_until_the_follower_is_heard() -> None:
+def test_after_a_failed_snapshot_nothing_is_sent_until_the_follower_responds() -> None:
     made = snapshotting()
     made.on_snapshot_failed()
     assert (made.state, made.next, made.snapshot_index) == (PROBE, 11, 0)
@@ -259,7 +259,7 @@ ACTIONS = st.one_of(
 
 
 @given(st.lists(ACTIONS, max_size=60))
-def test_whatever_comes_the_window_is_bounded_and_match_rises(
+def test_the_window_stays_bounded_and_match_monotonic_under_any_events(
     actions: list[tuple[str, int, int]],
 ) -> None:
     made = progress(5)

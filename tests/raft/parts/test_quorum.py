@@ -1,4 +1,4 @@
-"""Majorities, as tables and against a definition that tries all subsets."""
+"""Quorum computations, checked against tables and against a brute-force definition."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ def joint(voters: Collection[int], outgoing: Collection[int]) -> Configuration:
         ([9, 9, 9, 0, 0], 9),
     ],
 )
-def test_agreed_is_the_highest_value_that_a_majority_has_reached(
+def test_quorum_value_is_the_highest_value_that_a_majority_has_reached(
     reached: list[int], expected: int
 ) -> None:
     assert quorum_value(group(len(reached)), lambda voter: reached[voter - 1]) == expected
 
 
 @given(st.lists(st.integers(0, 20), min_size=1, max_size=7))
-def test_agreed_is_what_the_best_majority_has_in_common(reached: list[int]) -> None:
+def test_quorum_value_agrees_with_trying_every_majority(reached: list[int]) -> None:
     size = len(reached)
     common = max(min(some) for some in combinations(reached, size // 2 + 1))
     assert quorum_value(group(size), lambda voter: reached[voter - 1]) == common
@@ -127,7 +127,7 @@ def test_under_joint_consensus_both_sets_have_to_agree(
         ({8: True, 9: True, 2: True, 3: True}, VoteResult.OPEN),
     ],
 )
-def test_a_vote_under_joint_consensus_is_two_votes(
+def test_a_vote_under_joint_consensus_needs_both_majorities(
     votes: dict[int, bool], expected: VoteResult
 ) -> None:
     both = joint({1, 4, 5}, {1, 2, 3})
@@ -138,7 +138,7 @@ SOME = st.frozensets(st.integers(1, 7), min_size=1)
 
 
 @given(SOME, SOME, st.dictionaries(st.integers(1, 7), st.integers(0, 9)))
-def test_joint_is_what_each_set_alone_would_say(
+def test_joint_quorum_results_combine_the_results_of_both_voter_sets(
     voters: frozenset[int], outgoing: frozenset[int], reached: dict[int, int]
 ) -> None:
     both = joint(voters, outgoing)
@@ -159,10 +159,10 @@ def test_joint_is_what_each_set_alone_would_say(
 
 
 @given(SOME, SOME)
-def test_two_majorities_of_successive_configurations_always_meet(
+def test_majorities_of_successive_configurations_always_overlap(
     before: frozenset[int], after: frozenset[int]
 ) -> None:
-    """Why the way leads through joint consensus: simple → joint → simple, each pair overlaps."""
+    """This is why changes use joint consensus: in simple → joint → simple, each pair overlaps."""
     steps = [
         Configuration(replicas(before)),
         joint(after, before),

@@ -1,4 +1,4 @@
-"""The contract of Ready: what is handed out, when it may be sent, and what its answers mean."""
+"""The contract of Ready: what a bundle holds, when it may be sent, and what completions mean."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ def test_a_new_replica_has_nothing_to_do() -> None:
     assert (bundle.messages, bundle.messages_after_persist, bundle.committed) == ((), (), ())
 
 
-def test_numbers_rise_by_one() -> None:
+def test_bundle_numbers_increase_by_one() -> None:
     solo = Solo()
     assert [solo.take().number for _ in range(3)] == [1, 2, 3]
 
 
-def test_a_restart_goes_on_from_what_survived() -> None:
+def test_a_restart_resumes_from_the_persisted_state() -> None:
     solo = Solo(terms=[1, 1, 2], term=3, vote=2, commit=2, applied=1)
     raft = solo.raft
     assert (raft.term, raft.vote, raft.role, raft.leader) == (3, 2, Role.FOLLOWER, None)
@@ -52,7 +52,7 @@ def test_a_log_from_a_later_term_than_the_hard_state_is_refused() -> None:
         Solo(terms=[1, 4], term=3)
 
 
-def test_entries_are_handed_out_once_and_several_bundles_may_be_under_way() -> None:
+def test_entries_are_handed_out_once_and_several_bundles_may_be_in_flight() -> None:
     solo = Solo(terms=[1])
     solo.lead(caught_up=(TWO,))
     first_index = solo.raft.propose(b"a")
@@ -68,7 +68,7 @@ def test_entries_are_handed_out_once_and_several_bundles_may_be_under_way() -> N
 
 
 @pytest.mark.parametrize("number", [1, 2, 4])
-def test_an_answer_to_what_was_not_handed_out_or_is_answered_is_a_broken_invariant(
+def test_completing_an_unknown_or_already_persisted_bundle_is_an_invariant_violation(
     number: int,
 ) -> None:
     solo = Solo()
@@ -106,7 +106,7 @@ def test_a_candidate_asks_for_votes_only_after_its_own_is_persisted() -> None:
     assert [m.to for m in only(VoteRequest, bundle.messages_after_persist)] == [TWO, THREE]
 
 
-def test_a_pre_vote_goes_at_once() -> None:
+def test_a_pre_vote_request_is_sent_without_persisting() -> None:
     solo = Solo()
     while not solo.raft.has_ready:
         solo.raft.tick()
@@ -116,13 +116,13 @@ def test_a_pre_vote_goes_at_once() -> None:
     assert not must_persist(bundle)
 
 
-def test_a_refusal_goes_at_once_if_its_term_is_persisted() -> None:
+def test_a_vote_rejection_is_sent_at_once_if_its_term_is_persisted() -> None:
     solo = Solo(terms=[1], term=5, vote=3)
     solo.raft.step(solo.vote_request(term=5, last=(9, 4)))
     assert solo.take().messages == (VoteResponse(ME, TWO, Term(5), False),)
 
 
-def test_no_message_tells_a_term_before_it_is_persisted() -> None:
+def test_no_message_carries_a_term_before_it_is_persisted() -> None:
     solo = Solo(terms=[3], term=3)
     solo.raft.step(solo.heartbeat(term=4))
     one = solo.take()
@@ -153,7 +153,7 @@ def test_an_acknowledgement_is_sent_only_after_its_entries_are_persisted() -> No
     assert solo.take().messages == one.messages_after_persist
 
 
-def test_acknowledgements_that_wait_for_one_disk_write_are_one() -> None:
+def test_acknowledgements_that_wait_for_the_same_disk_write_are_coalesced() -> None:
     solo = Solo(term=1)
     solo.step(solo.heartbeat(term=1))
     solo.raft.step(solo.append(term=1, terms=[1, 1]))
@@ -162,7 +162,7 @@ def test_acknowledgements_that_wait_for_one_disk_write_are_one() -> None:
     assert [m.index for m in only(AppendResponse, solo.take().messages_after_persist)] == [3]
 
 
-def test_other_answers_that_wait_are_kept_beside_the_acknowledgement() -> None:
+def test_coalescing_acknowledgements_keeps_other_pending_responses() -> None:
     solo = Solo()
     solo.raft.step(solo.heartbeat(term=1))
     solo.raft.step(solo.append(term=1, terms=[1]))
@@ -172,7 +172,7 @@ def test_other_answers_that_wait_are_kept_beside_the_acknowledgement() -> None:
     ]
 
 
-def test_the_leader_sends_before_its_own_disk_is_done() -> None:
+def test_the_leader_sends_entries_before_it_has_persisted_them() -> None:
     solo = Solo()
     solo.lead(caught_up=(TWO, THREE))
     solo.raft.propose(b"x")
@@ -182,7 +182,7 @@ def test_the_leader_sends_before_its_own_disk_is_done() -> None:
 
 
 def test_committed_entries_are_handed_out_only_once_persisted_here() -> None:
-    """Two of three have it, but this replica has not: committed, and not yet to be applied."""
+    """Both followers have the entry, so it is committed, but the leader may not apply it yet."""
     solo = Solo()
     solo.lead(caught_up=(TWO, THREE))
     index = solo.raft.propose(b"x")
@@ -206,7 +206,7 @@ def test_the_leader_counts_itself_only_once_persisted() -> None:
     assert solo.raft.commit == index
 
 
-def test_a_follower_does_not_apply_what_an_old_completion_seems_to_confirm() -> None:
+def test_a_follower_does_not_apply_entries_after_a_stale_disk_completion() -> None:
     """Async append ABA, through the whole core."""
     solo = Solo(term=1)
     solo.step(solo.heartbeat(term=1))
@@ -239,7 +239,7 @@ def test_an_unchanged_hard_state_is_not_handed_out_again() -> None:
     assert solo.take().hard_state is None
 
 
-def test_the_host_hears_of_a_new_leader_without_any_other_work() -> None:
+def test_a_leader_change_alone_produces_a_bundle() -> None:
     solo = Solo(terms=[1], term=1)
     solo.raft.step(solo.heartbeat(term=1))
     bundle = solo.take()
@@ -248,16 +248,14 @@ def test_the_host_hears_of_a_new_leader_without_any_other_work() -> None:
 
 
 @pytest.mark.parametrize(("to", "sender"), [(9, TWO), (1, ME)])
-def test_a_message_for_another_replica_or_from_oneself_is_dropped(
-    to: int, sender: ReplicaId
-) -> None:
+def test_a_misaddressed_or_self_sent_message_is_dropped(to: int, sender: ReplicaId) -> None:
     solo = Solo()
     request = VoteRequest(sender, ReplicaId(to), Term(5), Index(0), Term(0))
     solo.raft.step(request)
     assert (solo.raft.term, solo.raft.has_ready) == (0, False)
 
 
-def test_reading_an_interface_twice_changes_nothing() -> None:
+def test_reading_status_and_has_ready_has_no_side_effects() -> None:
     solo = Solo()
     solo.lead()
     solo.raft.propose(b"x")
@@ -266,7 +264,7 @@ def test_reading_an_interface_twice_changes_nothing() -> None:
     assert solo.raft.has_ready
 
 
-def test_a_group_of_one_commits_by_itself_and_only_after_persisting() -> None:
+def test_a_single_voter_commits_alone_but_only_after_persisting() -> None:
     solo = Solo(1)
     solo.raft.tick()
     assert solo.raft.role is Role.LEADER
@@ -289,7 +287,7 @@ def test_a_leaders_first_entry_is_empty_and_of_its_term() -> None:
     assert (first.term, first.kind, first.data) == (2, EntryKind.NORMAL, b"")
 
 
-def test_elections_take_their_randomness_from_the_one_that_was_handed_in() -> None:
+def test_election_timeouts_come_from_the_injected_random_generator() -> None:
     def ticks_to_campaign(seed: int) -> int:
         raft = Raft(
             replica=ME,
@@ -311,7 +309,7 @@ def test_elections_take_their_randomness_from_the_one_that_was_handed_in() -> No
     assert set(times) == set(range(12, 25))
 
 
-def test_a_follower_whose_log_begins_later_takes_the_rest_of_an_old_request() -> None:
+def test_a_follower_accepts_the_suffix_of_an_append_that_starts_in_its_compacted_log() -> None:
     solo = Solo(terms=[1, 1, 1, 1], commit=3, applied=3, compacted=3)
     sent = solo.step(solo.append(term=1, prev=(1, 1), terms=[1, 1, 1, 1]))
     assert [m.index for m in only(AppendResponse, sent)] == [5]

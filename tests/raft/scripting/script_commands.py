@@ -61,7 +61,7 @@ class Commands:
         }
 
     def run(self, text: str) -> list[str]:
-        """What one command prints. Raises ScriptError if it makes no sense here."""
+        """Runs one command and returns its output. Raises ScriptError if it is invalid here."""
         self.world.lines = []
         silent = text.startswith("silently ")
         words = Words(text.removeprefix("silently "))
@@ -130,7 +130,7 @@ class Commands:
             disk.go_back(Index(applied))
         self.world.restart(replica, disk.synced if words.flag("synced") else disk.hard_state)
 
-    # Time and wishes
+    # Time and requests
 
     def _timeout(self, words: Words) -> None:
         timeouts = self.world.member(words.replica()).timeouts
@@ -236,7 +236,7 @@ class Commands:
     def _heal(self, words: Words) -> None:
         self.world.network.heal()
 
-    # Looking, and all at once
+    # Status, and compound commands
 
     def _status(self, words: Words) -> None:
         for replica in words.replicas() or sorted(self.world.members):

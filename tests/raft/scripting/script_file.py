@@ -1,4 +1,4 @@
-"""A script as a file: what is a comment, what a command, what its output; and one command's words.
+"""Parses a script file into comments, commands and expected output, and a command into arguments.
 
 The format is described in script_runner.py.
 """
@@ -16,12 +16,12 @@ _INDENT = "  "
 
 
 class ScriptError(Exception):
-    """The script asks for something that cannot be done: a mistake in the script, not in Raft."""
+    """The script requests something impossible: a bug in the script, not in Raft."""
 
 
 @dataclass(slots=True)
 class Step:
-    """One command and the output that the file says it has."""
+    """One command and its expected output."""
 
     line: int
     text: str
@@ -30,7 +30,7 @@ class Step:
 
 @dataclass(slots=True)
 class Script:
-    """A file: its lines in order, those of a command and its output as one Step."""
+    """A parsed script: its lines in order, with each command and its output as one Step."""
 
     path: Path
     parts: list[str | Step]
@@ -51,7 +51,7 @@ class Script:
         return " ".join(lines)
 
     def rendered(self, outputs: Sequence[Sequence[str]]) -> str:
-        """The file with `outputs` in place of what it says, one for each step."""
+        """Returns the file's text with `outputs`, one per step, in place of the expected ones."""
         lines: list[str] = []
         left = iter(outputs)
         for part in self.parts:
@@ -64,7 +64,7 @@ class Script:
 
 
 def read_script(path: Path) -> Script:
-    """Raises ScriptError where a line is none of comment, command and output."""
+    """Parses a script. Raises ScriptError if a line is not a comment, a command or output."""
     parts: list[str | Step] = []
     for number, raw in enumerate(path.read_text(encoding="utf-8").splitlines(), 1):
         line = raw.rstrip()
@@ -81,7 +81,7 @@ def read_script(path: Path) -> Script:
 
 
 class Words:
-    """The words of one command, taken one by one; what is left over in the end is a mistake."""
+    """The arguments of one command, consumed one by one. Any that are left over are an error."""
 
     def __init__(self, text: str) -> None:
         words = text.split()
@@ -90,18 +90,18 @@ class Words:
         self._named = dict(word.split("=", 1) for word in words[1:] if "=" in word)
 
     def next(self, what: str) -> str:
-        """The next plain word; `what` says in the error what should have been there."""
+        """The next positional word; `what` says in the error what should have been there."""
         if not self._gateway:
             raise ScriptError(f"{self.verb}: {what} is missing")
         return self._gateway.pop(0)
 
     def rest(self) -> list[str]:
-        """All plain words that are left."""
+        """All positional words that are left."""
         taken, self._gateway = self._gateway, []
         return taken
 
     def flag(self, name: str) -> bool:
-        """Whether the plain word `name` is there."""
+        """Whether the positional word `name` is there."""
         if name not in self._gateway:
             return False
         self._gateway.remove(name)
@@ -116,11 +116,11 @@ class Words:
         return None
 
     def replica(self) -> ReplicaId:
-        """The next plain word as a replica."""
+        """The next positional word as a replica."""
         return ReplicaId(self._integer(self.next("a replica")))
 
     def replicas(self) -> list[ReplicaId]:
-        """All plain words that are left, as replicas such as 1, 1..3 or 1,4..5."""
+        """All positional words that are left, as replicas such as 1, 1..3 or 1,4..5."""
         return [replica for word in self.rest() for replica in self.span(word)]
 
     def span(self, text: str) -> list[ReplicaId]:
@@ -158,7 +158,7 @@ class Words:
         return terms
 
     def finish(self) -> None:
-        """Raises ScriptError if a word was not taken."""
+        """Raises ScriptError if an argument was not consumed."""
         left = self._gateway + [f"{name}={value}" for name, value in self._named.items()]
         if left:
             raise ScriptError(f"{self.verb}: not understood: {' '.join(left)}")

@@ -1,4 +1,4 @@
-"""What must hold in every script, whatever it says it prints."""
+"""The safety invariants that every script must keep, whatever output it expects."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.raft.scripting.script_print import log_positions
 
 
 class Ledger:
-    """What must hold across replicas (dissertation figure 3.2). Raises AssertionError."""
+    """Checks the invariants across replicas (dissertation figure 3.2). Raises AssertionError."""
 
     def __init__(self) -> None:
         self._leaders: dict[Term, ReplicaId] = {}
@@ -18,7 +18,7 @@ class Ledger:
         """By index: the entry, and a term in which it was known to be committed."""
 
     def see(self, replica: ReplicaId, raft: Raft, bundle: Ready) -> None:
-        """Election safety, leader completeness and state machine safety."""
+        """Checks election safety, leader completeness and state machine safety."""
         if bundle.role is Role.LEADER:
             known = self._leaders.setdefault(bundle.term, replica)
             assert known == replica, f"{known} and {replica} both lead term {bundle.term}"

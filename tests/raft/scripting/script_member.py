@@ -16,8 +16,8 @@ from tests.raft.memory_log import MemoryLogStorage
 
 
 class Timeouts(Random):
-    """The chance of elections: replica i waits i - 1 ticks more than the shortest timeout, or what
-    the script says."""
+    """Fixes election timeouts: replica i waits i - 1 ticks more than the shortest timeout, unless
+    the script sets another."""
 
     extra = 0
 
@@ -27,7 +27,7 @@ class Timeouts(Random):
 
 @dataclass(slots=True)
 class Disk:
-    """What survives a crash."""
+    """The state of a replica that survives a crash."""
 
     hard_state: HardState = field(default_factory=HardState)
     synced: HardState = field(default_factory=HardState)
@@ -35,22 +35,22 @@ class Disk:
     storage: MemoryLogStorage = field(default_factory=MemoryLogStorage)
     applied: Index = Index(0)
     configurations: list[tuple[Index, Configuration]] = field(default_factory=list)
-    """Of the state machine: (applied up to there or beyond, who belongs to the group)."""
+    """The configurations that the state machine has applied, each with its log index."""
 
     def apply(self, entries: list[Entry]) -> None:
-        """The state machine's part."""
+        """Applies `entries` to the state machine."""
         self.applied = entries[-1].index
         for entry in entries:
             if entry.kind is EntryKind.MEMBERSHIP:
                 self.configurations.append((entry.index, decode_configuration(entry.data)))
 
     def go_back(self, applied: Index) -> None:
-        """The state machine has lost what it applied after `applied`."""
+        """Rolls the state machine back to index `applied`."""
         self.applied = applied
         self.configurations = [one for one in self.configurations if one[0] <= applied]
 
     def write(self, bundle: Ready) -> None:
-        """One atomic step. What a snapshot brings is its index and who belongs to the group."""
+        """Persists a bundle atomically. A snapshot sets the applied index and the configuration."""
         snapshot = bundle.snapshot
         if snapshot is not None:
             self.storage.install(snapshot.index, snapshot.term)
@@ -72,7 +72,7 @@ class Member:
     disk: Disk = field(default_factory=Disk)
     raft: Raft | None = None
     now_us: int = 0
-    """Of its clock, which a crash does not stop."""
+    """The time on its clock, which a crash does not stop."""
     storage: MemoryLogStorage = field(default_factory=MemoryLogStorage)
     timeouts: Timeouts = field(default_factory=Timeouts)
     bundles: deque[Ready] = field(default_factory=deque)

@@ -1,4 +1,4 @@
-"""What is under way between the replicas of a script, and which links carry nothing."""
+"""The messages in flight between the replicas of a script, and the links that are cut."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ from tests.raft.scripting.script_print import KINDS, kind_of
 
 
 class Network:
-    """Messages in the order in which they were sent. Nothing arrives by itself."""
+    """The messages in flight, in the order of sending. Only a command delivers them."""
 
     def __init__(self) -> None:
         self.messages: list[Message] = []
         self._snapshot_faults: set[tuple[ReplicaId, ReplicaId]] = set()
-        """Links (from, to) that carry nothing."""
+        """The links (from, to) that drop all messages."""
 
     def is_truncated(self, message: Message) -> bool:
         return (message.sender, message.to) in self._snapshot_faults
 
     def take(self, message: Message) -> Message:
-        """Takes out exactly this one: a duplicate is equal to it."""
+        """Removes `message` by identity, because a duplicate compares equal to it."""
         messages = self.messages
         return messages.pop(next(i for i, other in enumerate(messages) if other is message))
 
     def chosen(self, words: Words, *, deliverable: bool = False) -> list[Message]:
-        """The messages that fit, in the order in which they were sent."""
+        """Returns the messages that match the command's arguments, in the order of sending."""
         count, last, backwards = words.times(), words.flag("last"), words.flag("reversed")
         sender = to = kind = None
         for word in words.rest():

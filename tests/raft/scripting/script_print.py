@@ -29,7 +29,7 @@ DATA_SHOWN_MAX = 12
 
 
 def kind_of(message: Message) -> str:
-    """The word that scripts have for this kind of message."""
+    """Returns the name that scripts use for this kind of message."""
     if isinstance(message, VoteRequest):
         return "prevote" if message.pre_vote else "vote"
     if isinstance(message, VoteResponse):
@@ -83,7 +83,7 @@ def _body(message: Message) -> str:
 
 
 def snapshot_word(snapshot: SnapshotMeta) -> str:
-    """What a snapshot covers, and who belongs to the group there."""
+    """Formats a snapshot's last index, term and configuration."""
     return f"{snapshot.index}@{snapshot.term} [{members_line(snapshot.configuration)}]"
 
 
@@ -95,7 +95,7 @@ def entry_word(entry: Entry) -> str:
 
 
 def members_line(configuration: Configuration) -> str:
-    """Who belongs to the group: 1 2 4 and 1 2 3, learners 5."""
+    """Formats a configuration, such as: 1 2 4 and 1 2 3; learners 5."""
     sets = {
         "": configuration.voters,
         " and ": configuration.outgoing,
@@ -115,7 +115,7 @@ def _data(data: bytes) -> str:
 
 
 def entries_line(entries: Iterable[Entry]) -> str:
-    """Several entries; runs without payload of one term are drawn together."""
+    """Formats entries, collapsing each run of empty entries of one term into a range."""
     words: list[str] = []
     bare: list[tuple[int, int]] = []
     for entry in entries:
@@ -143,7 +143,7 @@ def hard_state_line(state: HardState) -> str:
 
 
 def bundle_lines(replica: int, bundle: Ready) -> Iterator[str]:
-    """Every part of a bundle, in the order in which they bind."""
+    """Formats every part of a bundle, in the order in which the host must process them."""
     leader = f", leader {bundle.leader}" if bundle.leader else ""
     yield f"{replica} bundle {bundle.number}: {bundle.role.name} t{bundle.term}{leader}"
     sync = "" if bundle.must_sync else " (no sync)"
@@ -164,7 +164,7 @@ def bundle_lines(replica: int, bundle: Ready) -> Iterator[str]:
 
 
 def log_positions(raft: Raft) -> list[tuple[int, int]]:
-    """(index, term) of the whole log. The core shows it to nobody: a script looks inside."""
+    """Returns (index, term) for the whole log, which it reads from the core's private state."""
     log = raft._log
     return [(index, log.term(index)) for index in range(log.first_index(), log.last_index + 1)]
 
@@ -177,7 +177,7 @@ def log_line(raft: Raft) -> str:
 
 
 def status_lines(raft: Raft, began_with: Configuration) -> Iterator[str]:
-    """All of one replica; its group, if that is not what it began with."""
+    """Formats a replica's status, with its configuration if that differs from `began_with`."""
     status = raft.status()
     quiet = ", quiet" if status.is_quiet else ""
     quiet += ", installing a snapshot" if status.is_installing else ""
@@ -220,7 +220,7 @@ def peer_line(peer: PeerStatus) -> str:
 
 
 def features(raft: Raft) -> dict[str, str]:
-    """What is compared before and after a step."""
+    """Returns the fields of a replica's state that are compared before and after a step."""
     status = raft.status()
     log = raft._log
     return {
@@ -240,7 +240,7 @@ def features(raft: Raft) -> dict[str, str]:
 
 
 def change_line(replica: int, before: dict[str, str], after: dict[str, str]) -> str | None:
-    """What changed between two `features`; None if nothing did."""
+    """Formats the differences between two results of `state_fields`, or returns None."""
     changed = [
         f"{name} {old} => {after[name]}" for name, old in before.items() if old != after[name]
     ]

@@ -20,12 +20,12 @@ The group:
 | `group R…` | the voters, for the replicas added from now on; `learners=4,5` |
 | `add R…` | starts replicas, with `log=1x3,4` (three entries of term 1, one of 4), `term=N`, \
 `vote=R`, `commit=N` and `applied=N` on their disks; `joining`: they know of no group |
-| `crash R` | ends a life; `wrote=N`: bundles up to N had reached the disk, unanswered |
-| `restart R` | begins the next from the disk; `synced`: with the commit index of the last sync; \
+| `crash R` | stops R; `wrote=N`: bundles up to N had reached the disk, unconfirmed |
+| `restart R` | starts R from its disk; `synced`: with the commit index of the last sync; \
 `applied=N`: what the state machine kept |
 | `timeout R N` | the timeouts drawn next are N ticks; else the shortest, and R - 1 more |
 
-Time and wishes:
+Time and requests:
 
 | command | what happens |
 | --- | --- |
@@ -44,27 +44,27 @@ The host of a replica:
 | command | what happens |
 | --- | --- |
 | `ready R…` | takes a bundle of each, sends what may go at once |
-| `persist R…` | what is under way is persisted, and its messages sent; `bundle=N`: up to bundle N |
+| `persist R…` | persists the pending bundles and sends their messages; `bundle=N`: up to bundle N |
 | `apply R…` | what was handed out as committed is applied; `through=N`: up to index N |
-| `compact R N` | the log is cut at its beginning, up to index N |
+| `compact R N` | the log is compacted up to index N |
 
-The network. MESSAGES are those under way that fit `1->2` (or `1->*`, `*->2,3`) and a kind; `x1`:
+The network. MESSAGES are those in flight that match `1->2` (or `1->*`, `*->2,3`) and a kind; `x1`:
 the first of them, `x1 last`: the last, `reversed`: in reverse. The kinds are prevote, vote, append
-and heartbeat, each with an answer such as vote-reply, snapshot and timeout-now.
+and heartbeat, each with a response such as vote-reply, snapshot and timeout-now.
 
 | command | what happens |
 | --- | --- |
-| `network` | prints what is under way, in the order in which it was sent |
+| `network` | prints the messages in flight, in the order of sending |
 | `deliver MESSAGES` | hands them over |
 | `drop MESSAGES` | loses them |
-| `fail MESSAGES` | loses snapshots, and tells their senders (`Raft.report_snapshot_failed`) |
+| `fail MESSAGES` | loses snapshots, and notifies their senders (`Raft.report_snapshot_failed`) |
 | `duplicate MESSAGES` | puts a copy behind all others |
 | `postpone MESSAGES` | puts them behind all others |
 | `cut R…`, `cut 1->2` | cuts them off from all others, or one way: what is sent meanwhile is \
-lost, what was under way waits |
+lost, messages in flight wait |
 | `heal` | ends all cuts |
 
-All of it:
+Status, and compound commands:
 
 | command | what happens |
 | --- | --- |
@@ -87,8 +87,8 @@ REWRITE = "KVSTORE_REWRITE_SCRIPTS"
 
 
 def run_script(path: Path) -> None:
-    """Runs the script and compares, or writes anew what it says. Raises AssertionError with the
-    file, the line, the command, what was expected and what was printed."""
+    """Runs the script and compares its output, or rewrites the expected output. Raises
+    AssertionError with the file, the line, the command, and the expected and the actual output."""
     script = read_script(path)
     commands = Commands()
     outputs: list[list[str]] = []

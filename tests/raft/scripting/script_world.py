@@ -1,7 +1,7 @@
 """The group that a script drives: bare cores, their disks, and the messages between them.
 
-Nothing here happens by itself. Whatever is done is written down as lines of output, and `Ledger`
-sees every bundle: a script that is rewritten in place cannot bless a broken promise.
+Nothing here happens automatically. Every action is recorded as lines of output, and `SafetyChecker`
+sees every bundle, so rewriting a script cannot hide a safety violation.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ VOTES = frozenset({"prevote", "prevote-reply", "vote", "vote-reply"})
 
 
 class World:
-    """All replicas of the group, and what is under way between them."""
+    """All replicas of the group, and the messages in flight between them."""
 
     def __init__(self) -> None:
         self.members: dict[ReplicaId, Member] = {}
@@ -46,7 +46,7 @@ class World:
         self.ledger = Ledger()
         self.lines: list[str] = []
 
-    # Looking
+    # Output and lookups
 
     def say(self, line: str, depth: int = 0) -> None:
         self.lines.append("  " * depth + line)
@@ -66,7 +66,7 @@ class World:
         return [replica for replica, member in sorted(self.members.items()) if member.raft]
 
     def act(self, replica: ReplicaId, action: Callable[[Raft], object], depth: int = 0) -> None:
-        """Calls the core, and says what that changed. A broken invariant stops the replica."""
+        """Calls the core and prints what changed. An invariant violation crashes the replica."""
         raft = self.raft(replica)
         before = features(raft)
         try:
@@ -91,7 +91,7 @@ class World:
         return self.config.lease.tick_us if self.config.lease is not None else 1
 
     def tick(self, replica: ReplicaId, count: int = 1, *, until_ready: bool = False) -> None:
-        """`until_ready`: a campaign leaves something to do behind, in whatever role it ends."""
+        """Ticks a replica. `until_ready` stops at the first bundle, which any campaign yields."""
         member = self.member(replica)
 
         def ticks(raft: Raft) -> None:
@@ -103,10 +103,10 @@ class World:
 
         self.act(replica, ticks)
 
-    # Lives
+    # Starts and crashes
 
     def restart(self, replica: ReplicaId, hard_state: HardState) -> None:
-        """Begins a life with what is on the disk."""
+        """Starts the replica from its disk."""
         member = self.member(replica)
         if member.raft is not None:
             raise ScriptError(f"replica {replica} is running")
@@ -127,7 +127,7 @@ class World:
             self.say(f"{replica} does not start: InvariantViolation: {violation}")
 
     def crash(self, replica: ReplicaId, *, through: int) -> None:
-        """Ends a life. Bundles up to `through` had reached the disk although it did not say so."""
+        """Crashes the replica. Bundles up to `through` had reached the disk, unconfirmed."""
         member = self.member(replica)
         self.raft(replica)
         while member.bundles and member.bundles[0].number <= through:
@@ -139,7 +139,7 @@ class World:
     # The host's part
 
     def take(self, replica: ReplicaId) -> None:
-        """Takes a bundle: what may go is sent, its entries are visible, nothing is persisted."""
+        """Takes a bundle, makes its entries visible and sends what need not wait for the disk."""
         member, raft = self.member(replica), self.raft(replica)
         if not raft.has_ready:
             self.say(f"{replica} has nothing to do")
@@ -157,7 +157,7 @@ class World:
         member.unapplied.extend(bundle.committed)
 
     def persist(self, replica: ReplicaId, through: int | None) -> None:
-        """The disk has done all bundles up to `through`; None: all."""
+        """Persists the bundles up to number `through`, or all of them if it is None."""
         member = self.member(replica)
         numbers = [b.number for b in member.bundles if through is None or b.number <= through]
         if not numbers:
@@ -172,7 +172,7 @@ class World:
         self.act(replica, lambda raft: raft.on_persisted(numbers[-1]), 1)
 
     def apply(self, replica: ReplicaId, through: int | None) -> None:
-        """The state machine has applied what was handed out, up to index `through`; None: all."""
+        """Applies the committed entries up to index `through`, or all of them if it is None."""
         member = self.member(replica)
         done = [e for e in member.unapplied if through is None or e.index <= through]
         if not done:
@@ -183,7 +183,7 @@ class World:
         self.act(replica, lambda raft: raft.on_applied(done[-1].index), 1)
 
     def compact(self, replica: ReplicaId, through: Index) -> None:
-        """The host drops what it has applied from the beginning of its log."""
+        """Compacts the replica's log up to `through`, which must be applied."""
         member = self.member(replica)
         if through > self.raft(replica).applied:
             raise ScriptError(f"replica {replica} has not applied {through}")
@@ -193,7 +193,7 @@ class World:
     # The network
 
     def send(self, messages: Iterable[Message]) -> None:
-        """What is sent while its link is cut is lost; what was under way waits for the link."""
+        """Sends messages. A cut link drops new messages and holds those already in flight."""
         for message in messages:
             if self.network.is_truncated(message):
                 self.say(f"lost {message_line(message)}", 1)
@@ -201,7 +201,7 @@ class World:
                 self.network.messages.append(message)
 
     def fail(self, request: Message) -> None:
-        """A snapshot does not arrive, and its sender's host is told."""
+        """Drops a snapshot and reports the failure to its sender."""
         if not isinstance(request, SnapshotRequest):
             raise ScriptError(f"not a snapshot: {message_line(request)}")
         self.network.take(request)
@@ -218,7 +218,7 @@ class World:
         self.say(message_line(message))
         self.act(message.to, lambda raft: raft.step(message), 1)
 
-    # All at once
+    # Compound commands
 
     def campaign(self, replica: ReplicaId) -> None:
         """Time passes for one replica until its election timeout ends."""
@@ -276,7 +276,7 @@ class World:
         while member.raft is not None:
             if member.bundles:
                 bundle = member.bundles[0]
-                # A bundle with nothing to persist is answered without a line.
+                # A bundle with nothing to persist completes without a line of output.
                 before = len(self.lines)
                 self.persist(replica, bundle.number)
                 if len(self.lines) == before + 1:

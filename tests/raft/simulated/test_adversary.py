@@ -1,10 +1,9 @@
-"""A group with an adversary, who knows who leads and strikes where a mistake would show.
+"""Simulates a group under an adversary that targets the leader, where bugs would show.
 
-Chance alone seldom leaves an old leader with a few followers and readers, stops it for as long as
-others take to elect a new one, or brings a message back after its sender has led, lost and led
-again. The adversary does little else. When it stops, the
-group has to be as steady as Raft promises: who comes back disturbs nobody, and a leader that
-reaches no majority gives way.
+Random faults seldom leave an old leader with a few followers and readers, pause it for as long as
+an election takes, or deliver a message after its sender has lost and regained leadership. The
+adversary does little else. When it stops, the group must be as stable as Raft promises: a rejoining
+replica disrupts nobody, and a leader without a quorum steps down.
 """
 
 from __future__ import annotations
@@ -32,11 +31,11 @@ CONFIG = RaftConfig(
 )
 STEPS = 120
 AN_ELECTION = 60
-"""Ticks in which whoever can be elected is."""
+"""Enough ticks for any possible election to finish."""
 
 
 class Adversary:
-    """Has the network, the power switches and one client of every leader."""
+    """Controls the network, crashes and restarts, and one client of every leader."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -55,7 +54,7 @@ class Adversary:
         )
 
     def keep(self, message: Message) -> bool:
-        """Puts some aside for later; of these some arrive in time as well."""
+        """Saves some messages for a later replay. Half of them are also delivered on time."""
         if self.random.random() >= 0.06:
             return False
         self.kept.append(message)
@@ -87,21 +86,21 @@ class Adversary:
                 self.load()
 
     def corner(self, leader: ReplicaId) -> None:
-        """Leaves `leader` with less than a majority, after it has got something to lose."""
+        """Isolates `leader` in a minority, after giving it entries to lose."""
         self.load()
         others = [each for each in self.ids if each != leader]
         left = self.random.randint(0, (len(self.ids) - 1) // 2)
         self.cluster.cut(leader, *self.random.sample(others, left))
 
     def deafen(self, leader: ReplicaId) -> None:
-        """`leader` is heard by all, and hears few of them."""
+        """Cuts most links to `leader`, but none from it."""
         for each in self.ids:
             if self.random.random() < 0.7:
                 self.cluster.cuts.add((each, leader))
 
     def pause(self, leader: ReplicaId) -> None:
-        """Stops `leader`, with much under way, for as long as others may take to elect another.
-        When it goes on, a client's read comes first."""
+        """Pauses `leader`, with requests in flight, for as long as an election may take. When it
+        resumes, a client's read comes first."""
         self.load()
         self.cluster.run(self.random.randint(0, 2))
         self.cluster.pause(leader, self.random.randint(1, AN_ELECTION // 2))
@@ -112,12 +111,12 @@ class Adversary:
                 self.cluster.start(replica)
 
     def bring_back(self) -> None:
-        """Messages of any age arrive now."""
+        """Delivers up to three saved messages of any age."""
         for _ in range(min(3, len(self.kept))):
             self.cluster._deliver(self.kept.pop(self.random.randrange(len(self.kept))))
 
     def load(self) -> None:
-        """Writes and reads at all that think they lead, the old ones too."""
+        """Sends writes and reads to every replica that considers itself leader, stale or not."""
         for leader in self.cluster.leaders:
             replica = leader.status().replica
             for _ in range(self.random.randint(1, 3)):
@@ -126,7 +125,7 @@ class Adversary:
                 self.cluster.read(replica)
 
     def stop(self) -> None:
-        """From now on everything works."""
+        """Ends all faults and restarts the crashed replicas."""
         self.cluster.drop = lambda message: False
         self.cluster.heal()
         self.cluster.faults = Faults()
@@ -136,7 +135,7 @@ class Adversary:
 
 
 def check(seed: int) -> None:
-    """A run, and then a group that is as steady as promised."""
+    """Runs the adversary, then checks that the group is as stable as promised."""
     adversary = Adversary(seed)
     for _ in range(STEPS):
         adversary.step()
@@ -154,10 +153,10 @@ def check(seed: int) -> None:
 
 
 def works(cluster: Cluster) -> None:
-    """A write and a read succeed, and then all is at rest."""
+    """Checks that a write and a read succeed, and that the group then quiesces."""
     cluster.run_until(cluster.all_quiet, ticks_max=400)
     last = cluster.propose(cluster.leader_id(), b"last")
-    assert last is not None, "what was under way still counts"
+    assert last is not None, "old entries still count against the uncommitted limit"
     served = cluster.checker.reads_served
     cluster.read(cluster.leader_id())
     cluster.run_until(lambda: cluster.all_applied(last), ticks_max=20)
@@ -166,9 +165,9 @@ def works(cluster: Cluster) -> None:
 
 
 def who_comes_back_disturbs_nobody(cluster: Cluster) -> None:
-    """Pre-votes of a follower that was cut off are refused by all who hear their leader (9.6).
+    """Checks that replicas with a live leader reject the pre-votes of a rejoining follower (9.6).
 
-    Its log is as good as theirs: only reads keep the group awake.
+    Its log is as up to date as theirs: only reads keep the group awake.
     """
     leader, term = cluster.leader_id(), cluster.leader.term
     follower = next(each for each in cluster.members if each != leader)
@@ -187,8 +186,8 @@ def who_comes_back_disturbs_nobody(cluster: Cluster) -> None:
 
 
 def leadership_is_handed_over_at_last(cluster: Cluster) -> None:
-    """An heir that does not hear of it is given up. Once it is back it takes over, although it has
-    something to catch up with, and whatever clients go on to ask for (3.10)."""
+    """Checks that a transfer to an unreachable target is aborted. Once the target is back, it takes
+    over, although it has to catch up and clients keep proposing (3.10)."""
     leader = cluster.leader_id()
     heir = next(each for each in cluster.members if each != leader)
     cluster.cut(heir)
@@ -205,14 +204,14 @@ def leadership_is_handed_over_at_last(cluster: Cluster) -> None:
         lasted = hand_over(cluster, leader)
         if not cluster.led_by(leader):
             break
-        assert lasted + 1 >= CONFIG.election_ticks_min, "given up before its time"
+        assert lasted + 1 >= CONFIG.election_ticks_min, "the transfer was aborted too early"
     cluster.run_until(lambda: cluster.led_by(heir), ticks_max=5)
     cluster.faults = Faults()
     cluster.run_until(cluster.all_quiet, ticks_max=60)
 
 
 def hand_over(cluster: Cluster, leader: ReplicaId) -> int:
-    """How many ticks a transfer takes, whatever comes of it."""
+    """Returns how many ticks a transfer takes, whether it succeeds or not."""
     for tick in range(AN_ELECTION):
         if not cluster.led_by(leader) or cluster.raft(leader).status().transfer_to is None:
             return tick
@@ -222,16 +221,17 @@ def hand_over(cluster: Cluster, leader: ReplicaId) -> int:
 
 
 def what_was_committed_makes_room(cluster: Cluster) -> None:
-    """What is not committed is bounded, all that is written in time is not."""
+    """Checks that only uncommitted bytes are limited, not the total that is written."""
     leader = cluster.leader_id()
     for _ in range(15):
         for _ in range(8):
-            assert cluster.propose(leader, b"more") is not None, "what was committed still counts"
+            assert cluster.propose(leader, b"more") is not None, "committed bytes still count"
         cluster.run_until(lambda: cluster.all_applied(cluster.leader.status().last_index), 20)
 
 
 def a_leader_without_a_majority_gives_way(cluster: Cluster) -> None:
-    """It reaches one follower, which the others reach too; they are a majority (6.2)."""
+    """Checks that a leader steps down if it reaches only one follower, which the other replicas
+    reach too and form a majority with (6.2)."""
     leader = cluster.leader_id()
     bridge, *others = (each for each in cluster.members if each != leader)
     for each in others:
@@ -245,7 +245,7 @@ def a_leader_without_a_majority_gives_way(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("block", range(10))
-def test_nothing_is_broken_and_the_group_is_steady_in_the_end(block: int) -> None:
+def test_safety_holds_under_an_adversary_and_the_group_stabilizes_afterwards(block: int) -> None:
     for seed in range(4 * block, 4 * block + 4):
         try:
             check(seed)
@@ -254,8 +254,8 @@ def test_nothing_is_broken_and_the_group_is_steady_in_the_end(block: int) -> Non
             raise
 
 
-def test_the_adversary_reaches_what_it_is_for() -> None:
-    """Old leaders beside new ones, many terms, and commits and reads in spite of it."""
+def test_the_adversary_provokes_stale_leaders_and_still_allows_commits_and_reads() -> None:
+    """Guards against vacuous runs: they need stale leaders, many terms, commits and reads."""
     pairs = terms = committed = served = 0
     for seed in range(12):
         adversary = Adversary(seed)

@@ -1,5 +1,5 @@
-"""Leases under the faults that could break them: who leads is read from all the time, and replaced
-as soon as the others can."""
+"""Leases under the faults that could break them: the leader serves reads all the time, and is
+replaced as early as possible."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ EAGER = replace(
     election_ticks_max=13,
     lease=LeaseConfig(tick_us=10_000, drift_ppm=200_000),
 )
-"""Elections begin as soon as they may, and a tick more or less is little."""
+"""Elections start as early as allowed, and a single tick makes little difference."""
 
 STEPS = 40
 
 
 def disturb(cluster: Cluster, random: Random) -> None:
-    """Something after which the leader may be replaced while it still thinks that it leads."""
+    """Injects a fault after which the leader may be replaced without knowing it."""
     ids = list(cluster.members)
     running = [i for i in ids if cluster.members[i].is_running(cluster.now)]
     leader = cluster.leader_id() if cluster.leaders else random.choice(ids)
@@ -51,7 +51,7 @@ def disturb(cluster: Cluster, random: Random) -> None:
 
 
 def hasten(cluster: Cluster, random: Random, chance: float) -> None:
-    """Followers that cannot hear the leader are told that it has been silent for long."""
+    """Reports to random followers that their leader has been silent for long."""
     leaders = cluster.leaders
     for replica, member in cluster.members.items():
         raft = member.raft
@@ -66,7 +66,7 @@ def run_leases(seed: int) -> Cluster:
     slow = random.random()
 
     def drop(message: object) -> bool:
-        """Some orders to campaign take their time; so do what follows from them."""
+        """Delays some TimeoutNow messages, and with them the elections that they start."""
         if isinstance(message, TimeoutNow) and random.random() < slow:
             after = random.randint(20, 250)
             cluster.deliver_later(message, after, cut_off=random.random() < 0.7)
@@ -97,8 +97,8 @@ def test_no_lease_gives_a_stale_read(block: int) -> None:
             raise
 
 
-def test_most_reads_are_by_lease() -> None:
-    """Else the silence of the others would mean nothing."""
+def test_the_simulation_has_many_lease_reads_and_leader_changes() -> None:
+    """Otherwise the other tests would pass vacuously."""
     runs = [run_leases(seed) for seed in range(5)]
     assert sum(run.checker.reads_by_lease for run in runs) > 300
     assert sum(run.checker.committed[-1][0] for run in runs) > 25

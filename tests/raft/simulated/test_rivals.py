@@ -1,9 +1,9 @@
-"""A group whose leaders follow one another faster than they can finish anything.
+"""Simulates a group whose leaders change faster than they can finish anything.
 
-Each is elected by as few as will do, writes to fewer, and is cut off or loses its power; then one
-of those who know least of it is next. So logs differ, entries of old terms come back, and messages
-of the one before arrive at the next: figures 3.6 and 3.7 of the dissertation, over and over, also
-while the group changes its members.
+Each leader is elected by a bare majority, replicates to a minority, and is then isolated or
+crashes. The next one is among those that got the fewest of its entries. So logs diverge, entries of
+old terms come back, and a leader receives its predecessor's messages: figures 3.6 and 3.7 of the
+dissertation, over and over, also during membership changes.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ REIGNS = 40
 
 
 class Rivals:
-    """Who leads next, by whose votes, and who hears of it."""
+    """Chooses the replicas that can elect the next leader, and those that get its entries."""
 
     def __init__(self, seed: int) -> None:
         self.random = random = Random(seed)
@@ -40,9 +40,9 @@ class Rivals:
         self.config: RaftConfig = random.choice((HASTY, ROOMY))
         self.cluster = Cluster(size, seed=seed, config=self.config, faults=self.faults())
         self.changes = random.choice((0.0, 0.0, 0.3))
-        """Chance that a leader changes the members."""
+        """The probability that a leader changes the membership."""
         self.compacts = random.choice((0.0, 0.5))
-        """Chance that who comes back from long ago needs a snapshot."""
+        """The probability of a compaction, after which lagging replicas need a snapshot."""
 
     def faults(self) -> Faults:
         return Faults(
@@ -53,7 +53,7 @@ class Rivals:
         )
 
     def reign(self) -> None:
-        """One leader more: from its election to its fall."""
+        """Runs one leadership, from its election to its end."""
         cluster, random = self.cluster, self.random
         self.start_some()
         cluster.heal()
@@ -80,7 +80,7 @@ class Rivals:
 
     @property
     def minority(self) -> int:
-        """How many the group can do without."""
+        """How many members the group can lose and keep a quorum."""
         return (len(self.cluster.members) - 1) // 2
 
     @property
@@ -93,7 +93,7 @@ class Rivals:
                 self.cluster.start(replica)
 
     def write(self) -> None:
-        """All that think they lead take something; some change the members."""
+        """Sends writes and a read to every leader, stale or not, and may change the membership."""
         cluster, random = self.cluster, self.random
         for leader in cluster.leaders:
             replica = leader.status().replica
@@ -113,7 +113,7 @@ def run_rivals(seed: int) -> Rivals:
 
 
 def check(seed: int) -> None:
-    """Leader after leader, and then a group that is as good as new."""
+    """Runs many leader changes, then checks that the group recovers completely."""
     cluster = run_rivals(seed).cluster
     heal_all(cluster)
     cluster.run_until(lambda: operators.repair(cluster), ticks_max=600)
@@ -125,7 +125,7 @@ def check(seed: int) -> None:
 
 
 @pytest.mark.parametrize("block", range(10))
-def test_what_is_committed_stays_whoever_leads_next(block: int) -> None:
+def test_committed_entries_survive_rapid_leader_changes(block: int) -> None:
     for seed in range(3 * block, 3 * block + 3):
         try:
             check(seed)
@@ -134,8 +134,8 @@ def test_what_is_committed_stays_whoever_leads_next(block: int) -> None:
             raise
 
 
-def test_leaders_are_many_and_their_logs_differ() -> None:
-    """Else the silence of the others would mean nothing."""
+def test_the_simulation_has_many_leader_changes_and_divergent_logs() -> None:
+    """Otherwise the other tests would pass vacuously."""
     terms = committed = replaced = changed = 0
     for seed in range(12):
         rivals = Rivals(seed)

@@ -1,4 +1,4 @@
-"""Whole clusters under faults: nothing is ever broken, and all comes back when the faults end."""
+"""Simulated clusters under random faults: safety always holds, and liveness returns afterwards."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ TIGHT = RaftConfig(
     snapshot_ticks_max=20,
     promotion_lag_max=10,
 )
-"""Every bound is met all the time."""
+"""Limits so small that runs reach them all the time."""
 WITH_LEASES = replace(TIGHT, lease=LeaseConfig(tick_us=10_000, drift_ppm=50_000))
-"""Clocks that differ by as much as they may."""
+"""Lease reads, with clocks that drift as much as is allowed."""
 
 STEPS = 150
 
@@ -46,7 +46,7 @@ def some_faults(random: Random) -> Faults:
 
 
 def disturb(cluster: Cluster, random: Random) -> None:
-    """One thing that clients, operators or bad luck do."""
+    """Performs one random client request, operator action or fault."""
     ids = list(cluster.members)
     alive = [i for i in ids if cluster.members[i].is_running(cluster.now)]
     one = random.choice(ids)
@@ -68,7 +68,7 @@ def disturb(cluster: Cluster, random: Random) -> None:
         case 12 if cluster.leaders:
             leader = cluster.leader_id()
             if cluster.leader.status().transfer_to is None:
-                with suppress(ValueError):  # who is no voter is refused
+                with suppress(ValueError):  # a target that is not a voter is refused
                     cluster.transfer(leader, random.choice(ids))
         case 13 | 14 | 15 | 16 if cluster.leaders:
             operators.change_membership(cluster, random)
@@ -112,12 +112,12 @@ def heal_all(cluster: Cluster) -> None:
         if member.raft is None:
             cluster.start(replica)
         elif member.is_running(cluster.now):
-            # As hosts do when a node is silent: the leader of a quiet group may be gone for good.
+            # As hosts do when a node is silent: the leader of a quiet group may never return.
             cluster.wake(replica, silent_ticks=20)
 
 
 def check(seed: int) -> None:
-    """A run under faults, and then a group that is as good as new."""
+    """Runs under faults, then checks that the group recovers completely."""
     cluster = run_under_faults(seed, steps=STEPS)
     heal_all(cluster)
     cluster.run_until(lambda: operators.repair(cluster), ticks_max=600)
@@ -149,8 +149,8 @@ def test_the_same_seed_gives_the_same_run() -> None:
     assert (one.now, one.sent) == (other.now, other.sent)
 
 
-def test_the_simulation_reaches_what_it_is_for() -> None:
-    """Else its silence would mean nothing: commits, reads and several terms are common."""
+def test_the_simulation_covers_commits_reads_elections_reconfigurations_and_snapshots() -> None:
+    """Otherwise the safety test would pass vacuously."""
     runs = [run_under_faults(seed, steps=STEPS) for seed in range(20)]
     assert sum(len(run.checker.committed) for run in runs) > 500
     assert sum(run.checker.reads_served for run in runs) > 200

@@ -1,7 +1,7 @@
-"""Parts of the core against naive twins: the same thing said in the simplest way, slow and obvious.
+"""Model-based tests: parts of the core against twins, which are slow but obviously correct models.
 
-Each twin stands beside the test that compares it, and keeps nothing that the real one computes. The
-cases are the same in every run.
+Each twin is defined near the test that uses it, and reuses nothing that the real implementation
+computes. The cases are the same in every run.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from hypothesis import settings
 
 CASES = settings(derandomize=True, max_examples=200)
-"""For functions."""
+"""The Hypothesis settings for tests of functions."""
 
 INCARNATIONS = settings(derandomize=True, max_examples=80, stateful_step_count=50)
-"""For state machines: so many lives of so many steps."""
+"""The Hypothesis settings for state machines: the number of runs, and of steps per run."""

@@ -23,29 +23,30 @@ class Write:
     commit: int
     snapshot: SnapshotMeta | None
     covered: list[Entry]
-    """What the snapshot stands for."""
+    """The entries that the snapshot covers."""
 
 
 class NaiveLog:
-    """All entries ever held; entry i is at i - 1. What a snapshot covers is made up.
+    """The whole log, never compacted: entry i is at i - 1. Entries under a snapshot are made up.
 
-    An entry is itself, not its index and term: what was overwritten and put back is another one.
+    Entries are compared by identity, not by index and term: an entry that was overwritten and then
+    restored counts as a different one.
     """
 
     def __init__(self, group: Configuration) -> None:
         self.entries: list[Entry] = []
         self.compacted = 0
         self.base = (0, group)
-        """(index, who belongs to the group as of there)."""
+        """The base index, and the configuration at that index."""
         self.disk: list[Entry] = []
         self.disk_compacted = 0
         self.disk_base = self.base
         self.disk_commit = 0
         self.writes: deque[Write] = deque()
         self.snapshot: SnapshotMeta | None = None
-        """Taken in, not handed out."""
+        """The snapshot that was received but not yet handed out."""
         self.new: list[Entry] = []
-        """At the end of `entries`, not handed out."""
+        """The unstable suffix of `entries`, not yet handed out."""
         self.commit = 0
         self.handed_out = 0
         self.applied = 0
@@ -54,7 +55,7 @@ class NaiveLog:
     # The core's part
 
     def take_over(self, entries: Sequence[Entry]) -> None:
-        """Entry by entry; the first that differs replaces all that follows."""
+        """Merges `entries` one by one. The first conflict replaces the rest of the log."""
         for at, one in enumerate(entries):
             held = self.entries[one.index - 1 : one.index]
             if not held or held[0].term != one.term:
@@ -63,7 +64,7 @@ class NaiveLog:
                 return
 
     def begin_anew(self, index: int, term: int, group: Configuration) -> None:
-        """All up to `index` is covered by a snapshot; what is beyond the commit index is new."""
+        """Resets the log to a snapshot at `index`, making up the entries above the commit index."""
         kept = self.entries[: self.commit]
         self.entries = kept + [entry(i, term) for i in range(len(kept) + 1, index + 1)]
         self.new = []
@@ -80,7 +81,7 @@ class NaiveLog:
     # The disk's part
 
     def write(self) -> Write:
-        """The next bundle reaches the disk, all of it."""
+        """Persists the next bundle completely."""
         write = self.writes.popleft()
         if write.snapshot is not None:
             self.disk = list(write.covered)
@@ -93,7 +94,7 @@ class NaiveLog:
         return write
 
     def start_again(self, known: int, replayed: int) -> int:
-        """With what the disk has; returns the commit index that it has."""
+        """Restarts from the disk, and returns the commit index found there."""
         self.writes.clear()
         self.snapshot = None
         self.new = []
@@ -106,7 +107,7 @@ class NaiveLog:
         self.commit = max(commit, self.applied)
         return commit
 
-    # What it knows
+    # Queries
 
     @property
     def is_installing(self) -> bool:
@@ -128,7 +129,7 @@ class NaiveLog:
         return self.entries[index - 1].term if index else 0
 
     def group(self, through: int) -> Configuration:
-        """Who belongs to the group by the log up to `through`."""
+        """Returns the configuration in force at index `through`."""
         index, group = self.base
         for one in self.entries[index:through]:
             if one.kind is EntryKind.MEMBERSHIP:
@@ -137,7 +138,7 @@ class NaiveLog:
 
 
 def fitting(entries: Sequence[Entry], bytes_max: int) -> list[Entry]:
-    """As many as fit, at least one."""
+    """Returns the longest prefix that fits into `bytes_max`, but at least one entry."""
     count = min(1, len(entries))
     while count < len(entries) and sum(len(e.data) for e in entries[: count + 1]) <= bytes_max:
         count += 1

@@ -21,7 +21,7 @@ GROUPS = st.integers(1, 5).map(configuration)
 
 
 class LogTwin(RuleBasedStateMachine):
-    """One replica's log in any life that the core could give it."""
+    """Drives one replica's log through any sequence of calls that the core could make."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -84,7 +84,7 @@ class LogTwin(RuleBasedStateMachine):
 
     @rule(persisted=st.integers(0, 3), applied=st.integers(0, 6))
     def round(self, persisted: int, applied: int) -> None:
-        """What a host does again and again: a bundle, the disk, the state machine."""
+        """Runs one round of a host: takes a bundle, persists and applies."""
         self._hand_out()
         if persisted and self.twin.writes:
             self.persist(persisted)
@@ -93,7 +93,7 @@ class LogTwin(RuleBasedStateMachine):
             self.apply(applied)
 
     def _hand_out(self) -> None:
-        """What a bundle takes, and what a host does with it at once."""
+        """Takes the snapshot and unstable entries, and makes them visible in storage."""
         self.number += 1
         twin = self.twin
         snapshot = self.log.take_snapshot(self.number)
@@ -126,7 +126,7 @@ class LogTwin(RuleBasedStateMachine):
     @precondition(lambda self: self.twin.writes)
     @rule(count=st.integers(1, 3))
     def persist(self, count: int) -> None:
-        """One answer for several bundles, as they come."""
+        """Confirms several bundles with one completion."""
         done = [self.twin.write() for _ in range(min(count, len(self.twin.writes)))]
         self.log.on_persisted(done[-1].number)
 
@@ -139,7 +139,7 @@ class LogTwin(RuleBasedStateMachine):
     @precondition(lambda self: self.twin.installed)
     @rule(back=SMALL)
     def say_late_that_it_was_applied(self, back: int) -> None:
-        """A snapshot that covers it was installed since."""
+        """Reports an applied index that an installed snapshot has covered since."""
         self.log.on_applied(Index(max(self.twin.installed - 1 - back, 0)))
 
     @precondition(lambda self: not self.twin.is_installing)
@@ -152,7 +152,7 @@ class LogTwin(RuleBasedStateMachine):
 
     @rule(written=st.integers(0, 3), known=SMALL, replayed=SMALL)
     def lose_power(self, written: int, known: int, replayed: int) -> None:
-        """What was not written is gone; commit and applied index may be older ones."""
+        """Loses the pending writes. The commit index and the applied index may fall back."""
         twin = self.twin
         for _ in range(min(written, len(twin.writes))):
             twin.write()
@@ -168,7 +168,7 @@ class LogTwin(RuleBasedStateMachine):
             configuration=twin.group(twin.applied),
         )
 
-    # Questions
+    # Queries
 
     @precondition(lambda self: self.twin.snapshot is None)
     @precondition(lambda self: len(self.twin.entries) > self.twin.compacted)
@@ -180,7 +180,7 @@ class LogTwin(RuleBasedStateMachine):
 
     @rule(index=SMALL, term=SMALL, floor=SMALL)
     def find_conflict_by_term(self, index: int, term: int, floor: int) -> None:
-        """Position by position, down to what is known."""
+        """Compares the result with a linear search down to `floor`."""
         twin = self.twin
         floor = max(floor % (len(twin.entries) + 1), twin.compacted)
         expected = min(index, len(twin.entries))

@@ -1,8 +1,7 @@
-"""Chains of configurations against a table of who is what, and the two facts they rest on.
+"""Sequences of configurations against a table of each replica's role, with two invariants.
 
-Any two configurations in a row have no two quorums without a common voter: so at no time can two
-leaders of one term be elected, or an entry be committed that the next leader lacks (dissertation
-4.3). And each replica has one part at a time.
+The quorums of any two successive configurations overlap, so a term never has two leaders, and no
+leader lacks a committed entry (dissertation 4.3). And each replica has one role at a time.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ CHANGES = st.builds(
 
 @dataclass
 class Part:
-    """What one replica is in its group: before the change under way, and after it."""
+    """The role of one replica in its group, before and after the change in progress."""
 
     voted: bool = False
     votes: bool = False
@@ -118,7 +117,7 @@ TestMembershipTwin = MembershipTwin.TestCase
 
 
 def test_without_joint_consensus_two_quorums_may_have_no_voter_in_common() -> None:
-    """What the chain is for (dissertation figure 4.2)."""
+    """This is why changes need joint consensus (dissertation figure 4.2)."""
     before = Configuration(frozenset(IDS[:3]))
     after = Configuration(frozenset(IDS[:5]))
     assert not have_common_voters(before, after)
@@ -133,7 +132,7 @@ class ConfigurationsTwin(RuleBasedStateMachine):
     @initialize(group=GROUPS)
     def begin(self, group: Configuration) -> None:
         self.log: list[Configuration | None] = [group]
-        """By index: the configuration that stands there."""
+        """By index: the configuration in that entry, if any."""
         self.applied = 0
         self.held = ConfigurationHistory(Index(0), group)
 
@@ -160,7 +159,7 @@ class ConfigurationsTwin(RuleBasedStateMachine):
 
     @rule(replica=st.sampled_from(IDS), ahead=st.integers(0, 5))
     def elects(self, replica: ReplicaId, ahead: int) -> None:
-        """In what is in force at any place that may yet be the end of the log."""
+        """Checks `may_be_voter` against the configuration at every possible end of the log."""
         commit = min(self.applied + ahead, len(self.log) - 1)
         ends = [self.in_force(index) for index in range(commit, len(self.log))]
         expected = any(replica in group.voters for group in ends)
@@ -180,7 +179,9 @@ TestConfigurationsTwin = ConfigurationsTwin.TestCase
 
 @given(CHANGES, CHANGES)
 @CASES
-def test_members_have_one_encoding(one: MembershipChange, other: MembershipChange) -> None:
+def test_configurations_encode_equally_exactly_if_they_are_equal(
+    one: MembershipChange, other: MembershipChange
+) -> None:
     first = Configuration(one.voters, learners=one.learners)
     second = Configuration(other.voters, learners=other.learners)
     same_bytes = encode_configuration(first) == encode_configuration(second)

@@ -1,7 +1,7 @@
 """Progress against a twin that remembers every request, with a follower behind a bad network.
 
 The follower's log agrees with the leader's up to some index and has other entries beyond. Requests
-and answers are lost, repeated and overtake each other.
+and responses are lost, duplicated and reordered.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ BYTES_MAX = 100
 
 @dataclass(frozen=True)
 class Request:
-    """Entries behind `prev`; or a snapshot of all up to there."""
+    """An append of the entries after `prev`, or a snapshot up to `prev`."""
 
     prev: int
     count: int = 0
@@ -65,12 +65,12 @@ class ProgressTwin(RuleBasedStateMachine):
         self.requests: list[Request] = []
         self.answers: list[Answer] = []
         self.under_way: list[Request] = []
-        """Sent while replicating, and neither acknowledged nor given up since."""
+        """The appends in flight: sent while replicating, not yet acknowledged or abandoned."""
         self.match = 0
         self.first = min(first, leader + 1)
-        """Of the leader's log: what is below was compacted."""
+        """The first index of the leader's log. Earlier entries were compacted."""
         self.snapshot = 0
-        """What the one under way covers."""
+        """The index of the snapshot in flight, or 0."""
         self.now = 0
 
     # The leader
@@ -88,7 +88,7 @@ class ProgressTwin(RuleBasedStateMachine):
         self._send(count, size)
 
     def _send(self, count: int, size: int) -> bool:
-        """As the leader does: what room and window allow, or an empty request that is owed."""
+        """Sends what the window allows, or an empty append if one is due, as a leader does."""
         made = self.progress
         if made.next < self.first:
             return self._send_snapshot()
@@ -122,11 +122,11 @@ class ProgressTwin(RuleBasedStateMachine):
     @precondition(lambda self: self.snapshot)
     @rule()
     def report_failed(self) -> None:
-        """Even if it may yet arrive."""
+        """Reports the snapshot as failed, although it may still arrive."""
         self.progress.on_snapshot_failed()
         self.snapshot = 0
         assert self.progress.state is ProgressState.PROBE
-        assert not self.progress.needs_append(self.last), "only when the follower is heard"
+        assert not self.progress.needs_append(self.last), "only when the follower responds"
 
     # The network
 
@@ -164,7 +164,7 @@ class ProgressTwin(RuleBasedStateMachine):
             if answer.index >= self.snapshot:
                 self.snapshot = 0
         else:
-            # A rejection is news of the one probe under way, or of what is not known to match.
+            # A rejection counts only for the probe in flight, or for an index above match.
             news = {
                 ProgressState.PROBE: answer.index == made.next - 1,
                 ProgressState.REPLICATE: answer.index > self.match,
@@ -177,7 +177,7 @@ class ProgressTwin(RuleBasedStateMachine):
 
     @rule(requests=st.integers(0, 3), answers=st.integers(0, 3))
     def lose(self, requests: int, answers: int) -> None:
-        """The newest."""
+        """Drops the newest requests and responses."""
         del self.requests[len(self.requests) - requests :]
         del self.answers[len(self.answers) - answers :]
 
@@ -187,8 +187,7 @@ class ProgressTwin(RuleBasedStateMachine):
         ends=st.sampled_from(["sent", "received", "answered"]),
     )
     def replace_members(self, counts: list[int], size: int, ends: str) -> None:
-        """Some requests and their answers in the order they were sent, as it mostly is; or cut off
-        in the middle."""
+        """Exchanges some requests and responses in order, as is usual, or stops halfway."""
         self.heartbeat()
         sent = sum([self._send(count, size) for count in counts])
         if ends == "sent":
@@ -205,7 +204,7 @@ class ProgressTwin(RuleBasedStateMachine):
         self.progress.on_heartbeat_response(self.last)
 
     def teardown(self) -> None:
-        """In the end the network is well again: all arrives, and nothing stays under way."""
+        """Heals the network and checks that the follower catches up, with nothing in flight."""
         self.requests.clear()
         self.answers.clear()
         if self.snapshot:  # it was lost, and the leader waits no longer
@@ -224,7 +223,7 @@ class ProgressTwin(RuleBasedStateMachine):
         assert self.under_way == []
         assert not self.progress.needs_append(self.last)
 
-    # What must hold
+    # Invariants
 
     @invariant()
     def the_window_holds_what_is_under_way(self) -> None:

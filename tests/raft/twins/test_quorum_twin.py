@@ -1,4 +1,4 @@
-"""Majorities against their definition: some quorum, of all that there are, has it."""
+"""Quorum computations against their definition, which enumerates all quorums."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ VOTES = st.dictionaries(st.sampled_from(IDS), st.booleans())
 
 @given(ELECTORATES, REACHED)
 @CASES
-def test_agreed_is_the_most_that_a_whole_quorum_has_reached(
+def test_quorum_value_is_the_highest_value_that_a_whole_quorum_has_reached(
     electorate: Configuration, reached: dict[ReplicaId, int]
 ) -> None:
     expected = max(min(reached[one] for one in quorum) for quorum in quorums(electorate))
@@ -41,7 +41,7 @@ def test_a_majority_is_present_if_a_whole_quorum_is(
 
 @given(ELECTORATES, VOTES)
 @CASES
-def test_a_vote_is_won_with_a_quorum_and_lost_when_none_can_come_about(
+def test_a_vote_is_won_with_a_quorum_and_lost_when_no_quorum_is_possible(
     electorate: Configuration, votes: dict[ReplicaId, bool]
 ) -> None:
     refused = {one for one, vote in votes.items() if not vote}

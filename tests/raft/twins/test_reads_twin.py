@@ -1,4 +1,4 @@
-"""ReadIndex against a list of reads: who waits, for which round, and what is served when."""
+"""ReadIndexQueue against a list: which reads wait for which round, and when they are served."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class ReadsTwin(RuleBasedStateMachine):
 
     @rule(context=st.integers(0, 3))
     def add(self, context: int) -> None:
-        """Contexts come again: they say nothing."""
+        """Adds a read. Contexts may repeat: they do not identify reads."""
         if len(self.twin) >= COUNT_MAX:
             with pytest.raises(TooManyReads):
                 self.reads.add(context)
@@ -48,7 +48,7 @@ class ReadsTwin(RuleBasedStateMachine):
 
     @rule(context=st.integers(0, 3))
     def serve(self, context: int) -> None:
-        """One that a lease answers; it is bounded as well, in what waits to be handed out."""
+        """Adds a lease read. The number of those that wait to be handed out is bounded too."""
         if len(self.confirmed) >= COUNT_MAX:
             with pytest.raises(TooManyReads):
                 self.reads.add_confirmed(context, Index(self.commit))
@@ -58,7 +58,7 @@ class ReadsTwin(RuleBasedStateMachine):
 
     @rule()
     def next_round(self) -> None:
-        """One without reads: its answers confirm what was begun before."""
+        """Starts a round without reads. Its responses confirm the earlier rounds."""
         self.round += 1
         assert self.reads.next_round() == self.round
 
@@ -77,7 +77,7 @@ class ReadsTwin(RuleBasedStateMachine):
 
     @rule(back=st.integers(0, 3))
     def confirm(self, back: int) -> None:
-        """A majority has answered a round that was begun, the last or an older one."""
+        """A majority has confirmed a round that was begun, the last or an older one."""
         confirmed = max(self.round - back, 0)
         served = [read for read in self.twin if 0 < read.round <= confirmed]
         self.twin = [read for read in self.twin if read not in served]

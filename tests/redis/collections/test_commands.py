@@ -114,7 +114,9 @@ TRANSCRIPTS: dict[str, list[tuple[str, Any]]] = {
 
 
 @pytest.mark.parametrize("name", TRANSCRIPTS)
-async def test_transcript(redis: Commands, name: str) -> None:
+async def test_each_command_of_a_transcript_gets_the_reply_of_redis(
+    redis: Commands, name: str
+) -> None:
     assert [(request, await redis(request)) for request, _ in TRANSCRIPTS[name]] == TRANSCRIPTS[
         name
     ]

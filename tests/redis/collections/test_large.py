@@ -1,4 +1,4 @@
-"""Collections with pages: their cost, their limits, and the return of their space."""
+"""Collections with pages: their cost, their limits, and how their space is reclaimed."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ ELEMENTS = [b"element-%012d" % number for number in range(3000)]
 
 @pytest.fixture
 def redis() -> Commands:
-    """Without a cache, so that a page that is lost is missed."""
+    """Runs commands without a page cache, which would hide the loss of a page."""
     redis = Commands()
     redis.store.page_cache = PageCache(0)
     return redis
@@ -120,7 +120,7 @@ async def test_deleting_a_large_collection_touches_only_its_root() -> None:
     assert redis.client.cost["records"] == 2
 
 
-async def test_repeating_a_key_does_not_buy_unlimited_work(
+async def test_repeating_a_key_counts_against_the_work_budget(
     redis: Commands, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(budget, "VISITED_BYTES_MAX", 1 << 20)
@@ -148,7 +148,7 @@ async def test_members_may_be_longer_than_keys_and_pages(redis: Commands) -> Non
     assert not redis.client.records
 
 
-async def test_an_element_that_exceeds_a_value_is_refused(redis: Commands) -> None:
+async def test_an_element_above_the_value_size_limit_is_refused(redis: Commands) -> None:
     assert "exceeds maximum allowed size" in await redis("RPUSH l a", b"x" * VALUE_BYTES_MAX)
     assert not redis.client.records
 
@@ -240,7 +240,7 @@ async def test_a_sweep_after_any_write_of_a_restore_deletes_nothing(
 ) -> None:
     for name in "abcd":
         await redis("RPUSH", name, *ELEMENTS[:500])
-        await redis("RENAME", name, name * 2)  # may part the root from its register entry
+        await redis("RENAME", name, name * 2)  # may move the root away from its registry entry
     data = {key: record.value for key, record in redis.client.records.items()}
     write_file(tmp_path / "backup", data, partitions=8)
 
@@ -335,7 +335,7 @@ async def test_pages_written_ahead_are_swept_if_the_commit_is_too_late(redis: Co
     assert await redis("LRANGE l 0 -1") == ELEMENTS
 
 
-def test_the_sweeper_outlasts_refusals_and_finds_what_other_gateways_left() -> None:
+def test_the_sweeper_survives_errors_and_deletes_pages_that_other_gateways_left() -> None:
     async def scenario() -> None:
         writer = Commands()
         task = asyncio.create_task(sweeper.sweep_forever(Commands(client=writer.client).store))

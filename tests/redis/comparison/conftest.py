@@ -73,7 +73,7 @@ class Connection:
 
 @asynccontextmanager
 async def connected(port: int, protocol: int) -> AsyncIterator[Connection]:
-    """A connection to a server that is empty."""
+    """Flushes the server, and yields a connection to it."""
     reader, writer = await asyncio.open_connection(HOST, port)
     try:
         connection = Connection(reader, writer)

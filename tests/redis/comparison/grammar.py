@@ -218,7 +218,7 @@ PUBLISH <k> <v>
 
 
 def _draw_word(kind: str, random: Random) -> str:
-    """TTLs are days apart, so that neither their order nor their end depends on the clock."""
+    """TTLs are days apart, so that neither their order nor their expiry depends on the clock."""
     if kind in _WORDS:
         return random.choice(_WORDS[kind].split())
     number, unit = random.randrange(1, 5_000) * 100_000, kind.partition("_")[2]

@@ -1,6 +1,6 @@
 """The gateway gives the replies of Redis 7.0 to random commands, transactions and scripts.
 
-KVSTORE_REDIS_SEEDS=N runs so many seeds.
+KVSTORE_REDIS_SEEDS=N runs N seeds.
 """
 
 from __future__ import annotations
@@ -111,7 +111,9 @@ async def compare(redis_port: int, connect: ClientFactory, seed: int, steps: int
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
-async def test_random_requests(redis_port: int, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_random_requests_get_the_same_replies_as_from_redis(
+    redis_port: int, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if seed % 4 >= 2:  # small collections become deep trees
         monkeypatch.setattr(node, "PAGE_BYTES", 256)
         monkeypatch.setattr(tree, "PAGE_BYTES", 256)
@@ -120,7 +122,9 @@ async def test_random_requests(redis_port: int, seed: int, monkeypatch: pytest.M
     await compare(redis_port, in_memory(), seed, 1000)
 
 
-async def test_random_requests_on_real_nodes(redis_port: int, cluster: LocalCluster) -> None:
+async def test_random_requests_on_real_nodes_get_the_same_replies_as_from_redis(
+    redis_port: int, cluster: LocalCluster
+) -> None:
     def connect(_token: str | None) -> AsyncClient:
         return AsyncClient(cluster.endpoints, timeout_s=60)
 
@@ -128,7 +132,7 @@ async def test_random_requests_on_real_nodes(redis_port: int, cluster: LocalClus
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-async def test_scripts(redis_port: int, protocol: int) -> None:
+async def test_scripts_return_the_same_replies_as_in_redis(redis_port: int, protocol: int) -> None:
     lines = Path(__file__).with_name("scripts.txt").read_text(encoding="utf-8").splitlines()
     scripts = [line.replace("¶", "\n").encode() for line in lines if line and line[:2] != "--"]
     async with (

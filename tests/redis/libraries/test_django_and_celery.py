@@ -31,7 +31,7 @@ def output_of(*arguments: str | Path) -> list[str]:
     return subprocess.check_output([sys.executable, *arguments], text=True).splitlines()
 
 
-def test_the_cache_of_django(url: str) -> None:
+def test_the_redis_cache_backend_of_django_works(url: str) -> None:
     assert output_of("-c", CACHE, url) == [
         "False 3 True",
         "{'user': {'name': 'Ada'}} True False",

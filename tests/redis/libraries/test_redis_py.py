@@ -28,7 +28,7 @@ def test_a_transaction_spans_types_and_partitions(client: Redis) -> None:
     assert 0 < client.ttl("text") <= 3600
 
 
-def test_watch_notices_another_connection(client: Redis) -> None:
+def test_watch_detects_a_write_by_another_connection(client: Redis) -> None:
     with client.pipeline() as pipeline:
         pipeline.watch("balance")
         client.set("balance", 1)

@@ -1,4 +1,4 @@
-"""A script that loops, eats memory or reaches for files costs only its own call."""
+"""A script that loops, exhausts memory or tries to access files fails only its own call."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ async def test_memory_is_limited(peer: Peer, script: str) -> None:
     assert await peer("EVAL", "return 1", 0) == 1
 
 
-async def test_what_the_gateway_holds_for_a_script_is_limited(
+async def test_the_bytes_that_a_script_writes_are_limited(
     peer: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "WRITTEN_BYTES_MAX", 4 << 20)
@@ -76,7 +76,7 @@ async def test_what_the_gateway_holds_for_a_script_is_limited(
 
 
 @pytest.mark.usefixtures("without_time_limits")
-async def test_others_go_on_until_script_kill_stops_a_loop(
+async def test_other_clients_are_served_until_script_kill_stops_a_loop(
     gateway: RedisGateway, peer: Peer
 ) -> None:
     looping = Peer(gateway)
@@ -131,7 +131,7 @@ async def test_bytecode_is_refused(peer: Peer) -> None:
     assert "binary chunks are not allowed" in await peer("EVAL", bytecode, 0)
 
 
-async def test_a_script_leaves_nothing_for_the_next(peer: Peer) -> None:
+async def test_a_script_leaves_no_lua_state_for_the_next(peer: Peer) -> None:
     await peer("EVAL", "rawset(redis, 'call', 1) string.len = nil cjson.encode_max_depth(1)", 0)
     script = "return {redis.call('echo', 'a'), ('abc'):len(), cjson.encode({{1}})}"
     assert await peer("EVAL", script, 0) == [b"a", 3, b"[[1]]"]

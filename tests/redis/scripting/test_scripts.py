@@ -1,4 +1,4 @@
-"""Scripts as transactions, and their texts. tests/redis/comparison checks the language."""
+"""Scripts as transactions, and their stored sources. tests/redis/comparison checks the language."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ def without_cache(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(library, "RECHECK_S", 0)
 
 
-async def test_a_script_that_runs_again_takes_effect_once(peer: Peer, kv: MemoryClient) -> None:
+async def test_a_retried_script_takes_effect_once(peer: Peer, kv: MemoryClient) -> None:
     sha1 = await peer("SCRIPT LOAD", COUNT)
     kv.failures = [TransactionConflict("changed"), TransactionConflict("changed")]
     assert await peer("EVALSHA", sha1, 0) == 1
     assert (kv.failures, await peer("GET undeclared")) == ([], b"1")
 
 
-async def test_undeclared_keys_are_guarded_across_gateways(
+async def test_undeclared_keys_are_isolated_across_gateways(
     gateway: RedisGateway, other_gateway: RedisGateway, peer: Peer
 ) -> None:
     peers = [Peer(each) for each in (gateway, other_gateway) * 2]
@@ -78,7 +78,7 @@ async def test_read_only_scripts_cannot_write(peer: Peer) -> None:
 
 
 @pytest.mark.usefixtures("without_cache")
-async def test_texts_are_loaded_and_flushed_for_all_gateways(
+async def test_scripts_are_loaded_and_flushed_for_all_gateways(
     peer: Peer, other_gateway: RedisGateway, kv: MemoryClient
 ) -> None:
     other = Peer(other_gateway)
@@ -92,7 +92,7 @@ async def test_texts_are_loaded_and_flushed_for_all_gateways(
     assert await other("EVALSHA", loaded, 0) == NO_SCRIPT
 
 
-async def test_only_a_text_that_compiles_and_fits_its_name_is_found(
+async def test_only_a_script_that_compiles_and_matches_its_sha1_is_found(
     peer: Peer, kv: MemoryClient
 ) -> None:
     for request in (["SCRIPT LOAD", "return ("], ["EVAL", "return (", 0]):
@@ -103,7 +103,7 @@ async def test_only_a_text_that_compiles_and_fits_its_name_is_found(
 
 
 @pytest.mark.usefixtures("without_cache")
-async def test_a_role_need_not_cover_the_texts(
+async def test_scripts_run_without_permission_on_the_stored_scripts(
     peer: Peer, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def restricted(method: Any) -> Any:

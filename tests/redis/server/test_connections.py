@@ -23,7 +23,7 @@ async def test_hello_switches_the_protocol_and_names_the_client(peer: Peer) -> N
     assert await peer("CONFIG GET databases") == [b"databases", b"16"]
 
 
-async def test_a_command_that_is_missing_says_so(peer: Peer) -> None:
+async def test_an_unknown_or_unsupported_command_gets_a_specific_error(peer: Peer) -> None:
     assert await peer.pipeline("PFADD key a", "XINFO CONSUMERS key g", "FOO a", "CLIENT FOO") == [
         "-ERR unknown command 'PFADD': kvstore does not support HyperLogLog",
         "-ERR unknown command 'XINFO CONSUMERS': kvstore does not support consumer groups",
@@ -38,7 +38,7 @@ async def test_config_accepts_only_settings_without_effect(peer: Peer) -> None:
     assert (await peer("CONFIG SET maxmemory 1")).endswith("not support changing this setting")
 
 
-async def test_command_describes_the_table(peer: Peer) -> None:
+async def test_the_command_command_describes_arity_flags_and_keys(peer: Peer) -> None:
     mset, blpop, unknown = await peer("COMMAND INFO mset blpop foo")
     assert mset[:6] == [b"mset", -3, ["write"], 1, -1, 2]
     assert (blpop[3:6], unknown) == ([1, -2, 1], None)
@@ -151,7 +151,7 @@ async def test_connections_together_buffer_a_limited_amount(
     assert (first.is_closed, second.is_closed) == (False, True)
 
 
-async def test_a_stop_answers_the_commands_that_are_running(kv: Any) -> None:
+async def test_shutdown_replies_to_the_commands_in_flight(kv: Any) -> None:
     async with RedisGateway(lambda _token: kv, GatewaySettings()) as gateway:
         writer, blocked, idle = Peer(gateway), Peer(gateway), Peer(gateway)
         blocked.send("BLPOP jobs 0")

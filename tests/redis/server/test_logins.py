@@ -1,4 +1,4 @@
-"""Tokens. tests/redis/test_process.py has real nodes that check permissions."""
+"""Authentication with tokens. tests/redis/test_process.py checks permissions on real nodes."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ async def test_a_revoked_token_stops_working(
     assert (await Peer(gateway)("AUTH kvstore_good")).startswith("-WRONGPASS")
 
 
-async def test_a_user_cannot_see_or_end_the_connections_of_another(
+async def test_a_user_cannot_see_or_kill_the_connections_of_another(
     gateway: RedisGateway, peer: Peer
 ) -> None:
     other = Peer(gateway)
@@ -108,7 +108,7 @@ async def test_the_number_of_tokens_in_use_is_limited(
     assert await Peer(gateway)("AUTH kvstore_also_good") == "OK"
 
 
-async def test_a_gateway_does_not_open_when_the_cluster_stops_asking_for_logins(
+async def test_a_gateway_denies_access_if_the_cluster_stops_requiring_authentication(
     peer: Peer, logins: list[Login]
 ) -> None:
     logins[0].is_valid = True

@@ -12,7 +12,9 @@ from kvstore.redis.server.gateway import RedisGateway
 from tests.redis.server.conftest import Peer
 
 
-async def test_multi_commits_once_and_an_error_spoils_no_other_command(peer: Peer, kv: Any) -> None:
+async def test_multi_commits_once_and_an_error_affects_no_other_command(
+    peer: Peer, kv: Any
+) -> None:
     answers = await peer.pipeline("MULTI", "SET a x", "INCR a", "CLIENT ID", "INCR b", "EXEC")
     assert answers[-1] == ["OK", "-ERR value is not an integer or out of range", 1, 1]
     assert kv.commits == 1
@@ -30,7 +32,7 @@ async def test_multi_commits_once_and_an_error_spoils_no_other_command(peer: Pee
         ("BLPOP jobs 1", [b"jobs", b"a"]),
     ],
 )
-async def test_no_reply_rests_on_the_read_of_a_replaced_leader(
+async def test_no_reply_is_based_on_a_stale_read_from_a_deposed_leader(
     peer: Peer, kv: Any, request_: str, reply: Any
 ) -> None:
     await peer("RPUSH jobs a")
@@ -55,7 +57,7 @@ async def test_the_first_read_is_confirmed_together_with_later_ones(peer: Peer, 
     assert await peer.reply() == []
 
 
-async def test_pages_that_change_during_a_read_are_no_damage(
+async def test_pages_that_change_during_a_read_are_not_reported_as_corrupt(
     peer: Peer, other_gateway: RedisGateway, kv: Any
 ) -> None:
     await Peer(other_gateway)("RPUSH jobs", *[b"x" * 1000] * 20)
@@ -71,7 +73,7 @@ async def test_a_refused_command_aborts_multi(peer: Peer) -> None:
     assert (aborted[:10], value) == ("-EXECABORT", None)
 
 
-async def test_select_in_multi_lasts(peer: Peer, kv: Any) -> None:
+async def test_select_in_multi_stays_in_effect_after_exec(peer: Peer, kv: Any) -> None:
     await peer.pipeline("MULTI", "SELECT 2", "SET a 1", "EXEC", "SET b 1")
     assert sorted(kv.records) == [b"redis/2/a", b"redis/2/b"]
 
@@ -224,7 +226,7 @@ async def test_gateways_take_turns_on_a_busy_key(
         (OutcomeUnknown("late"), "-UNKNOWN the command may or may not have taken effect: late"),
     ],
 )
-async def test_a_failure_says_whether_the_write_may_have_happened(
+async def test_an_error_reports_whether_the_write_may_have_happened(
     peer: Peer, kv: Any, request_: str, failure: Exception, reply: str
 ) -> None:
     kv.failures = [failure]
@@ -249,7 +251,7 @@ async def test_endless_conflicts_end_with_tryagain(peer: Peer, kv: Any) -> None:
     assert (await peer("INCR a")).startswith("-TRYAGAIN")
 
 
-async def test_reads_of_several_keys_are_of_one_moment(peer: Peer, kv: Any) -> None:
+async def test_a_read_of_several_keys_is_atomic(peer: Peer, kv: Any) -> None:
     await peer("MSET a 1 b 1")
     read = kv.get_many_records
 

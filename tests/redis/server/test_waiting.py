@@ -59,12 +59,12 @@ async def test_a_waiter_that_has_just_arrived_overtakes_nobody(
         second.close()
 
 
-async def test_a_wait_ends_at_its_timeout_and_the_pipeline_goes_on(peer: Peer) -> None:
+async def test_a_blocking_command_times_out_and_the_pipeline_continues(peer: Peer) -> None:
     assert await peer.pipeline("BLPOP jobs 5", "PING") == [None, "PONG"]
     assert 5 <= asyncio.get_running_loop().time() < 6
 
 
-async def test_a_timeout_does_not_lose_the_element_that_is_being_taken(
+async def test_a_timeout_does_not_lose_the_element_that_is_being_popped(
     gateway: RedisGateway, peer: Peer, kv: Any
 ) -> None:
     for steps in range(16):
@@ -74,13 +74,13 @@ async def test_a_timeout_does_not_lose_the_element_that_is_being_taken(
         assert [await waiter.reply(), await peer("LPOP jobs")].count(None) == 1
 
 
-async def test_a_client_that_has_left_takes_nothing(gateway: RedisGateway, peer: Peer) -> None:
+async def test_a_disconnected_waiter_pops_nothing(gateway: RedisGateway, peer: Peer) -> None:
     (await blocked(gateway, "BLPOP jobs 0")).close()
     await peer("RPUSH jobs a")
     assert await peer("LLEN jobs") == 1
 
 
-async def test_a_wait_outlasts_another_type_and_an_outage(
+async def test_a_waiter_stays_blocked_through_a_key_of_another_type_and_an_outage(
     gateway: RedisGateway, peer: Peer, kv: Any
 ) -> None:
     waiter = await blocked(gateway, "BLPOP jobs 0")
@@ -116,7 +116,7 @@ async def test_messages_reach_all_gateways_in_order(
     assert [each[3] for each in await far.received()] == [b"1", b"2", b"3"]
 
 
-async def test_a_message_goes_out_only_if_its_transaction_commits(
+async def test_a_message_is_published_only_if_its_transaction_commits(
     gateway: RedisGateway, peer: Peer
 ) -> None:
     subscriber = Peer(gateway)

@@ -1,4 +1,4 @@
-"""A dict in the place of the cluster, for tests of the trees alone."""
+"""A dict that stands in for the cluster, to test the trees in isolation."""
 
 from __future__ import annotations
 

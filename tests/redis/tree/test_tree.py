@@ -129,7 +129,7 @@ async def test_many_keys_are_prefetched_with_one_round_trip_for_each_level() -> 
     assert memory.round_trips == subject.root.height == 2
 
 
-async def test_a_reader_with_an_old_root_is_told_to_retry() -> None:
+async def test_a_reader_with_an_old_root_gets_stale_page_errors() -> None:
     memory = await filled(5000)
     (reader,) = memory.open().trees
     async with memory.changing() as collection:

@@ -1,5 +1,5 @@
-"""Followers whose disks hang for a moment, or have no room, beside a steady load: they still hear
-their leader and answer it, so it leads on and serves reads."""
+"""Followers whose disks hang briefly or are full, under steady load. They keep responding to their
+leader, so it stays leader and serves reads."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from tests.replica.world import RAFT, TICK_MS, Answers, World
 
 HANG_TICKS = 1250 // TICK_MS
 ROOM_NOTICED_TICKS = 60
-"""The room is looked at now and then, and what a node has said is believed for a while."""
+"""Free space is polled only periodically, and a peer's report stays valid for a while."""
 KEYS = [b"%d" % number for number in range(4)]
 
 
 class Load:
-    """So many writes and reads in every tick, at whoever leads, while `world` runs."""
+    """Sends a fixed number of writes and reads per tick to the current leaders."""
 
     def __init__(self, world: World, writes: int, reads: int) -> None:
         self._environment = world
@@ -26,7 +26,7 @@ class Load:
         self.reads: list[Answers] = []
         self.writes: list[Answers] = []
         self.ticks_without_leader = 0
-        """In which a node did not know who leads one of its groups."""
+        """The ticks in which some node did not know the leader of one of its groups."""
 
     def run(self, ticks: int) -> None:
         world = self._environment
@@ -42,7 +42,7 @@ class Load:
 
 
 def settled(partitions: int) -> World:
-    """A world in which everybody leads what it is meant to lead."""
+    """Returns a world in which every group is led by its preferred leader."""
     world = World(partitions=partitions)
     world.until(world.serves)
     world.tick(60)
@@ -50,7 +50,7 @@ def settled(partitions: int) -> World:
 
 
 def reigns(world: World) -> dict[GroupId, tuple[ReplicaId | None, Term]]:
-    """Who leads each group, and since which term."""
+    """Returns the leader and the term of each group."""
     return {
         group: (
             world.connect_to_leader(group),
@@ -77,7 +77,7 @@ def let_go(world: World, nodes: list[ReplicaId]) -> None:
 
 
 def fill(world: World, nodes: list[ReplicaId]) -> None:
-    """Leaves next to nothing on their disks."""
+    """Leaves almost no free space on the disks of `nodes`."""
     for me in nodes:
         files = world.members[me].files
         files.capacity_bytes = files.used_bytes + 300
@@ -133,7 +133,7 @@ def test_writes_that_a_majority_could_not_store_are_refused_at_once_with_the_rea
     load = Load(world, writes=1, reads=0)
     load.run(200)
     unsettled = [answers for answers in load.writes if answers.answer is None]
-    assert len(unsettled) <= 2, "only what was under way when the disks filled up"
+    assert len(unsettled) <= 2, "only the writes in flight when the disks filled up"
     refused = world.put(KEYS[0], b"value")
     world.run()
     assert refused.answer is not None
@@ -143,7 +143,7 @@ def test_writes_that_a_majority_could_not_store_are_refused_at_once_with_the_rea
     )
 
 
-def test_writes_are_taken_again_once_a_majority_has_room() -> None:
+def test_writes_are_accepted_again_once_a_majority_has_disk_space() -> None:
     world = settled(partitions=1)
     filled = followers_of(world, KEYS[0])
     fill(world, filled)

@@ -1,5 +1,5 @@
-"""Hosts that crash, lose power and are cut off while clients write and read and logs are compacted,
-from one seed each."""
+"""Hosts crash, lose power and are cut off while clients write and read and logs are compacted. One
+seed determines each run."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ KEYS = [b"a", b"b", b"c", b"d", b"e"]
 
 @dataclass
 class Register:
-    """What is known of one key, which one client writes: rising numbers, one write at a time."""
+    """The expected state of a key to which one client writes rising numbers, one at a time."""
 
     key: bytes
     next: int = 1
@@ -31,7 +31,7 @@ class Register:
     highest_sent: int = 0
     write: tuple[int, Answers] | None = None
     reads: list[tuple[int, Answers]] = field(default_factory=list)
-    """With the number acknowledged when each began."""
+    """The pending reads, each with the number that was acknowledged when it began."""
 
     def settle(self) -> None:
         if self.write is not None and self.write[1].answer is not None:
@@ -47,7 +47,7 @@ class Register:
 
 
 class Faults:
-    """Draws what happens next; never takes a majority's disks, for what is synced stays."""
+    """Injects random faults. Synced data is never lost, so a majority keeps its disks."""
 
     def __init__(self, world: World, random: Random) -> None:
         self.world = world
@@ -86,7 +86,7 @@ class Faults:
         self.down[me] = self.world.crash(me, self.random if self.random.random() < 0.5 else None)
 
     def problems(self) -> list[BaseException]:
-        """Those of nodes that have no reason to have any."""
+        """Returns the failures of nodes that no injected fault explains."""
         members = self.world.members.items()
         found = [member.problem for me, member in members if me not in self.losing_power]
         return [problem for problem in found if problem is not None]
@@ -107,7 +107,7 @@ class Faults:
 
 
 def operate(world: World, register: Register, random: Random) -> None:
-    """The key's client goes to a node that takes itself for the leader; two may."""
+    """Sends a write or read to a node that believes it is the leader; there may be two."""
     group = group_of(world.partition_of(register.key))
     leaders = [
         me
@@ -127,7 +127,7 @@ def operate(world: World, register: Register, random: Random) -> None:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_acknowledged_writes_stay_and_reads_are_linearizable(seed: int) -> None:
+def test_acknowledged_writes_survive_faults_and_reads_are_linearizable(seed: int) -> None:
     random = Random(seed)
     reigns = WorldReigns()
     checkers = [*all_checkers(), reigns]
@@ -154,7 +154,7 @@ def test_acknowledged_writes_stay_and_reads_are_linearizable(seed: int) -> None:
         for register in registers:
             if random.random() < 0.4:
                 operate(world, register, random)
-        # Not always to rest: faults strike while messages and writes are under way.
+        # Run only some callbacks, so that faults strike while messages and writes are in flight.
         for _ in range(random.randrange(30)):
             if world.soon:
                 world.soon.popleft()()
@@ -163,7 +163,7 @@ def test_acknowledged_writes_stay_and_reads_are_linearizable(seed: int) -> None:
             reigns.see(world)
         for register in registers:
             register.settle()
-        # A crashed node's clients never learn what became of their requests.
+        # A crashed node's clients never learn the outcome of their requests.
         abandon_lost(world, registers)
         assert faults.problems() == []
     faults.end()
@@ -179,7 +179,9 @@ def test_acknowledged_writes_stay_and_reads_are_linearizable(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_no_leader_falls_while_a_majority_is_connected_and_its_disks_answer(seed: int) -> None:
+def test_no_leader_is_deposed_while_a_majority_is_connected_and_its_disks_respond(
+    seed: int,
+) -> None:
     random = Random(seed)
     reigns = WorldReigns()
     world = World(random.choice([3, 3, 5]), partitions=2, seed=seed, checkers=[reigns])
@@ -209,7 +211,7 @@ def test_no_leader_falls_while_a_majority_is_connected_and_its_disks_answer(seed
 
 
 def read_back(world: World, register: Register) -> None:
-    """Reads until that succeeds: leaders may yet move to where they are preferred."""
+    """Retries a read until it succeeds, since leadership may still move to preferred leaders."""
     for _ in range(20):
         if try_to_read(world, register):
             return
@@ -227,7 +229,7 @@ def try_to_read(world: World, register: Register) -> bool:
 
 
 def abandon_lost(world: World, registers: list[Register]) -> None:
-    """Lets a client go on when the node that had its write is gone, or may never answer."""
+    """Lets a client continue if the node that had its write is down or may never respond."""
     for register in registers:
         if register.write is not None and len(world.members) < world.size:
             register.write = None

@@ -1,4 +1,4 @@
-"""Many keys end at once and are removed bit by bit: nobody who asks for one of them notices."""
+"""Many keys expire at once and are removed gradually. No request sees one that awaits removal."""
 
 from __future__ import annotations
 
@@ -41,14 +41,14 @@ LATE = b"\xff late"
 """Removed after all the others."""
 TTL_TICKS = 50
 PER_TICK = 64
-"""So many are removed with each tick: fewer than by default, so that fewer are enough here."""
+"""The keys removed per tick: fewer than by default, so that the tests need fewer keys."""
 KEYS = 12 * PER_TICK
 ALL = Scan(b"", None, 0, 1 << 30)
 
 
 @pytest.fixture
 def world(monkeypatch: pytest.MonkeyPatch) -> World:
-    """More keys have ended than are removed within some ticks."""
+    """A cluster with more expired keys than it can remove within a few ticks."""
     monkeypatch.setattr(expirer, "EXPIRED_PER_TICK_MAX", PER_TICK)
     world = World(partitions=1)
     world.until(world.serves)
@@ -100,20 +100,20 @@ def get(world: World, key: bytes = LATE) -> bytes | None:
     return value_of(found)
 
 
-def test_a_read_finds_no_key_whose_time_is_over(world: World) -> None:
+def test_a_read_does_not_find_an_expired_key(world: World) -> None:
     assert get(world) is None
     assert get(world, b"for ever") == b"here"
 
 
-def test_what_was_seen_to_be_gone_is_removed_on_every_replica(world: World) -> None:
-    """So it is gone for nodes that do not look at lifetimes when they read, too."""
+def test_a_key_that_a_read_found_expired_is_removed_on_every_replica(world: World) -> None:
+    """The key is then also gone for nodes that do not check TTLs when they read."""
     assert get(world) is None
     world.tick(5)
     assert {tuple(state_of(world, at).get_many([LATE])) for at in world.members} == {(None,)}
     assert state_of(world, leader(world)).expiries.due(1 << 40, 1), "others wait for their removal"
 
 
-def test_many_who_ask_for_one_ended_key_cost_one_entry(world: World) -> None:
+def test_many_reads_of_one_expired_key_cost_one_log_entry(world: World) -> None:
     host = world.members[leader(world)].host
     before = host.replicas[GROUP].core.last_index
     asked = [world.get(LATE) for _ in range(1000)]
@@ -124,7 +124,7 @@ def test_many_who_ask_for_one_ended_key_cost_one_entry(world: World) -> None:
     assert host.replicas[GROUP].core.last_index == before + 1
 
 
-def test_a_read_of_other_keys_does_not_wait_for_the_end_of_one(world: World) -> None:
+def test_a_read_of_other_keys_does_not_wait_for_the_removal_of_an_expired_key(world: World) -> None:
     workers = [member.worker for member in world.members.values()]
     for worker in workers:
         worker.is_holding = True
@@ -139,25 +139,25 @@ def test_a_read_of_other_keys_does_not_wait_for_the_end_of_one(world: World) -> 
     assert value_of(gone) is None
 
 
-def test_a_lock_whose_time_is_over_is_free(world: World) -> None:
+def test_an_expired_lock_can_be_acquired(world: World) -> None:
     take = encode_change(Mutation(Action.PUT, b"mine", if_absent=True, ttl_ms=60_000))
     assert write(world, OperationKind.CHANGE, [LATE], take).revisions != [0]
     assert get(world) == b"mine"
 
 
-def test_a_counter_whose_time_is_over_begins_anew(world: World) -> None:
+def test_an_expired_counter_restarts_from_its_initial_value(world: World) -> None:
     add = encode_change(Mutation(Action.INCREMENT, increment_operand(1, 0)))
     (answer,) = write(world, OperationKind.CHANGE, [LATE], add).extras or ()
     assert decode_change_result(answer or b"").number == 1
     world.tick(2 * KEYS // PER_TICK)
-    assert get(world) == b"1", "nor has it the old lifetime"
+    assert get(world) == b"1", "the old TTL no longer applies"
 
 
-def test_a_delete_does_not_count_what_is_over(world: World) -> None:
+def test_a_delete_does_not_count_an_expired_key(world: World) -> None:
     assert write(world, OperationKind.DELETE, [LATE, b"for ever"]).revisions[0] == 0
 
 
-def test_a_transaction_finds_no_key_whose_time_is_over(world: World) -> None:
+def test_a_transaction_does_not_find_an_expired_key(world: World) -> None:
     absent = Comparison(LATE, Subject.VERSION, Relation.EQUAL, number_operand(0))
     then = Operations(bytes([OperationKind.PUT]), [b"other"], [b"done"])
     argument = encode_transaction(Transaction([absent], then, Operations()))
@@ -167,9 +167,7 @@ def test_a_transaction_finds_no_key_whose_time_is_over(world: World) -> None:
 
 @pytest.mark.parametrize("reverse", [False, True])
 @pytest.mark.parametrize("view", [ViewAction.NONE, ViewAction.OPEN])
-def test_scans_and_counts_pass_over_what_is_over(
-    world: World, view: ViewAction, reverse: bool
-) -> None:
+def test_scans_and_counts_skip_expired_keys(world: World, view: ViewAction, reverse: bool) -> None:
     asked = replace(ALL, reverse=reverse, view_action=view, view=7 if view else 0)
     assert scanned(world, replace(asked, limit=1)).keys == [b"for ever"]
     found = scanned(world, replace(asked, keys_only=True))
@@ -182,7 +180,7 @@ def test_scans_and_counts_pass_over_what_is_over(
     [(ALL, [b"for ever"]), (replace(ALL, end=b"a", reverse=True), [])],
     ids=["forward", "reverse"],
 )
-def test_a_scan_of_many_ended_keys_takes_turns_and_shows_one_moment(
+def test_a_scan_over_many_expired_keys_spans_turns_and_stays_consistent(
     world: World, monkeypatch: pytest.MonkeyPatch, scan: Scan, found: list[bytes]
 ) -> None:
     monkeypatch.setattr(partition_view, "KEYS_PER_READ", 100)
@@ -199,20 +197,20 @@ def test_a_scan_of_many_ended_keys_takes_turns_and_shows_one_moment(
     assert decode_page(asked.answer.result).keys == found
 
 
-def test_a_backup_has_nothing_that_is_over(world: World) -> None:
+def test_a_backup_view_omits_expired_keys(world: World) -> None:
     view = state_of(world, leader(world)).view()
     assert view.scan(Scan(b"", None, 0, 1 << 16)).keys == [b"for ever"]
 
 
-def test_followers_hide_what_is_over_as_well(world: World) -> None:
-    world.tick(5)  # they apply what the leader has said of the time
+def test_followers_hide_expired_keys_too(world: World) -> None:
+    world.tick(5)  # they apply the clock entry of the leader
     for at in world.members:
         found = world.session_get(LATE, at)
         world.run()
         assert value_of(found) is None
 
 
-def test_what_is_gone_stays_gone_under_a_leader_whose_clock_is_behind(world: World) -> None:
+def test_expired_keys_stay_hidden_under_a_leader_whose_clock_is_behind(world: World) -> None:
     assert scanned(world, ALL).keys == [b"for ever"]
     old = leader(world)
     world.crash(old)
@@ -223,7 +221,7 @@ def test_what_is_gone_stays_gone_under_a_leader_whose_clock_is_behind(world: Wor
     assert scanned(world, ALL).keys == [b"for ever"]
 
 
-def test_a_read_that_waits_for_an_end_is_refused_when_the_leadership_is_lost(world: World) -> None:
+def test_a_read_that_waits_for_a_key_s_removal_fails_when_leadership_is_lost(world: World) -> None:
     old = leader(world)
     replica = world.members[old].host.replicas[GROUP]
     asked = world.get(LATE)
@@ -235,16 +233,16 @@ def test_a_read_that_waits_for_an_end_is_refused_when_the_leadership_is_lost(wor
     assert asked.status is Status.NOT_LEADER
 
 
-def test_on_a_full_disk_reads_go_on(world: World) -> None:
+def test_reads_continue_and_hide_expired_keys_on_a_full_disk(world: World) -> None:
     for member in world.members.values():
         member.files.capacity_bytes = member.files.used_bytes
     world.tick(3)
-    assert get(world) is None, "its time was over by what the log says already"
+    assert get(world) is None, "the key had already expired by the clock in the log"
     assert get(world, b"for ever") == b"here"
 
 
-def test_the_longer_keys_wait_for_their_removal_the_faster_they_are_removed(world: World) -> None:
-    """Else they would grow in number for ever where more of them end than are removed."""
+def test_the_removal_rate_of_expired_keys_grows_with_the_age_of_the_backlog(world: World) -> None:
+    """Otherwise the backlog would grow forever if keys expire faster than they are removed."""
     state = state_of(world, leader(world))
 
     def removed_with_a_tick() -> int:

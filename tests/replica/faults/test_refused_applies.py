@@ -1,5 +1,5 @@
-"""An engine that cannot keep up for a moment: whoever waits for what it refused is answered as soon
-as it takes writes again, however many replicas there are."""
+"""An engine briefly rejects writes. Requests that wait for the rejected entries complete as soon as
+it accepts writes again, with any number of replicas."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ ASKED: dict[str, Callable[[World, ReplicaId], Answers]] = {
 
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("kind", ASKED)
-def test_whoever_waited_is_answered_once_the_engine_takes_writes_again(
+def test_waiting_requests_complete_once_the_engine_accepts_writes_again(
     kind: str, size: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = World(size=size, partitions=1)

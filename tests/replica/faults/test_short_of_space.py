@@ -1,4 +1,4 @@
-"""A cluster that is short of space accepts the writes that make room, and refuses the others."""
+"""A cluster that is short of disk space accepts writes that free space, and rejects the others."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def leave_free(world: World, free_bytes: int, space: Space) -> None:
     for member in world.nodes:
         member.files.capacity_bytes = member.files.used_bytes + free_bytes
     world.until(lambda: all(member.host.space.space is space for member in world.nodes))
-    world.tick(50)  # the nodes tell each other, and try to hand over their leaderships
+    world.tick(50)  # the nodes notify each other, and try to transfer their leaderships
 
 
 @pytest.fixture
@@ -67,7 +67,7 @@ def world() -> World:
     [delete(KEY), change(Action.DELETE), transaction(delete(KEY), change(Action.DELETE))],
     ids=["plain", "conditional", "transaction"],
 )
-def test_deletes_are_applied(world: World, deletion: Operation) -> None:
+def test_deletes_are_applied_while_space_is_short(world: World, deletion: Operation) -> None:
     leave_free(world, RESERVE_BYTES * 3 // 4, Space.SHORT)
     assert write(world, deletion) is Status.OK
     found = world.get(KEY)
@@ -75,13 +75,13 @@ def test_deletes_are_applied(world: World, deletion: Operation) -> None:
     assert value_of(found) is None
 
 
-def test_a_transaction_over_partitions_may_prepare_deletes_and_end(world: World) -> None:
+def test_a_transaction_over_partitions_may_prepare_deletes_and_abort(world: World) -> None:
     leave_free(world, RESERVE_BYTES * 3 // 4, Space.SHORT)
     assert write(world, prepare(delete(KEY))) is Status.OK
     assert write(world, (OperationKind.ABORT, KEY, encode_abort(b"t" * 16))) is Status.OK
 
 
-def test_no_value_is_stored_beside_a_delete(world: World) -> None:
+def test_a_command_that_stores_a_value_is_rejected_even_if_it_also_deletes(world: World) -> None:
     leave_free(world, RESERVE_BYTES * 3 // 4, Space.SHORT)
     for storing in (
         put(KEY),
@@ -93,7 +93,7 @@ def test_no_value_is_stored_beside_a_delete(world: World) -> None:
         assert write(world, delete(b"other"), storing) is Status.OVERLOADED
 
 
-def test_keys_still_expire(world: World) -> None:
+def test_keys_still_expire_while_space_is_short(world: World) -> None:
     assert write(world, change(Action.PUT, b"new", ttl_ms=8000)) is Status.OK
     leave_free(world, RESERVE_BYTES * 3 // 4, Space.SHORT)
     state = world.nodes[0].host.replicas[GROUP].state

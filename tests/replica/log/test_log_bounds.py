@@ -71,7 +71,7 @@ class SegmentedDisk:
 
 
 class Twins:
-    """The log store and the log in memory, with the disk below the one."""
+    """A log store on a fake disk and an in-memory model, which get the same operations."""
 
     def __init__(self, cache_bytes_max: int = 0) -> None:
         self.disk = SegmentedDisk()
@@ -136,7 +136,7 @@ def written(*runs: tuple[int, list[int]]) -> Twins:
     return twins
 
 
-def test_what_was_compacted_is_gone_but_for_the_last_term() -> None:
+def test_compaction_removes_entries_but_keeps_the_term_of_the_last_one() -> None:
     twins = written((1, [1, 1, 2, 2]), (5, [3]))
     twins.compact(3)
     twins.check(twins.log)
@@ -145,7 +145,7 @@ def test_what_was_compacted_is_gone_but_for_the_last_term() -> None:
         twins.log.entries(Index(3), Index(5), EVERYTHING)
 
 
-def test_a_log_that_was_compacted_whole_goes_on() -> None:
+def test_a_fully_compacted_log_accepts_appends_and_recovers() -> None:
     twins = written((1, [1, 1]))
     twins.compact(2)
     twins.check(twins.log)
@@ -158,7 +158,7 @@ def test_a_log_that_was_compacted_whole_goes_on() -> None:
 
 
 @pytest.mark.parametrize("through", [0, 1, 4])
-def test_only_what_is_held_is_compacted(through: int) -> None:
+def test_compacting_to_an_index_outside_the_log_breaks_an_invariant(through: int) -> None:
     twins = written((1, [1, 1, 1]))
     twins.compact(1)
     with pytest.raises(InvariantViolation, match=r"\[2, 3\]"):
@@ -172,7 +172,7 @@ def test_nothing_is_appended_below_the_bounds() -> None:
         twins.log.append(entries(2, [2]))
 
 
-def test_the_last_entry_of_old_segments_is_known_by_where_runs_stand() -> None:
+def test_last_index_before_a_segment_follows_the_positions_of_the_records() -> None:
     twins = written(*((index, [1]) for index in range(1, 8)))  # three a segment
     assert [twins.log.last_index_before(segment) for segment in range(4)] == [0, 3, 6, 7]
     twins.compact(4)
@@ -180,7 +180,7 @@ def test_the_last_entry_of_old_segments_is_known_by_where_runs_stand() -> None:
     assert twins.log.first_segment == 1
 
 
-def test_recovery_begins_where_later_bounds_say() -> None:
+def test_recovery_starts_at_the_latest_bounds_record() -> None:
     # The first entries that are left lie far above the bounds at the head of their segment.
     twins = written(*((index, [1]) for index in range(1, 6)))
     twins.compact(2)
@@ -206,7 +206,7 @@ def test_bounds_that_do_not_reach_the_first_entry_are_corruption() -> None:
     assert twins.disk.recover().first_index() == 4
 
 
-def test_an_overwritten_beginning_is_recovered_though_the_first_writing_is_gone() -> None:
+def test_overwritten_first_entries_are_recovered_after_the_originals_were_released() -> None:
     twins = written((1, [1]), (2, [1]), (3, [1]), (4, [1, 1, 1]), (3, [2]), (4, [2]))
     twins.compact(2)
     twins.write_bounds_and_release()
@@ -214,7 +214,7 @@ def test_an_overwritten_beginning_is_recovered_though_the_first_writing_is_gone(
     twins.check(twins.disk.recover())
 
 
-def test_bounds_that_the_log_does_not_match_replace_it() -> None:
+def test_a_snapshot_whose_bounds_do_not_match_the_log_replaces_it() -> None:
     twins = written((1, [1, 1, 1]))
     twins.install(3, 2)
     twins.append(4, [2])
@@ -223,7 +223,7 @@ def test_bounds_that_the_log_does_not_match_replace_it() -> None:
     twins.check(twins.disk.recover())
 
 
-def test_a_write_that_ends_after_a_snapshot_replaced_it_is_passed_over() -> None:
+def test_a_write_that_completes_after_a_snapshot_replaced_it_is_ignored() -> None:
     twins = Twins()
     twins.append(1, [1, 1])
     twins.install(8, 2)
@@ -234,7 +234,9 @@ def test_a_write_that_ends_after_a_snapshot_replaced_it_is_passed_over() -> None
 
 @settings(max_examples=150)
 @given(st.data())
-def test_it_reads_and_recovers_like_the_log_in_memory(data: st.DataObject) -> None:
+def test_a_compacted_log_store_reads_and_recovers_like_the_in_memory_log(
+    data: st.DataObject,
+) -> None:
     """Appends, truncations, compactions and snapshots, with segments released at any time."""
     twins = Twins(data.draw(st.sampled_from([0, 64, EVERYTHING])))
     term = 1

@@ -1,4 +1,4 @@
-"""The way to the disk: one write at a time, in order, in bounded pieces."""
+"""The log pipeline writes to disk in order, with one write of bounded size in flight."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ONE, TWO = GroupId(1), GroupId(2)
 
 
 class Log:
-    """Keeps what each write held."""
+    """A fake commit log that keeps the records of each write."""
 
     def __init__(self) -> None:
         self.writes: list[list[LogRecord]] = []
@@ -41,7 +41,7 @@ class Log:
 
 
 class Later:
-    """A worker whose jobs run when the test says so."""
+    """A worker whose jobs the test runs by hand."""
 
     def __init__(self) -> None:
         self.jobs: deque[Callable[[], None]] = deque()
@@ -62,7 +62,7 @@ class Later:
 
 
 class Bench:
-    """A pipeline with its surroundings."""
+    """A pipeline with a fake log and worker, which records what the pipeline reports."""
 
     def __init__(self) -> None:
         self.log = Log()
@@ -74,7 +74,7 @@ class Bench:
         )
 
     def disk(self) -> None:
-        """One write ends; the next one starts."""
+        """Completes the write in flight and starts the next one."""
         self.worker.jobs.popleft()()
         self.pipeline.flush()
 
@@ -102,7 +102,7 @@ def ready(
     )
 
 
-def test_what_gathers_while_the_disk_is_busy_goes_out_as_one_write() -> None:
+def test_bundles_queued_while_the_disk_is_busy_are_batched_into_one_write() -> None:
     bench = Bench()
     bench.pipeline.add(ONE, ready(1, sizes=[1]))
     bench.pipeline.flush()
@@ -129,14 +129,12 @@ def test_a_bundle_with_nothing_to_write_does_not_overtake_one_of_its_group() -> 
     assert bench.pipeline.add(TWO, ready(1)) is not None
     assert bench.persisted == []
     bench.disk()
-    assert [p.number for p in bench.persisted] == [2], "both, told of as one"
+    assert [p.number for p in bench.persisted] == [2], "both bundles are reported as one"
     assert not bench.pipeline.is_busy
     assert len(bench.log.writes) == 1  # the empty one cost no write
 
 
-def test_term_and_vote_stand_before_the_entries_of_their_bundle_and_only_when_they_changed() -> (
-    None
-):
+def test_term_and_vote_are_written_before_the_entries_and_only_when_changed() -> None:
     bench = Bench()
     for number, term in enumerate((1, 1, 2), 1):
         bench.pipeline.add(ONE, ready(number, first=number, sizes=[1], term=term))
@@ -179,7 +177,7 @@ def test_many_entries_become_records_of_bounded_size_and_none_is_lost() -> None:
     assert [position.offset for position in pending.positions] == [0, 1, 2, 3]
 
 
-def test_a_write_is_bounded_and_bundles_are_not_torn_apart() -> None:
+def test_a_write_is_bounded_and_never_splits_a_bundle() -> None:
     bench = Bench()
     for number in range(1, 6):
         half = WRITE_BYTES_TARGET // 2
@@ -191,7 +189,7 @@ def test_a_write_is_bounded_and_bundles_are_not_torn_apart() -> None:
     assert [p.number for p in bench.persisted] == [1, 2, 3, 4, 5]
 
 
-def test_bounds_go_out_in_their_turn_and_are_told_of_after_the_bundles() -> None:
+def test_bounds_are_written_in_order_and_reported_after_the_bundles() -> None:
     bench = Bench()
     told: list[int] = []
     bench.pipeline.add(ONE, ready(1, sizes=[1]))
@@ -211,7 +209,7 @@ def test_bounds_go_out_in_their_turn_and_are_told_of_after_the_bundles() -> None
     assert kinds == [[(ONE, entries)], [(ONE, bounds), (TWO, bounds), (ONE, entries)]]
 
 
-def test_no_bounds_cost_no_write() -> None:
+def test_an_empty_list_of_bounds_causes_no_write() -> None:
     bench = Bench()
     told: list[bool] = []
     bench.pipeline.add_bounds([], lambda: told.append(True))
@@ -219,7 +217,7 @@ def test_no_bounds_cost_no_write() -> None:
     assert (told, bench.log.writes) == ([True], [])
 
 
-def test_a_failed_write_is_reported_and_nothing_of_it_is_called_persisted() -> None:
+def test_a_failed_write_is_reported_and_nothing_counts_as_persisted() -> None:
     bench = Bench()
     bench.log.problem = OSError("the disk failed")
     bench.pipeline.add(ONE, ready(1, sizes=[1]))
@@ -229,7 +227,7 @@ def test_a_failed_write_is_reported_and_nothing_of_it_is_called_persisted() -> N
     assert bench.persisted == []
 
 
-def test_what_waits_for_a_disk_for_long_stays_bounded() -> None:
+def test_the_queue_stays_bounded_while_the_disk_hangs() -> None:
     bench = Bench()
     bench.pipeline.add(ONE, ready(1, sizes=[1]))
     bench.pipeline.flush()
@@ -245,7 +243,7 @@ def test_what_waits_for_a_disk_for_long_stays_bounded() -> None:
 
 
 class FullDisk(Bench):
-    """A disk that has no room for two bundles, the second behind the first."""
+    """A pipeline whose full disk has rejected a write of two bundles."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -262,7 +260,7 @@ class FullDisk(Bench):
         self.disk()
 
 
-def test_a_write_without_room_is_no_failure_and_nothing_of_it_is_called_persisted() -> None:
+def test_a_write_to_a_full_disk_is_no_failure_and_nothing_counts_as_persisted() -> None:
     bench = FullDisk()
     assert bench.pipeline.is_refused
     assert bench.pipeline.is_busy, "nothing is proposed"
@@ -271,7 +269,7 @@ def test_a_write_without_room_is_no_failure_and_nothing_of_it_is_called_persiste
     assert not bench.log.writes
 
 
-def test_nothing_is_written_past_what_had_no_room() -> None:
+def test_later_bundles_do_not_overtake_a_write_that_a_full_disk_rejected() -> None:
     bench = FullDisk()
     bench.pipeline.add(ONE, ready(2, first=3, sizes=[1]))
     bench.pipeline.flush()
@@ -292,7 +290,7 @@ def test_nothing_is_written_past_what_had_no_room() -> None:
     assert bench.pipeline.waiting == 0
 
 
-def test_what_had_no_room_as_a_whole_is_tried_in_parts() -> None:
+def test_a_write_that_a_full_disk_rejected_is_retried_in_smaller_parts() -> None:
     bench = FullDisk()
     bench.log.problem = None
     bench.retry()

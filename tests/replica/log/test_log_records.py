@@ -1,4 +1,4 @@
-"""The payloads of the commit log's records: their bytes are forever."""
+"""The payloads of the commit log's records. Their encoding must never change."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def runs(draw: st.DrawFn) -> list[Entry]:
 
 
 @given(runs())
-def test_entries_come_back_as_they_were(run: list[Entry]) -> None:
+def test_entries_round_trip(run: list[Entry]) -> None:
     payload = encode_entries(run)
     assert decode_entries(payload) == run
     first, terms, kinds = decode_entry_heads(payload)
@@ -55,18 +55,18 @@ def test_entries_come_back_as_they_were(run: list[Entry]) -> None:
 
 
 @given(U64, st.none() | st.integers(1, 1 << 60), U64)
-def test_hard_state_comes_back_as_it_was(term: int, vote: int | None, commit: int) -> None:
+def test_hard_state_round_trips(term: int, vote: int | None, commit: int) -> None:
     state = HardState(Term(term), None if vote is None else ReplicaId(vote), Index(commit))
     assert decode_hard_state(encode_hard_state(state)) == state
 
 
 @given(U64, U64)
-def test_bounds_come_back_as_they_were(index: int, term: int) -> None:
+def test_bounds_round_trip(index: int, term: int) -> None:
     bounds = Bounds(Index(index), Term(term))
     assert decode_bounds(encode_bounds(bounds)) == bounds
 
 
-def test_the_bytes_are_those_of_the_format_page() -> None:
+def test_the_encoding_matches_the_documented_format() -> None:
     entry = Entry(Index(7), Term(3), EntryKind.NORMAL, b"abc")
     assert encode_entries([entry]).hex() == (
         "0700000000000000010000000300000000000000000100000003000000616263"
@@ -78,7 +78,7 @@ def test_the_bytes_are_those_of_the_format_page() -> None:
 
 
 @given(runs(), st.data())
-def test_a_payload_cut_short_is_refused(run: list[Entry], data: st.DataObject) -> None:
+def test_a_truncated_payload_is_rejected(run: list[Entry], data: st.DataObject) -> None:
     payload = encode_entries(run)
     cut = data.draw(st.integers(0, len(payload) - 1))
     with pytest.raises(CodecError):
@@ -111,7 +111,7 @@ def recovered(*records: LogRecord) -> RecoveredLogs:
 
 
 def written(term: int) -> list[LogRecord]:
-    """By a replica that begins: its vote and an entry."""
+    """Returns the records that a new replica writes: its hard state and one entry."""
     state = HardState(Term(term), None, Index(0))
     return [
         LogRecord(GROUP, RecordKind.HARD_STATE, encode_hard_state(state)),
@@ -119,7 +119,7 @@ def written(term: int) -> list[LogRecord]:
     ]
 
 
-def test_member_epochs_come_back_as_they_were() -> None:
+def test_member_epochs_round_trip() -> None:
     for member_epoch in (MemberEpoch(SINCE_EVER), MemberEpoch(LATER, has_left=True)):
         (*void, record) = member_epoch_records(GROUP, member_epoch)
         assert decode_member_epoch(record.payload) == member_epoch
@@ -129,12 +129,12 @@ def test_member_epochs_come_back_as_they_were() -> None:
         decode_member_epoch(bytes(8))
 
 
-def test_a_log_without_a_stay_is_of_the_member_that_is_there_since_ever() -> None:
+def test_a_log_without_a_member_epoch_record_belongs_to_epoch_zero() -> None:
     assert recovered(*written(1)).member_epoch(GROUP, ME) == MemberEpoch(SINCE_EVER)
     assert recovered().member_epoch(GROUP, ME) is None
 
 
-def test_what_was_written_before_a_stay_is_void() -> None:
+def test_recovery_discards_records_that_precede_a_member_epoch_record() -> None:
     left = member_epoch_records(GROUP, MemberEpoch(SINCE_EVER, has_left=True))
     logs = recovered(*written(4), *left)
     assert logs.member_epoch(GROUP, ME) == MemberEpoch(SINCE_EVER, has_left=True)
@@ -143,7 +143,7 @@ def test_what_was_written_before_a_stay_is_void() -> None:
     assert (log.last_index(), state) == (0, HardState())
 
 
-def test_a_stay_that_a_segment_repeats_voids_nothing() -> None:
+def test_a_member_epoch_record_that_a_segment_repeats_discards_nothing() -> None:
     came = member_epoch_records(GROUP, MemberEpoch(LATER))
     log, state = recovered(*came, *written(4), came[-1]).take(GROUP)
     assert (log.last_index(), state.term) == (1, 4)

@@ -1,4 +1,4 @@
-"""The log store against the log in memory, and what only it can get wrong."""
+"""The log store compared with the in-memory log, and cases that only the log store has."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_an_entry_is_visible_before_it_is_persisted() -> None:
     assert contents(log) == list(entries(1, [1, 1]))
 
 
-def test_entries_out_of_memory_are_read_from_disk() -> None:
+def test_entries_evicted_from_the_cache_are_read_from_disk() -> None:
     disk = Disk()
     log = store(disk, cache_bytes_max=0)
     for first in (1, 3, 5):
@@ -80,14 +80,14 @@ def test_entries_out_of_memory_are_read_from_disk() -> None:
     assert contents(log) == list(entries(1, [1] * 6))
 
 
-def test_what_is_not_applied_or_not_on_disk_stays_in_memory() -> None:
+def test_unpersisted_entries_stay_in_the_cache() -> None:
     log = store(Disk(), cache_bytes_max=0)
     log.append(entries(1, [1, 1, 1]))
     log.trim(Index(3))
     assert contents(log) == list(entries(1, [1, 1, 1]))
 
 
-def test_the_replaced_end_of_a_recovered_record_is_not_read() -> None:
+def test_the_overwritten_tail_of_a_recovered_record_is_not_read() -> None:
     disk = Disk()
     disk.write(entries(1, [1, 1, 1, 1]))
     log = recovered(disk)
@@ -95,7 +95,7 @@ def test_the_replaced_end_of_a_recovered_record_is_not_read() -> None:
     assert contents(log) == list(entries(1, [1, 1, 2]))
 
 
-def test_a_record_persisted_after_its_entries_were_replaced_is_passed_over() -> None:
+def test_a_record_persisted_after_its_entries_were_overwritten_is_ignored() -> None:
     # Entry 1 of term 1, then of term 2, then of term 1 again, all on their way to the disk.
     disk = Disk()
     log = store(disk, cache_bytes_max=0)
@@ -135,8 +135,8 @@ def test_a_page_holds_at_least_one_entry_and_no_more_than_fit() -> None:
 
 @settings(max_examples=150)
 @given(st.data())
-def test_it_reads_like_the_log_in_memory_and_recovers_to_the_same(data: st.DataObject) -> None:
-    """Appends and truncations, persisted later and in order, with the cache cut at any time."""
+def test_the_log_store_reads_and_recovers_like_the_in_memory_log(data: st.DataObject) -> None:
+    """Appends and truncations, persisted later and in order, with the cache trimmed at any time."""
     disk = Disk()
     log = store(disk, cache_bytes_max=data.draw(st.sampled_from([0, 64, EVERYTHING])))
     model = MemoryLogStorage()

@@ -1,4 +1,4 @@
-"""How late the loop is, and how long log writes take."""
+"""Measurements of event loop lag and of log write latency."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.replica.log.times import TickTimes, TimedLog
 
 
-def test_the_longest_lag_and_the_99th_of_a_hundred() -> None:
+def test_tick_times_report_the_maximum_and_p99_lag() -> None:
     lag = TickTimes(200)
     assert (lag.max_s, lag.p99_s) == (0.0, 0.0)
     for hundredth in range(200):
@@ -45,7 +45,7 @@ class SlowLog:
         return []
 
 
-def test_the_slowest_write_is_told_also_while_it_lasts_and_forgotten_after_a_while() -> None:
+def test_the_slowest_log_write_is_reported_while_in_flight_and_later_ages_out() -> None:
     log = SlowLog()
     assert log.timed.slowest_s == 0.0
     for log.takes_s in (0.5, 2.0, 0.1):

@@ -1,4 +1,4 @@
-"""Which peers a node asks whether it still leads."""
+"""Which peers a leader asks to confirm its leadership."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ ME, ALL_EVERY = ReplicaId(2), 64
 
 
 class Asking:
-    """Node 2, which asks its peers in groups with these voters."""
+    """Node 2, which sends leadership checks to its peers in a group with the given voters."""
 
     def __init__(self, *voters: int, outgoing: tuple[int, ...] = (), learner: int = 0) -> None:
         electors = frozenset(MemberId(each) for each in voters)
@@ -34,7 +34,8 @@ class Asking:
         self.prompt = FastestPeers(ME, self.contacts, lambda: self.now_s)
 
     def ask(self, **takes_s: float) -> list[int]:
-        """Asks once; the peers that were asked answer after so long (n1=0.01), else in 1 ms."""
+        """Runs one check and returns the chosen peers. Each responds after the given seconds
+        (n1=0.01), by default after 1 ms."""
         asked = list(self.prompt.choose(self.configuration, self.peers))
         self.prompt.on_requests_sent([ReplicaId(each) for each in asked])
         began_s = self.now_s
@@ -47,19 +48,19 @@ class Asking:
         return asked
 
 
-def test_at_first_all_are_asked_and_then_as_few_as_make_a_majority() -> None:
+def test_the_first_check_goes_to_all_peers_and_later_ones_to_a_minimal_quorum() -> None:
     three, five = Asking(1, 2, 3), Asking(1, 2, 3, 4, 5)
     assert (three.ask(), three.ask()) == ([1, 3], [3])
     assert (five.ask(), five.ask()) == ([1, 3, 4, 5], [3, 4])
 
 
-def test_those_are_asked_that_answer_soonest() -> None:
+def test_the_fastest_peers_are_chosen() -> None:
     asking = Asking(1, 2, 3)
     asking.ask(n3=0.01)
     assert asking.ask(n3=0.01) == [1]
 
 
-def test_all_are_asked_now_and_then_so_that_another_one_can_turn_out_to_be_faster() -> None:
+def test_all_peers_are_probed_periodically_to_find_a_faster_one() -> None:
     asking = Asking(1, 2, 3)
     asking.ask(n3=0.01)
     asked = [asking.ask() for _ in range(24 * ALL_EVERY + 1)]
@@ -68,14 +69,14 @@ def test_all_are_asked_now_and_then_so_that_another_one_can_turn_out_to_be_faste
     assert asked[-1] == [3]
 
 
-def test_all_are_asked_while_one_does_not_answer() -> None:
+def test_all_peers_are_chosen_while_one_does_not_respond() -> None:
     asking = Asking(1, 2, 3)
     asking.ask()
     assert [asking.ask(n3=9.0) for _ in range(4)] == [[3], [3], [1, 3], [1, 3]]
-    assert [asking.ask() for _ in range(3)] == [[1, 3], [1, 3], [1]], "it has kept others waiting"
+    assert [asking.ask() for _ in range(3)] == [[1, 3], [1, 3], [1]], "node 3 now counts as slow"
 
 
-def test_those_that_are_silent_are_not_asked_while_there_are_others() -> None:
+def test_silent_peers_are_not_chosen_while_others_suffice() -> None:
     asking = Asking(1, 2, 3)
     asking.ask()
     for _ in range(10):
@@ -91,7 +92,7 @@ def test_those_that_are_silent_are_not_asked_while_there_are_others() -> None:
         (Asking(1, 2, outgoing=(2, 3, 4)), [1, 3, 4]),
     ],
 )
-def test_only_votes_count_and_in_a_change_of_voters_all_are_asked(
+def test_learners_are_never_chosen_and_joint_consensus_chooses_all_voters(
     asking: Asking, expected: list[int]
 ) -> None:
     asking.ask()
@@ -115,7 +116,7 @@ def reads_and_requests(lose_responses: bool) -> tuple[list[tuple[Status, bytes] 
 
 
 @pytest.mark.parametrize("lose_responses", [False, True])
-def test_reads_end_as_if_all_peers_were_asked(
+def test_reads_give_the_same_results_as_with_all_peers_but_fewer_requests(
     monkeypatch: pytest.MonkeyPatch, lose_responses: bool
 ) -> None:
     reads, requests = reads_and_requests(lose_responses)

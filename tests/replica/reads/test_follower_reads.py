@@ -1,4 +1,4 @@
-"""Session and stale reads on real hosts: what each replica may serve, and when it says no."""
+"""Session and stale reads on real hosts: what each replica may serve, and when it refuses."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def followers(world: World) -> list[ReplicaId]:
 
 
 def put(world: World, value: bytes) -> int:
-    """Writes, and gives the index of the entry."""
+    """Writes `value` and returns the index of its log entry."""
     answers = world.put(KEY, value)
     world.until(lambda: answers.answer is not None)
     assert answers.status is Status.OK
@@ -65,7 +65,7 @@ def applied(world: World, me: ReplicaId) -> int:
 
 
 class PollRequests(Wire):
-    """Counts the questions that reach hosts."""
+    """Counts the read index requests that reach hosts."""
 
     @property
     def asked(self) -> int:
@@ -75,7 +75,7 @@ class PollRequests(Wire):
 # --- receipts
 
 
-def test_every_answer_says_where_it_stands(world: World) -> None:
+def test_a_read_response_carries_its_index_term_and_revision(world: World) -> None:
     index = put(world, b"one")
     read = world.get(KEY)
     world.run()
@@ -101,11 +101,11 @@ def test_a_session_read_is_served_at_once_by_any_replica_that_has_applied_enough
         assert index_of(read) >= index
 
 
-def test_a_session_read_is_served_from_what_was_committed_and_left_for_later(
+def test_a_session_read_applies_deferred_entries_without_a_read_index_request(
     world: World,
 ) -> None:
     index = put(world, b"one")
-    put(world, b"two")  # says that the first is committed
+    put(world, b"two")  # its append carries the commit index of the first write
     world.run()
     (behind, *_) = [me for me in followers(world) if applied(world, me) < index]
     questions = PollRequests(world)
@@ -131,10 +131,10 @@ def test_a_session_read_that_waits_does_not_wait_for_a_heartbeat(world: World) -
     reads = [world.session_get(KEY, me, index) for me in followers(world) for _ in range(50)]
     world.run()
     assert {value_of(read) for read in reads} == {b"one"}
-    assert questions.asked <= len(followers(world)), "all that wait share one question"
+    assert questions.asked <= len(followers(world)), "waiting reads share one request"
 
 
-def test_a_replica_that_cannot_apply_enough_in_time_says_that_it_is_behind(world: World) -> None:
+def test_a_replica_that_cannot_catch_up_in_time_responds_behind(world: World) -> None:
     follower = followers(world)[0]
     read = world.session_get(KEY, follower, 1000)
     world.tick(WAIT_TICKS)
@@ -143,7 +143,7 @@ def test_a_replica_that_cannot_apply_enough_in_time_says_that_it_is_behind(world
     assert "needs entry 1000" in read.answer.detail
 
 
-def test_a_replica_without_a_leader_says_at_once_that_it_is_behind(world: World) -> None:
+def test_a_replica_without_a_leader_responds_behind_at_once(world: World) -> None:
     index = put(world, b"one")
     follower = followers(world)[0]
     world.until(lambda: applied(world, follower) >= index)
@@ -151,10 +151,10 @@ def test_a_replica_without_a_leader_says_at_once_that_it_is_behind(world: World)
     world.tick(LONG_TICKS // 4)
     late = world.session_get(KEY, follower, 1000)
     assert late.status is Status.BEHIND
-    assert value_of(world.session_get(KEY, follower, index)) == b"one", "that much it has"
+    assert value_of(world.session_get(KEY, follower, index)) == b"one", "it has applied this index"
 
 
-def test_a_replica_that_has_nothing_yet_serves_no_session() -> None:
+def test_a_replica_that_has_applied_nothing_serves_no_session_read() -> None:
     world = World()
     world.until(lambda: world.members[ReplicaId(1)].host.meta.map is not None)
     replica = world.members[ReplicaId(1)].host.replicas[group(world)]
@@ -163,7 +163,7 @@ def test_a_replica_that_has_nothing_yet_serves_no_session() -> None:
     assert read.status in (None, Status.BEHIND)
 
 
-def test_nothing_is_served_while_a_state_is_taken_over_or_after_the_replica_left(
+def test_no_read_is_served_during_a_snapshot_install_or_after_the_host_stops(
     world: World,
 ) -> None:
     index = put(world, b"one")
@@ -184,7 +184,7 @@ def test_nothing_is_served_while_a_state_is_taken_over_or_after_the_replica_left
 # --- stale reads
 
 
-def test_a_stale_read_asks_once_and_the_next_ones_are_served_at_once(world: World) -> None:
+def test_one_read_index_request_serves_later_stale_reads_at_once(world: World) -> None:
     put(world, b"one")
     questions = PollRequests(world)
     follower = followers(world)[0]
@@ -200,7 +200,7 @@ def test_a_stale_read_asks_once_and_the_next_ones_are_served_at_once(world: Worl
     assert questions.asked == 1
 
 
-def test_half_way_through_its_bound_a_stale_read_asks_for_the_next_ones(world: World) -> None:
+def test_a_stale_read_refreshes_the_read_index_after_half_of_its_bound(world: World) -> None:
     put(world, b"one")
     questions = PollRequests(world)
     follower = followers(world)[0]
@@ -215,7 +215,9 @@ def test_half_way_through_its_bound_a_stale_read_asks_for_the_next_ones(world: W
     assert age_s < 0.1
 
 
-def test_without_stale_reads_nobody_asks_and_groups_are_quiet(world: World) -> None:
+def test_without_stale_reads_no_read_index_is_requested_and_groups_become_quiet(
+    world: World,
+) -> None:
     put(world, b"one")
     follower = followers(world)[0]
     world.stale_get(KEY, follower, 1.0)
@@ -249,7 +251,7 @@ def test_a_cut_off_follower_serves_until_its_state_is_too_old(world: World) -> N
     assert "allows at most 10 s" in late.answer.detail
 
 
-def test_the_leader_serves_a_stale_read_once_it_knows_that_it_leads(world: World) -> None:
+def test_the_leader_serves_a_stale_read_only_after_confirming_its_leadership(world: World) -> None:
     put(world, b"one")
     old = leader(world)
     read = world.stale_get(KEY, old, 0.0)
@@ -262,7 +264,7 @@ def test_the_leader_serves_a_stale_read_once_it_knows_that_it_leads(world: World
     assert deposed.status is Status.BEHIND
 
 
-def test_a_read_that_came_after_the_question_is_not_served_by_its_answer(world: World) -> None:
+def test_a_read_does_not_use_a_read_index_requested_before_it_arrived(world: World) -> None:
     put(world, b"one")
     questions = PollRequests(world)
     follower = followers(world)[0]
@@ -273,7 +275,7 @@ def test_a_read_that_came_after_the_question_is_not_served_by_its_answer(world: 
     assert questions.asked == 2
 
 
-def test_lost_questions_and_answers_are_asked_again(world: World) -> None:
+def test_a_read_index_request_is_retried_if_it_or_its_response_is_lost(world: World) -> None:
     put(world, b"one")
     questions = PollRequests(world)
     follower = followers(world)[0]
@@ -286,8 +288,8 @@ def test_lost_questions_and_answers_are_asked_again(world: World) -> None:
         assert stale_value_of(read)[1] == b"one"
 
 
-def test_an_answer_to_a_question_of_an_earlier_incarnation_is_not_taken(world: World) -> None:
-    """Its index says nothing of what was committed before the questions of this life."""
+def test_a_read_index_response_from_before_a_restart_is_ignored(world: World) -> None:
+    """Its read index may miss entries committed before the requests sent since the restart."""
     put(world, b"one")
     follower = followers(world)[0]
     kept: list[tuple[ReplicaId, ReplicaId, Iterable[GroupMessage]]] = []

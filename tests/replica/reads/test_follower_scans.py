@@ -1,4 +1,4 @@
-"""Session and stale scans on real hosts: a page of any replica, or a word that it cannot."""
+"""Session and stale scans on real hosts: any replica serves a page or reports that it is behind."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def world() -> World:
 
 
 def put(world: World, key: bytes) -> int:
-    """Gives the index of the entry."""
+    """Writes `key` and returns the index of its log entry."""
     answers = world.put(key, b"value")
     world.until(lambda: answers.answer is not None)
     assert answers.answer is not None
@@ -70,7 +70,7 @@ def test_every_replica_serves_a_page_of_what_the_session_has_seen(world: World) 
     assert (list(page.keys), list(page.records), page.more) == ([KEYS[4], KEYS[3]], [], True)
 
 
-def test_a_replica_that_lacks_what_the_session_has_seen_says_so_soon(world: World) -> None:
+def test_a_replica_that_lags_the_session_soon_responds_behind(world: World) -> None:
     me = followers(world)[0]
     world.isolate(me)
     answers = session_scan(world, me, 1000)
@@ -80,7 +80,7 @@ def test_a_replica_that_lacks_what_the_session_has_seen_says_so_soon(world: Worl
     assert "needs entry 1000" in answers.answer.detail
 
 
-def test_a_stale_page_says_how_old_it_may_be_and_waits_for_a_newer_one(world: World) -> None:
+def test_a_stale_scan_reports_its_age_and_fails_if_the_replica_is_too_stale(world: World) -> None:
     me = followers(world)[0]
     answers = Answers()
     ask(world, me, StaleRead(answers, 0, ALL, 0.0))

@@ -1,4 +1,4 @@
-"""What reads see of transactions over several partitions, and that they get their turn."""
+"""What reads see of transactions over several partitions, and that reads are not starved."""
 
 from __future__ import annotations
 
@@ -40,14 +40,14 @@ def rows(result):
 @pytest.mark.parametrize("query", [PAGE, VIEW], ids=["page", "view"])
 def test_a_scan_does_not_show_a_write_without_the_transaction_before_it(world, query):
     scanned = scan(world, query)
-    world.do(put(b"flag", b"set"))  # T has committed after its home sent this answer:
+    world.do(put(b"flag", b"set"))  # T has committed after its primary sent this response:
     world.primary_answers(b"T", committed=False)
     assert scanned.status is None
     world.primary_answers(b"T", committed=True)
     assert rows(scanned.answer.result) == {b"data": b"new", b"flag": b"set"}
 
 
-def test_a_scan_of_a_quiet_partition_asks_once_and_pauses_nothing(world):
+def test_a_scan_without_concurrent_writes_checks_txn_status_once_and_pauses_nothing(world):
     scanned = scan(world)
     assert not world.replica.is_paused
     world.step(prepare(b"U", put(b"later", b"new")))
@@ -62,7 +62,7 @@ def paused_by_a_scan(world):
     return scanned, world.send(put(b"flag", b"2"))
 
 
-def test_writes_wait_while_a_scan_asks_again(world):
+def test_writes_are_paused_while_a_scan_rechecks_txn_status(world):
     scanned, written = paused_by_a_scan(world)
     assert written.status is None
     world.primary_answers(b"T", committed=False)
@@ -70,7 +70,7 @@ def test_writes_wait_while_a_scan_asks_again(world):
     assert written.status is Status.OK
 
 
-def test_a_pause_ends_in_time_and_then_writers_have_their_turn(world):
+def test_a_write_pause_times_out_and_then_writers_have_their_turn(world):
     scanned, written = paused_by_a_scan(world)
     world.tick(math.ceil(PAUSE_S_MAX / TICK_S) + 1)
     assert written.status is Status.OK
@@ -90,7 +90,7 @@ def stale(world, at, query, within_s=5.0):
     return world.read(lambda reply: StaleRead(reply, 0, query, within_s), at)
 
 
-def test_a_stale_scan_ignores_holds_that_are_younger_than_its_age():
+def test_a_stale_scan_ignores_intents_that_are_newer_than_its_reported_age():
     world = Participant()
     world.do(put(b"data", b"old"))
     assert stale(world, world.follower, PAGE).status is Status.OK
@@ -101,7 +101,7 @@ def test_a_stale_scan_ignores_holds_that_are_younger_than_its_age():
     assert age_ms >= 10 * TICK_S * 1000
 
 
-def test_a_follower_says_that_a_transaction_is_in_the_way(world):
+def test_a_follower_reports_that_a_transaction_blocks_a_stale_read(world):
     found = stale(world, world.follower, [b"data"])
     world.tick(RAFT.heartbeat_ticks + 2)
     assert found.status is Status.BEHIND
@@ -110,7 +110,9 @@ def test_a_follower_says_that_a_transaction_is_in_the_way(world):
 
 
 @pytest.mark.parametrize(("committed", "value"), [(True, b"new"), (False, b"old")])
-def test_the_leader_asks_the_home_for_stale_and_session_reads(world, committed, value):
+def test_the_leader_queries_the_primary_partition_for_stale_and_session_reads(
+    world, committed, value
+):
     index = Index(world.replica.state.applied_index)
     of_session = world.read(lambda reply: SessionRead(reply, 0, [b"data"], index), world.leader)
     fresh = stale(world, world.leader, [b"data"], 0.0)

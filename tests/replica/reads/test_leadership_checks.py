@@ -1,4 +1,4 @@
-"""Reads of many groups at once: one question to each peer, and one answer."""
+"""Concurrent reads of many groups share one leadership request to each peer, and one response."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def statuses(reads: list[Answers]) -> set[Status | None]:
     return {read.status for read in reads}
 
 
-def test_reads_of_all_groups_that_came_in_together_share_a_question_to_each_peer(
+def test_concurrent_reads_of_all_groups_share_one_leadership_request_per_peer(
     world: World, wire: Wire
 ) -> None:
     reads = [world.get(key) for key in KEYS]
@@ -56,7 +56,7 @@ def test_reads_of_all_groups_that_came_in_together_share_a_question_to_each_peer
         assert sorted(groups) == led_by(world, question.sender)
 
 
-def test_no_read_is_answered_before_a_peer_has_confirmed(world: World, wire: Wire) -> None:
+def test_no_read_is_served_before_a_peer_has_confirmed_leadership(world: World, wire: Wire) -> None:
     wire.lose = lambda message: isinstance(message, LeadershipResponse)
     reads = [world.get(key) for key in KEYS]
     world.run()
@@ -65,7 +65,7 @@ def test_no_read_is_answered_before_a_peer_has_confirmed(world: World, wire: Wir
 
 
 @pytest.mark.parametrize("lost", [LeadershipRequest, LeadershipResponse])
-def test_what_was_lost_a_heartbeat_asks_again(
+def test_a_heartbeat_retries_a_lost_leadership_check(
     world: World, wire: Wire, lost: type[PeerMessage]
 ) -> None:
     wire.lose = lambda message: isinstance(message, lost)
@@ -75,7 +75,7 @@ def test_what_was_lost_a_heartbeat_asks_again(
     assert any(isinstance(each, HeartbeatRequest) and each.read_round for each in wire.heard)
 
 
-def test_one_peer_of_two_is_enough(world: World, wire: Wire) -> None:
+def test_one_of_two_peers_is_enough_to_confirm_leadership(world: World, wire: Wire) -> None:
     silent = world.members_ids[-1]
     keys = [
         key for key in KEYS if world.connect_to_leader(group_of(world.partition_of(key))) != silent
@@ -86,7 +86,7 @@ def test_one_peer_of_two_is_enough(world: World, wire: Wire) -> None:
     assert statuses(reads) == {Status.OK}
 
 
-def test_a_peer_confirms_only_what_is_so(world: World, wire: Wire) -> None:
+def test_a_peer_confirms_only_groups_whose_leader_and_term_match(world: World, wire: Wire) -> None:
     leader = next(me for me in world.members_ids if len(led_by(world, me)) > 1)
     follower = next(me for me in world.members_ids if me != leader)
     host = world.members[follower].host
@@ -109,7 +109,7 @@ def test_a_peer_confirms_only_what_is_so(world: World, wire: Wire) -> None:
     assert len(answer.numbers) == ROW_LENGTH
 
 
-def test_where_nothing_is_so_nothing_is_said(world: World, wire: Wire) -> None:
+def test_a_peer_with_nothing_to_confirm_sends_no_response(world: World, wire: Wire) -> None:
     one, other = world.members_ids[:2]
     numbers = [999, 1, 1, 0]
     world.members[one].host.receive(other, [(META_GROUP, LeadershipRequest(other, one, numbers))])
@@ -117,7 +117,7 @@ def test_where_nothing_is_so_nothing_is_said(world: World, wire: Wire) -> None:
     assert wire.heard_of(LeadershipResponse) == []
 
 
-def test_an_answer_for_a_group_that_is_not_here_or_led_elsewhere_changes_nothing(
+def test_a_response_for_an_unknown_group_or_one_led_elsewhere_is_ignored(
     world: World, wire: Wire
 ) -> None:
     one, other = world.members_ids[:2]
@@ -132,7 +132,7 @@ def test_an_answer_for_a_group_that_is_not_here_or_led_elsewhere_changes_nothing
     assert statuses(reads) == {Status.OK}
 
 
-def test_a_node_alone_asks_nobody() -> None:
+def test_a_single_node_sends_no_leadership_requests() -> None:
     world = World(size=1, partitions=16)
     world.until(world.serves)
     wire = Wire(world)

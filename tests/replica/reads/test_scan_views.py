@@ -1,4 +1,4 @@
-"""Views for consistent scans on real hosts: linearizable, bounded, and gone in time."""
+"""Views for consistent scans on real hosts: linearizable, bounded, and released when idle."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ GROUP = group_of(PartitionId(0))
 
 
 class Stage:
-    """A world, and what is asked of partition 0."""
+    """A cluster, with helpers that send scans to partition 0."""
 
     def __init__(self) -> None:
         self.world = World(size=3)
@@ -31,7 +31,7 @@ class Stage:
 
     @property
     def views(self) -> int:
-        """On the node that leads at first."""
+        """The number of open views on the initial leader."""
         return len(self.world.members[self.leader].host.scan_views)
 
     def put(self, key: bytes, value: bytes) -> None:
@@ -52,7 +52,7 @@ class Stage:
         at: ReplicaId | None = None,
         group: GroupId = GROUP,
     ) -> Answers:
-        """A question that is under way."""
+        """Sends a scan without waiting for its response."""
         answers = Answers()
         scan = Scan(start, None, 10, U32_MAX, view_action=action, view=view)
         host = self.world.members[self.leader if at is None else at].host
@@ -71,7 +71,7 @@ class Stage:
         return decode_page(answers.answer.result)
 
     def rest(self, view: int = 1) -> dict[bytes, bytes]:
-        """All that an open view shows."""
+        """Reads all keys and values of an open view."""
         found: dict[bytes, bytes] = {}
         start, more = b"", True
         while more:
@@ -102,8 +102,8 @@ def test_a_view_shows_every_write_that_was_acknowledged_before(stage: Stage) -> 
     assert [record_value(record) for record in page.records] == [b"acknowledged"]
 
 
-def test_who_was_deposed_and_does_not_know_opens_no_view(stage: Stage) -> None:
-    """It leads as far as it knows; others have taken writes since."""
+def test_a_leader_that_is_cut_off_opens_no_view(stage: Stage) -> None:
+    """It believes that it still leads, although others may have accepted writes since."""
     stage.fill(b"old")
     stage.world.isolate(stage.leader)
     asked = stage.ask(ViewAction.OPEN)
@@ -114,7 +114,7 @@ def test_who_was_deposed_and_does_not_know_opens_no_view(stage: Stage) -> None:
     assert stage.views == 0
 
 
-def test_an_opening_that_is_asked_again_gives_the_view_that_there_is(stage: Stage) -> None:
+def test_a_retried_open_returns_the_existing_view(stage: Stage) -> None:
     stage.fill(b"before")
     first = stage.page(ViewAction.OPEN)
     stage.fill(b"after")
@@ -122,7 +122,7 @@ def test_an_opening_that_is_asked_again_gives_the_view_that_there_is(stage: Stag
     assert stage.views == 1
 
 
-def test_losing_the_leadership_changes_nothing_of_a_view(stage: Stage) -> None:
+def test_a_view_survives_the_loss_of_leadership(stage: Stage) -> None:
     stage.fill(b"before")
     stage.page(ViewAction.OPEN)
     stage.world.isolate(stage.leader)
@@ -131,7 +131,7 @@ def test_losing_the_leadership_changes_nothing_of_a_view(stage: Stage) -> None:
     assert stage.rest() == dict.fromkeys(stage.keys, b"before")
 
 
-def test_another_partition_or_number_has_no_view(stage: Stage) -> None:
+def test_a_view_is_not_found_under_another_partition_or_id(stage: Stage) -> None:
     stage.fill(b"v")
     stage.page(ViewAction.OPEN)
     elsewhere = stage.world.connect_to_leader(GroupId(GROUP + 1))
@@ -146,7 +146,7 @@ def test_another_partition_or_number_has_no_view(stage: Stage) -> None:
         assert "Restart the scan" in answers.answer.detail
 
 
-def test_who_has_no_view_and_does_not_lead_names_who_does(stage: Stage) -> None:
+def test_a_follower_without_the_view_redirects_to_the_leader(stage: Stage) -> None:
     stage.fill(b"v")
     stage.page(ViewAction.OPEN)
     other = next(me for me in stage.world.members_ids if me != stage.leader)
@@ -175,7 +175,7 @@ def test_a_view_that_is_closed_is_gone(stage: Stage) -> None:
     assert stage.answer(ViewAction.READ).status is Status.EXPIRED
 
 
-def test_a_view_of_which_nothing_is_asked_is_let_go_of(stage: Stage) -> None:
+def test_an_idle_view_expires(stage: Stage) -> None:
     stage.fill(b"v")
     stage.page(ViewAction.OPEN, view=1)
     stage.page(ViewAction.OPEN, view=2)
@@ -190,7 +190,7 @@ def test_a_view_of_which_nothing_is_asked_is_let_go_of(stage: Stage) -> None:
     assert stage.views == 0
 
 
-def test_only_so_many_views_are_open_at_once_and_closing_makes_room(stage: Stage) -> None:
+def test_open_views_are_limited_and_closing_one_frees_a_slot(stage: Stage) -> None:
     stage.fill(b"v")
     for view in range(1, VIEWS_MAX + 1):
         stage.page(ViewAction.OPEN, view=view)
@@ -204,7 +204,7 @@ def test_only_so_many_views_are_open_at_once_and_closing_makes_room(stage: Stage
     stage.page(ViewAction.OPEN, view=VIEWS_MAX + 1)
 
 
-def test_there_is_room_for_two_scans_of_all_partitions(
+def test_the_view_limit_allows_two_scans_of_all_partitions(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(read_server, "VIEWS_MAX", 1)
@@ -215,7 +215,7 @@ def test_there_is_room_for_two_scans_of_all_partitions(
     assert stage.answer(ViewAction.OPEN, view=2 * groups).status is Status.OVERLOADED
 
 
-def test_a_node_that_stops_lets_go_of_views_and_refuses(stage: Stage) -> None:
+def test_a_node_that_stops_releases_its_views_and_rejects_scans(stage: Stage) -> None:
     stage.fill(b"v")
     stage.page(ViewAction.OPEN)
     stage.world.members[stage.leader].host.stop()
@@ -223,7 +223,7 @@ def test_a_node_that_stops_lets_go_of_views_and_refuses(stage: Stage) -> None:
     assert stage.ask(ViewAction.READ).status is Status.UNAVAILABLE
 
 
-def test_damage_found_in_a_view_stops_the_node(
+def test_corruption_found_in_a_view_stops_the_node(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stage.fill(b"v")
@@ -239,7 +239,7 @@ def test_damage_found_in_a_view_stops_the_node(
     assert stage.views == 0
 
 
-def test_other_reads_go_on_beside_views(stage: Stage) -> None:
+def test_ordinary_reads_see_new_writes_while_a_view_is_open(stage: Stage) -> None:
     stage.fill(b"before")
     stage.page(ViewAction.OPEN)
     stage.put(stage.keys[0], b"after")
@@ -248,7 +248,7 @@ def test_other_reads_go_on_beside_views(stage: Stage) -> None:
     assert value_of(read) == b"after"
 
 
-def test_a_user_cannot_take_the_views_of_others_and_all_together_are_bounded() -> None:
+def test_views_are_limited_per_user_and_in_total() -> None:
     stage = Stage()
     host = stage.world.members[stage.leader].host
     state = host.replicas[GROUP].state

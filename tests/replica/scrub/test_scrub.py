@@ -1,4 +1,5 @@
-"""Replicas compare their states at one applied index: damage is found, named and used no more."""
+"""Replicas compare their states at one applied index. A corrupt replica is detected, identified and
+quarantined."""
 
 from __future__ import annotations
 
@@ -44,14 +45,14 @@ def a_world(size: int = 3, policy: ScrubPolicy = ONLY_WHEN_ASKED, partitions: in
 
 
 def make_it_large(world: World) -> None:
-    """More than is read at once."""
+    """Writes more data than a scrub reads in one step."""
     for number in range(20):
         world.put(b"large %d" % number, bytes(LARGE_BYTES // 20))
         world.tick(3)
 
 
 def views_of(member: Member) -> list[bytes]:
-    """Where the views begin that are opened from now on."""
+    """Returns a list that collects the start key of every view opened from now on."""
     opened: list[bytes] = []
     view = member.engine.view
 
@@ -81,7 +82,7 @@ def result_at(member: Member, group: GroupId = GROUP) -> ScrubResult:
 
 
 def scrub(world: World, group: GroupId = GROUP) -> ScrubResult:
-    """Asks for one and waits for its end."""
+    """Requests a scrub and waits for its result."""
     asked = leader(world, group)
     rounds = asked.host.scrubber.rounds
     rounds.request(group)
@@ -91,7 +92,7 @@ def scrub(world: World, group: GroupId = GROUP) -> ScrubResult:
 
 
 def change(member: Member, key: bytes, value: bytes | None) -> None:
-    """What damaged hardware or a bug does: the log does not know."""
+    """Changes the engine behind the log's back, as faulty hardware or a bug would."""
     batch = member.engine.new_batch()
     if value is None:
         batch.delete(key)
@@ -126,7 +127,7 @@ def open_views(world: World) -> int:
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
 @pytest.mark.parametrize("group", [META_GROUP, GROUP])
-def test_replicas_that_are_the_same_agree(size: int, group: GroupId) -> None:
+def test_identical_replicas_agree(size: int, group: GroupId) -> None:
     world = a_world(size)
     result = scrub(world, group)
     members = sorted(leader(world, group).host.replicas[group].members)
@@ -148,7 +149,7 @@ def test_any_difference_is_found(what: str) -> None:
         "value": (data_key(damaged, KEYS[3]), b"other"),
         "missing": (data_key(damaged, KEYS[3]), None),
         "extra": (data_key(damaged, b"extra"), b"other"),
-        # The mark's own position goes over the one that is there: of it, only the revision stays.
+        # Applying the mark overwrites the stored position, so only the revision survives.
         "revision": (state.state_key, encode_position(state.applied_index, 99, state.term)),
     }[what]
     change(damaged, key, value)
@@ -159,7 +160,7 @@ def test_any_difference_is_found(what: str) -> None:
     assert result.verdict.suspects == (damaged.replica_id,)
 
 
-def test_a_damaged_follower_is_named_and_leaves_and_the_others_serve() -> None:
+def test_a_corrupt_follower_is_identified_and_stops_while_the_others_serve() -> None:
     world = a_world()
     damaged = a_follower(world)
     damage(damaged)
@@ -187,7 +188,7 @@ def test_a_damaged_follower_is_named_and_leaves_and_the_others_serve() -> None:
     assert [member.host.scrubber.mismatches for member in world.nodes] == [1, 1]
 
 
-def test_a_damaged_leader_names_itself_and_another_leads() -> None:
+def test_a_corrupt_leader_identifies_itself_and_another_node_takes_over() -> None:
     world = a_world()
     damaged = leader(world)
     damage(damaged)
@@ -204,7 +205,7 @@ def test_a_damaged_leader_names_itself_and_another_leads() -> None:
     assert value_of(got) == b"value of " + KEYS[0]
 
 
-def test_who_is_named_takes_no_further_part_at_once() -> None:
+def test_a_replica_found_corrupt_stops_serving_and_replicating_at_once() -> None:
     world = a_world()
     damaged = leader(world)
     damage(damaged)
@@ -240,7 +241,7 @@ def test_a_state_in_quarantine_is_not_used_after_a_restart_either() -> None:
         world.start(damaged.replica_id, crashed.files, crashed.engine)
 
 
-def test_where_no_state_has_a_majority_nobody_is_blamed() -> None:
+def test_no_replica_is_quarantined_if_no_hash_has_a_majority() -> None:
     world = a_world(2)
     damage(a_follower(world))
     result = scrub(world)
@@ -253,7 +254,7 @@ def test_where_no_state_has_a_majority_nobody_is_blamed() -> None:
 
 
 class _Broken(MemoryEngine):
-    """A table file is damaged: its checksum does not fit."""
+    """An engine with a corrupt table file: every scan fails with a checksum mismatch."""
 
     def scan(
         self,
@@ -269,7 +270,7 @@ class _Broken(MemoryEngine):
 
 
 @pytest.mark.parametrize("whose", ["leader", "follower"])
-def test_a_state_that_cannot_be_read_is_damage(whose: str) -> None:
+def test_an_unreadable_replica_counts_as_corrupt(whose: str) -> None:
     world = a_world()
     damaged = leader(world) if whose == "leader" else a_follower(world)
     asked = leader(world)
@@ -286,14 +287,14 @@ def test_a_state_that_cannot_be_read_is_damage(whose: str) -> None:
     assert asked.host.scrubber.mismatches == 1
 
 
-def test_all_look_at_the_state_of_the_same_index_however_their_entries_come() -> None:
+def test_all_replicas_hash_the_same_index_however_their_entries_are_batched() -> None:
     world = a_world()
     late = a_follower(world)
     world.isolate(late.replica_id)
     asked = leader(world)
     asked.host.scrubber.rounds.request(GROUP)
     world.tick()
-    # Applied by the late one in one bundle: what comes before the mark, the mark, what follows.
+    # The late follower applies the mark and the entries around it in one bundle.
     for key in KEYS[:5]:
         world.put(key, b"written after the mark")
         world.tick()
@@ -306,21 +307,21 @@ def test_all_look_at_the_state_of_the_same_index_however_their_entries_come() ->
     assert all(result.index < index for index in applied)
 
 
-def test_a_state_that_came_as_a_snapshot_is_the_same() -> None:
+def test_a_replica_restored_from_a_snapshot_agrees_with_the_others() -> None:
     scene = Scene()
     world = scene.world
     scene.fall_behind()
     scene.come_back()
     world.until(scene.is_level, ticks=3000)
     assert scene.chunks
-    world.tick(LONG_TICKS)  # leaders go back to where they belong
+    world.tick(LONG_TICKS)  # leadership returns to the preferred leaders
     result = scrub(world)
     assert result.verdict.outcome is Outcome.AGREED
     assert sorted(result.hashes) == [1, 2, 3]
 
 
-def test_the_configuration_record_is_left_out() -> None:
-    """A replica has it from a snapshot, and has not where it never changed."""
+def test_the_configuration_record_is_not_hashed() -> None:
+    """A replica gets this record with a snapshot, and lacks it if membership never changed."""
     world = a_world()
     other = a_follower(world)
     key = keyspace_prefix(GROUP, 0, Keyspace.CONFIGURATION)
@@ -329,7 +330,7 @@ def test_the_configuration_record_is_left_out() -> None:
     assert scrub(world).verdict.outcome is Outcome.AGREED
 
 
-def test_a_mark_that_a_start_comes_across_opens_nothing() -> None:
+def test_a_mark_replayed_after_a_restart_starts_no_hashing() -> None:
     world = a_world(policy=SLOW)
     make_it_large(world)
     follower = a_follower(world)
@@ -348,7 +349,7 @@ def test_a_mark_that_a_start_comes_across_opens_nothing() -> None:
     assert again.host.scrubber.hashing == 0
 
 
-def test_a_mark_in_the_place_of_an_entry_that_was_never_committed_is_answered() -> None:
+def test_a_mark_that_overwrites_an_uncommitted_entry_is_hashed() -> None:
     world = a_world()
     old = leader(world).replica_id
     world.members[old].engine.flush()  # so that it knows the map when it starts again
@@ -367,7 +368,7 @@ def test_a_mark_in_the_place_of_an_entry_that_was_never_committed_is_answered() 
     assert result.verdict.outcome is Outcome.AGREED
 
 
-def test_a_mark_of_a_leader_that_leads_no_more_opens_nothing() -> None:
+def test_a_mark_of_a_former_leader_opens_no_view() -> None:
     world = a_world(policy=SLOW)
     make_it_large(world)
     old = leader(world)
@@ -385,7 +386,7 @@ def test_a_mark_of_a_leader_that_leads_no_more_opens_nothing() -> None:
     assert opened == []
 
 
-def test_who_does_not_answer_is_not_waited_for_without_end() -> None:
+def test_a_silent_replica_times_out_and_the_verdict_is_partial() -> None:
     world = a_world()
     gone = a_follower(world)
     world.crash(gone.replica_id)
@@ -397,7 +398,7 @@ def test_who_does_not_answer_is_not_waited_for_without_end() -> None:
 
 
 def lose(world: World, kind: type[object], count: int) -> Callable[[], int]:
-    """Loses the first `count` messages of a kind; returns how many there were."""
+    """Drops the first `count` messages of a kind. Returns a function that counts all of them."""
     seen = 0
     deliver = world.deliver
 
@@ -417,7 +418,7 @@ def lose(world: World, kind: type[object], count: int) -> Callable[[], int]:
 
 
 @pytest.mark.parametrize("kind", [ScrubHash, ScrubReply])
-def test_a_lost_message_costs_time_and_no_verdict(kind: type[object]) -> None:
+def test_a_lost_message_delays_the_verdict_but_does_not_change_it(kind: type[object]) -> None:
     world = a_world()
     damaged = a_follower(world)
     damage(damaged)
@@ -429,7 +430,7 @@ def test_a_lost_message_costs_time_and_no_verdict(kind: type[object]) -> None:
     assert isinstance(damaged.problem, CorruptionError)
 
 
-def test_in_the_background_every_partition_has_its_turn_one_at_a_time() -> None:
+def test_background_scrubs_cover_every_group_one_at_a_time() -> None:
     policy = ScrubPolicy(interval_ticks=300, bytes_per_tick=100)
     world = a_world(policy=policy, partitions=4)
     groups = [META_GROUP, *map(GroupId, range(1, 5))]
@@ -453,14 +454,14 @@ def test_quiet_groups_are_left_alone_until_they_are_due() -> None:
     assert [member.host.rounds for member in world.nodes] == before
 
 
-def test_nothing_is_scrubbed_in_the_background_where_it_is_off() -> None:
+def test_background_scrubs_can_be_disabled_while_manual_ones_still_work() -> None:
     world = a_world(policy=ScrubPolicy(interval_ticks=50, bytes_per_tick=0))
     world.tick(500)
     assert records(world) == [None] * 3
     assert scrub(world).verdict.outcome is Outcome.AGREED
 
 
-def test_a_state_is_read_at_the_pace_that_was_set() -> None:
+def test_a_scrub_reads_at_the_configured_rate() -> None:
     policy = ScrubPolicy(bytes_per_tick=1, full_bytes_per_tick=40_000)
     world = a_world(policy=policy)
     make_it_large(world)
@@ -507,7 +508,7 @@ def test_a_long_scrub_is_given_up_only_if_disk_space_is_short(
     assert world.problems() == []
 
 
-def test_a_node_opens_no_more_views_than_it_may(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_runs_no_more_hash_jobs_than_its_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scrubber, "HASH_JOBS_MAX", 1)
     world = a_world(policy=SLOW, partitions=4)
     for number in range(80):
@@ -522,7 +523,7 @@ def test_a_node_opens_no_more_views_than_it_may(monkeypatch: pytest.MonkeyPatch)
         assert all(member.host.scrubber.hashing <= 1 for member in world.nodes)
 
 
-def test_a_new_mark_takes_the_place_of_the_one_before() -> None:
+def test_a_new_mark_supersedes_the_scrub_in_progress() -> None:
     policy = ScrubPolicy(interval_ticks=20, bytes_per_tick=1)
     world = a_world(policy=policy)
     rounds = leader(world).host.scrubber.rounds
@@ -531,7 +532,7 @@ def test_a_new_mark_takes_the_place_of_the_one_before() -> None:
     assert result.verdict.outcome is Outcome.AGREED
 
 
-def test_a_disk_that_is_full_does_not_keep_a_damaged_state_in_use(
+def test_a_corrupt_replica_stops_even_if_its_disk_is_full(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = a_world()

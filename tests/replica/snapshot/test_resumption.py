@@ -101,7 +101,7 @@ class Transfer:
         assert load_generation(self.follower.engine, GROUP).number == 0, "still in transfer"
 
     def stall(self) -> None:
-        """Loses all further chunks, and waits until the receiver has noticed."""
+        """Drops all further chunks, and waits until the receiver has noticed."""
         self.wire_kind.lose = lambda message: isinstance(message, SnapshotChunk)
         self.world.tick(receiver.SILENCE_TICKS_MAX + 1)
         assert leftovers(self.follower)
@@ -122,7 +122,7 @@ def partial_key(key: bytes) -> bytes:
     return keyspace_prefix(GROUP, 1, Keyspace.DATA) + key
 
 
-def test_a_receiver_that_is_killed_three_times_gets_little_more_than_the_state() -> None:
+def test_a_receiver_that_is_killed_three_times_gets_little_more_than_one_snapshot() -> None:
     transfer = Transfer()
     for share in (0.3, 0.6, 0.9):
         transfer.run_to(share)
@@ -141,7 +141,9 @@ def test_a_receiver_that_is_killed_three_times_gets_little_more_than_the_state()
     ],
     ids=["sender restarts", "sender steps down", "sender dies", "link is reset"],
 )
-def test_the_next_stream_resumes_whoever_sends_it(interrupt: Callable[[Transfer], None]) -> None:
+def test_an_interrupted_transfer_resumes_from_any_sender(
+    interrupt: Callable[[Transfer], None],
+) -> None:
     transfer = Transfer()
     transfer.run_to(0.7)
     interrupt(transfer)
@@ -258,7 +260,9 @@ def test_a_sender_closes_its_view_when_the_receiver_is_gone() -> None:
     assert transfer.leader.host.sender.streams == 0
 
 
-def test_during_an_upgrade_a_snapshot_starts_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_during_an_upgrade_a_snapshot_restarts_instead_of_resuming(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(LevelledWorld, "level", ELASTIC)
     transfer = Transfer()
     transfer.run_to(0.5)

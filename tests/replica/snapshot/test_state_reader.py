@@ -1,4 +1,4 @@
-"""What is read of a state to be sent: all of one replica, and nothing else, as it was then."""
+"""The snapshot reader returns all data of one replica and nothing else, as of one moment."""
 
 from __future__ import annotations
 
@@ -46,7 +46,9 @@ def read_all(reader: SnapshotChunkReader) -> tuple[dict[bytes, bytes], list[int]
             return found, sizes
 
 
-def test_a_state_larger_than_a_window_is_read_whole_while_it_changes(engine: Engine) -> None:
+def test_a_large_snapshot_is_read_completely_and_consistently_despite_writes(
+    engine: Engine,
+) -> None:
     values = {b"%05d" % number: bytes([number % 256]) * 1000 for number in range(3000)}
     values[b"large"] = bytes(3 * CHUNK_BYTES)
     put_all(engine, {PREFIX + key: value for key, value in values.items()})
@@ -62,11 +64,11 @@ def test_a_state_larger_than_a_window_is_read_whole_while_it_changes(engine: Eng
     found, sizes = read_all(reader)
     reader.close()
     assert found == values
-    assert max(sizes) == CHUNK_BYTES, "a large value is cut"
+    assert max(sizes) == CHUNK_BYTES, "a large value is split"
     assert len(sizes) < 1.1 * sum(sizes) / CHUNK_BYTES + 2, "the others are nearly full"
 
 
-def test_an_empty_state_is_one_empty_chunk(engine: Engine) -> None:
+def test_an_empty_snapshot_is_one_empty_chunk(engine: Engine) -> None:
     assert read_all(SnapshotChunkReader(engine.view(PREFIX, END), PREFIX, CHUNK_BYTES)) == ({}, [0])
 
 
@@ -77,7 +79,7 @@ def test_keys_of_another_replica_are_never_sent(engine: Engine) -> None:
         reader.next()
 
 
-def test_a_stream_that_is_cut_into_pages_and_chunks_has_one_hash() -> None:
+def test_the_snapshot_hash_does_not_depend_on_how_often_the_data_was_written() -> None:
     hashes = set()
     for cut in (1, 2):
         engine = MemoryEngine()

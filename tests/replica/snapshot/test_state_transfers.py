@@ -1,4 +1,4 @@
-"""Followers that need what was compacted get the state, whatever happens on the way."""
+"""A follower that needs compacted entries gets a snapshot, whatever fails during the transfer."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ def generations(member: Member) -> list[int]:
     return [load_generation(member.engine, group).number for group in member.host.replicas]
 
 
-def test_a_follower_that_was_down_gets_the_state() -> None:
+def test_a_follower_that_was_down_catches_up_by_snapshot() -> None:
     scene = Scene()
     scene.fall_behind()
     member = scene.come_back()
@@ -127,8 +127,8 @@ def test_a_follower_that_was_down_gets_the_state() -> None:
     assert len({chunk.sequence for chunk in scene.chunks}) > 4, "the window had to grow and move"
 
 
-def test_a_new_follower_gets_all_states_and_the_map() -> None:
-    # It was cut off from the start: it does not even know that the cluster has begun.
+def test_a_new_follower_gets_snapshots_of_all_groups_including_the_cluster_map() -> None:
+    # It was cut off from the start: it does not even know that the cluster was bootstrapped.
     scene = Scene(is_cut_off=True)
     world = scene.world
     load(world, 100)
@@ -140,7 +140,7 @@ def test_a_new_follower_gets_all_states_and_the_map() -> None:
     assert load_generation(member.engine, META_GROUP).number == 1
 
 
-def test_reads_are_served_meanwhile_and_the_follower_can_lead_afterwards() -> None:
+def test_reads_are_served_during_a_transfer_and_after_a_later_node_failure() -> None:
     scene = Scene()
     world = scene.world
     scene.fall_behind()
@@ -192,7 +192,7 @@ def test_chunks_may_be_lost_repeated_reordered_and_damaged(seed: int) -> None:
     scene.check_end()
 
 
-def test_a_stream_whose_bytes_add_up_to_another_hash_is_not_installed() -> None:
+def test_a_snapshot_with_a_wrong_hash_is_not_installed() -> None:
     scene = Scene()
     scene.fall_behind()
     wrong = True
@@ -213,7 +213,7 @@ def test_a_stream_whose_bytes_add_up_to_another_hash_is_not_installed() -> None:
 
 @pytest.mark.parametrize("cut", range(0, 40, 8))
 @pytest.mark.parametrize("who", ["receiver", "sender", "link"])
-def test_a_stream_that_is_cut_at_any_chunk_begins_anew(who: str, cut: int) -> None:
+def test_a_transfer_that_is_interrupted_at_any_chunk_restarts(who: str, cut: int) -> None:
     scene = Scene()
     world = scene.world
     scene.fall_behind()
@@ -239,8 +239,8 @@ def test_a_stream_that_is_cut_at_any_chunk_begins_anew(who: str, cut: int) -> No
 
 
 @pytest.mark.parametrize("steps", range(0, 60, 4))
-def test_power_lost_at_any_step_of_an_installation_is_as_before_or_done(steps: int) -> None:
-    """Counted in turns from when the state is whole."""
+def test_snapshot_installation_is_atomic_under_power_loss_at_any_step(steps: int) -> None:
+    """`steps` counts the turns after the snapshot was completely received."""
     scene = Scene()
     world = scene.world
     scene.fall_behind()
@@ -262,7 +262,7 @@ def test_power_lost_at_any_step_of_an_installation_is_as_before_or_done(steps: i
     scene.check_end()
 
 
-def test_a_start_completes_an_installation_of_which_only_the_state_was_saved() -> None:
+def test_a_restart_completes_an_installation_whose_log_bounds_were_not_written() -> None:
     scene = Scene()
     world = scene.world
     scene.fall_behind()
@@ -288,7 +288,7 @@ def hold_log(member: Member) -> bool:
     return False
 
 
-def test_a_leader_that_is_replaced_stops_and_the_next_one_sends_its_own() -> None:
+def test_a_replaced_leader_stops_its_transfer_and_the_next_one_sends_its_own() -> None:
     scene = Scene()
     world = scene.world
     scene.fall_behind()
@@ -337,7 +337,7 @@ def test_many_partitions_are_sent_a_few_at_a_time() -> None:
     assert world.problems() == []
 
 
-def test_what_is_under_way_is_bounded() -> None:
+def test_the_number_and_size_of_chunks_in_flight_are_bounded() -> None:
     scene = Scene()
     scene.fall_behind()
     acknowledged: dict[int, int] = {}
@@ -363,7 +363,7 @@ def test_what_is_under_way_is_bounded() -> None:
     assert max(acknowledged.values()) > state_window.CHUNKS_MAX
 
 
-def test_an_engine_that_does_not_keep_up_delays_a_state_and_does_not_end_it(
+def test_an_engine_write_stall_delays_a_transfer_but_does_not_abort_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     scene = Scene()
@@ -389,7 +389,7 @@ def test_an_engine_that_does_not_keep_up_delays_a_state_and_does_not_end_it(
     assert len({chunk.stream for chunk in scene.chunks}) == sum(generations(member)) > 0
 
 
-def test_a_write_that_is_sent_again_after_a_transfer_is_known_to_the_new_replica() -> None:
+def test_a_snapshot_carries_the_sessions_that_deduplicate_retried_writes() -> None:
     scene = Scene(partitions=1)
     world, group = scene.world, GroupId(1)
     request_id = RequestId(b"a client of 16 b", 1, 1, 0)
@@ -408,7 +408,7 @@ def test_a_write_that_is_sent_again_after_a_transfer_is_known_to_the_new_replica
     assert state.sessions.lookup(request_id, state.applied_index) is not None
 
 
-def test_all_states_together_are_sent_at_the_pace_that_was_set() -> None:
+def test_all_snapshots_together_are_throttled_to_the_configured_rate() -> None:
     paced = Scene(partitions=4)
     for member in paced.world.nodes:
         member.host.sender._bytes_per_tick = PACE
@@ -422,5 +422,5 @@ def test_all_states_together_are_sent_at_the_pace_that_was_set() -> None:
         sent.append(sum(fresh.values()))
     chunk_bytes = paced.world.snapshot_chunk_bytes
     assert max(sent) <= len(paced.world.members) * (PACE + chunk_bytes)
-    assert sum(map(bool, sent)) > 5, "at once it would take a tick or two"
+    assert sum(map(bool, sent)) > 5, "unthrottled, it would take a tick or two"
     paced.check_end()

@@ -63,7 +63,7 @@ def transfer(
 
 @given(RECORDS, RECORDS, st.integers(1, 300))
 @settings(max_examples=80, deadline=None)
-def test_the_result_is_the_senders_state(
+def test_the_receiver_ends_up_with_exactly_the_sender_s_records(
     state: dict[bytes, bytes], present: dict[bytes, bytes], chunk_bytes: int
 ) -> None:
     transfer(MemoryEngine(), state, present, chunk_bytes)

@@ -1,4 +1,4 @@
-"""How fast a state is sent: clients notice little of it, and it always goes on."""
+"""Snapshot throttling: a transfer barely affects clients, yet always makes progress."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ def window_after(*acks_s: float) -> SendWindow:
     return window
 
 
-def test_a_stream_begins_with_one_chunk_and_has_two_under_way_on_an_idle_machine() -> None:
+def test_a_stream_starts_with_one_chunk_and_keeps_two_in_flight_on_an_idle_machine() -> None:
     assert SendWindow().chunks == 1
     assert window_after(QUICK_S).chunks == CHUNKS_MAX == 2
     assert window_after(*[QUICK_S] * 100).chunks == CHUNKS_MAX
 
 
-def test_a_stream_rests_after_a_late_acknowledgement_until_the_next_tick() -> None:
+def test_a_stream_pauses_after_a_late_acknowledgement_until_the_next_tick() -> None:
     window = window_after(QUICK_S, LATE_S)
     assert window.chunks == 0
     window.tick()
@@ -38,7 +38,7 @@ def test_a_stream_never_stops_however_busy_the_nodes_are() -> None:
         assert window.chunks == 1
 
 
-def test_a_large_state_is_sent_faster_with_each_minute() -> None:
+def test_a_long_transfer_speeds_up_with_each_minute() -> None:
     window = window_after(QUICK_S)
     for _ in range(3 * GROWTH_TICKS):
         window.tick()
@@ -47,11 +47,11 @@ def test_a_large_state_is_sent_faster_with_each_minute() -> None:
     assert window.chunks == 4
 
 
-def test_a_distant_node_is_not_a_busy_one() -> None:
+def test_constant_network_latency_is_not_mistaken_for_load() -> None:
     assert window_after(*[0.1, 0.1 + PROMPT_S / 2] * 50).chunks == CHUNKS_MAX
 
 
-def test_a_hurried_stream_does_not_rest() -> None:
+def test_an_expedited_stream_does_not_pause() -> None:
     window = window_after(QUICK_S)
     window.expedite()
     window.on_ack(LATE_S)

@@ -1,4 +1,5 @@
-"""Calls for events on real hosts: when they are answered, with what, and how far that is all."""
+"""Long polls for events on real hosts: when they return, which events they get, and through which
+revision those are complete."""
 
 from __future__ import annotations
 
@@ -26,7 +27,7 @@ def world() -> Watched:
 # --- when there are events
 
 
-def test_a_call_gets_at_once_all_that_happened_after_its_revision(world: Watched) -> None:
+def test_a_call_gets_all_events_after_its_revision_at_once(world: Watched) -> None:
     world.put(b"before")
     here = world.revision()
     world.put(b"one")
@@ -45,7 +46,7 @@ def test_without_events_a_call_waits_for_the_first(world: Watched) -> None:
     assert call.found.through == world.revision()
 
 
-def test_a_writer_is_answered_before_those_who_watch(world: Watched) -> None:
+def test_a_writer_gets_its_response_before_watchers_do(world: Watched) -> None:
     order: list[str] = []
 
     class Writer:
@@ -61,7 +62,7 @@ def test_a_writer_is_answered_before_those_who_watch(world: Watched) -> None:
     assert order == ["writer", "watcher"]
 
 
-def test_many_who_wait_for_one_key_do_not_hold_up_the_node(
+def test_many_watchers_of_one_key_are_notified_over_several_turns(
     world: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvstore.replica.watch.feeds.RESPONSES_PER_TURN", 2)
@@ -78,7 +79,7 @@ def test_many_who_wait_for_one_key_do_not_hold_up_the_node(
         assert len(call.keys) == call.found.through - here >= 1
 
 
-def test_calls_that_come_at_any_moment_keep_no_news_from_others(world: Watched) -> None:
+def test_new_calls_do_not_make_a_parked_call_miss_an_event(world: Watched) -> None:
     parked = world.ask()
     world.write(world.group, encode_command(bytes((PUT,)), [KEY], [b""]), world.leader)
     while world.soon:
@@ -96,7 +97,7 @@ def test_a_call_gets_the_events_of_its_ranges_only(world: Watched) -> None:
     assert parked.keys == world.ask(here, *ranges).keys == [b"b1", b"b2", b"x", b"y"]
 
 
-def test_a_call_for_keys_gets_no_values(world: Watched) -> None:
+def test_a_keys_only_call_gets_no_values(world: Watched) -> None:
     here = world.revision()
     parked = world.ask(here, keys_only=True)
     world.put(b"a", b"b")
@@ -106,7 +107,7 @@ def test_a_call_for_keys_gets_no_values(world: Watched) -> None:
         assert decode_events(call.found.events[0]).arguments == [b"", b""]
 
 
-def test_what_is_applied_is_read_once_for_all_parked_calls(
+def test_new_events_are_read_once_for_all_parked_calls(
     world: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     calls = [world.ask(None, (key, key + b"\0")) for key in (b"a", b"b", b"c")]
@@ -124,10 +125,10 @@ def test_what_is_applied_is_read_once_for_all_parked_calls(
     assert len(reads) == 1
 
 
-def test_a_follower_with_a_parked_call_applies_what_it_hears_at_once(world: Watched) -> None:
+def test_a_follower_with_a_parked_call_applies_committed_entries_at_once(world: Watched) -> None:
     call = world.ask(at=world.follower)
     world.put(b"one")
-    world.put(b"two")  # says that the first is committed
+    world.put(b"two")  # its append carries the commit index of the first write
     world.run()
     assert call.keys[0] == b"one"
 
@@ -135,7 +136,7 @@ def test_a_follower_with_a_parked_call_applies_what_it_hears_at_once(world: Watc
 # --- progress
 
 
-def test_a_call_whose_time_is_over_hears_how_far_it_has_seen_everything(world: Watched) -> None:
+def test_a_call_that_times_out_reports_its_progress_revision(world: Watched) -> None:
     call = world.ask(None, (b"a", b"b"), wait_ticks=5)
     world.put(b"x")
     world.tick(2)
@@ -147,9 +148,7 @@ def test_a_call_whose_time_is_over_hears_how_far_it_has_seen_everything(world: W
 
 
 @pytest.mark.parametrize("ranges", [(), ((b"a", b"z"),)])
-def test_a_caller_that_knows_more_than_a_replica_hears_nothing_twice(
-    world: Watched, ranges: Ranges
-) -> None:
+def test_a_caller_ahead_of_a_replica_gets_no_event_twice(world: Watched, ranges: Ranges) -> None:
     world.isolate(behind := world.follower)
     here = world.revision(behind)
     world.put(b"a", b"b")
@@ -164,7 +163,7 @@ def test_a_caller_that_knows_more_than_a_replica_hears_nothing_twice(
     assert call.found.through == ahead
 
 
-def test_a_long_history_comes_in_parts(world: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_history_is_paginated(world: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvstore.replica.watch.feeds.FILTERED_READ_BYTES", 200)
     position = world.revision()
     keys = [b"key %d" % number for number in range(20)]
@@ -182,7 +181,7 @@ def test_a_long_history_comes_in_parts(world: Watched, monkeypatch: pytest.Monke
     assert answers > 3
 
 
-def test_what_does_not_fit_in_an_answer_is_left_for_the_next(
+def test_events_over_the_response_limit_are_left_for_the_next_call(
     world: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvstore.replica.watch.events_call.RESPONSE_BYTES_MAX", 200)
@@ -197,10 +196,10 @@ def test_what_does_not_fit_in_an_answer_is_left_for_the_next(
     assert call.keys + world.ask(call.found.through).keys == keys
 
 
-# --- when it is no use to wait
+# --- when waiting is pointless
 
 
-def test_a_call_is_answered_when_the_leader_changes(world: Watched) -> None:
+def test_a_call_returns_when_the_leader_changes(world: Watched) -> None:
     calls = [world.ask(at=me) for me in world.members]
     after = world.follower
     world.members[world.leader].host.transfer_leadership(world.group, after)
@@ -211,14 +210,14 @@ def test_a_call_is_answered_when_the_leader_changes(world: Watched) -> None:
         assert call.found.leader in {None, after}
 
 
-def test_a_leader_that_has_lost_the_others_sends_its_callers_to_them(world: Watched) -> None:
+def test_an_isolated_leader_ends_its_calls_and_names_no_leader(world: Watched) -> None:
     call = world.ask()
     world.isolate(world.leader)
     world.until(lambda: call.is_answered)
     assert call.found.leader is None
 
 
-def test_without_a_leader_nobody_waits(world: Watched) -> None:
+def test_a_replica_without_a_leader_redirects_calls_at_once(world: Watched) -> None:
     lonely = world.follower
     world.isolate(lonely)
     host = world.members[lonely].host
@@ -226,7 +225,7 @@ def test_without_a_leader_nobody_waits(world: Watched) -> None:
     assert world.ask(at=lonely).found.status is EventsStatus.ELSEWHERE
 
 
-def test_a_call_is_answered_when_the_partition_leaves(world: Watched) -> None:
+def test_a_call_is_redirected_when_the_replica_is_removed(world: Watched) -> None:
     me = world.follower
     call = world.ask(at=me)
     host = world.members[me].host
@@ -235,7 +234,7 @@ def test_a_call_is_answered_when_the_partition_leaves(world: Watched) -> None:
     assert world.ask(0, at=me).found.status is EventsStatus.ELSEWHERE
 
 
-def test_a_call_is_answered_when_the_node_stops(world: Watched) -> None:
+def test_a_call_is_redirected_when_the_node_stops(world: Watched) -> None:
     me = world.leader
     call = world.ask()
     world.members[me].host.stop()
@@ -243,7 +242,7 @@ def test_a_call_is_answered_when_the_node_stops(world: Watched) -> None:
     assert world.ask(0, at=me).found.status is EventsStatus.ELSEWHERE
 
 
-def test_what_was_trimmed_is_gone(world: Watched) -> None:
+def test_a_call_for_trimmed_history_gets_the_status_gone(world: Watched) -> None:
     here = world.revision()
     world.put(b"a")
     world.order(RetentionCommand(is_enabled=True))
@@ -253,7 +252,7 @@ def test_what_was_trimmed_is_gone(world: Watched) -> None:
     assert call.found.since == world.revision() > here
 
 
-def test_a_parked_call_goes_on_in_a_state_that_came_from_elsewhere() -> None:
+def test_a_parked_call_continues_after_a_snapshot_is_installed() -> None:
     world = Watched(segment_bytes=1 << 10, compaction=CompactionPolicy(0, 1, 5))
     behind = world.follower
     world.isolate(behind)
@@ -270,4 +269,4 @@ def test_a_parked_call_goes_on_in_a_state_that_came_from_elsewhere() -> None:
     assert not call.is_answered
     world.until(lambda: call.is_answered)
     assert call.keys == [b"wanted"]
-    assert replica.state.generation > old, "it was sent the state, not the entries"
+    assert replica.state.generation > old, "the replica got a snapshot, not log entries"

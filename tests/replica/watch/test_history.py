@@ -1,4 +1,4 @@
-"""What leaders order about the histories of their partitions, and when."""
+"""Which retention commands leaders propose for the histories of their partitions, and when."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ def order(
     return next_retention_command(head, here, LIMITS, is_wanted=is_wanted, previous=previous)
 
 
-def test_a_history_begins_when_somebody_wants_it() -> None:
+def test_history_is_enabled_when_a_watcher_wants_it() -> None:
     assert order(None, is_wanted=False) is None
     assert order(None) == RetentionCommand(is_enabled=True)
     assert order(None, previous=True) == RetentionCommand(is_enabled=True, previous=True)
 
 
-def test_a_history_that_nobody_wants_ends_with_the_next_write() -> None:
+def test_unwanted_history_is_disabled_after_the_next_write() -> None:
     assert order(HEAD, 9999, is_wanted=False) is None
     assert order(HEAD, 9999, revision=6, size=1, is_wanted=False) == RetentionCommand(
         is_enabled=False
@@ -51,18 +51,18 @@ def test_a_history_that_nobody_wants_ends_with_the_next_write() -> None:
 @pytest.mark.parametrize(
     ("clock_ms", "size", "is_due"), [(99, 9, False), (100, 1, True), (1, 10, True)]
 )
-def test_an_order_comes_after_a_sixteenth_of_age_or_bytes(
+def test_a_retention_command_is_due_after_a_sixteenth_of_the_age_or_byte_limit(
     clock_ms: int, size: int, *, is_due: bool
 ) -> None:
     found = order(HEAD, clock_ms, revision=6, size=size)
     assert found == (RetentionCommand(is_enabled=True, trim_through=5) if is_due else None)
 
 
-def test_a_partition_without_writes_is_left_alone() -> None:
+def test_a_partition_without_writes_needs_no_retention_command() -> None:
     assert order(HEAD, 1_000_000) is None
 
 
-def test_replaced_records_are_ordered_at_once_and_dropped_with_the_next_write() -> None:
+def test_previous_values_are_enabled_at_once_and_disabled_after_the_next_write() -> None:
     with_previous = replace(HEAD, previous=True)
     assert order(HEAD, previous=True) == RetentionCommand(True, 5, previous=True)
     assert order(with_previous, previous=False) is None
@@ -80,7 +80,7 @@ def test_replaced_records_are_ordered_at_once_and_dropped_with_the_next_write() 
         (200, 251, 8),  # even the events after the last point are too many
     ],
 )
-def test_events_go_when_they_are_too_old_or_too_many(
+def test_events_are_trimmed_when_they_exceed_the_age_or_byte_limit(
     clock_ms: int, size: int, begins_at: int
 ) -> None:
     points = (START, *(HistoryPoint(100 * n, 5 + n, 30 * n) for n in (1, 2, 3)))
@@ -88,7 +88,7 @@ def test_events_go_when_they_are_too_old_or_too_many(
     assert found == RetentionCommand(is_enabled=True, trim_through=begins_at)
 
 
-def test_partitions_share_the_bytes() -> None:
+def test_partitions_share_the_byte_limit() -> None:
     assert LIMITS.per_partition(partitions=16) == replace(LIMITS, bytes_max=10)
 
 
@@ -97,14 +97,14 @@ WORLD_LIMITS = HistoryLimits(age_ms=AGE_TICKS * TICK_MS, bytes_max=4000)
 
 
 class Unordered(Watched):
-    """A world whose leaders decide by themselves."""
+    """A world whose leaders manage history retention automatically."""
 
     def __init__(self, history: HistoryLimits = WORLD_LIMITS, level: int = levels.ELASTIC) -> None:
         self.level = level
         super().__init__(history=history)
 
     def order(self, order: RetentionCommand) -> None:
-        """Only lets them, from their level on."""
+        """Ignores `order`, and only raises the feature level so that leaders may keep history."""
         if not self.level:
             return
         leader = self.connect_to_leader(META_GROUP)
@@ -133,7 +133,7 @@ class Unordered(Watched):
         return len({(each.applied_index, fingerprint(each)) for each in states}) == 1
 
 
-def test_the_first_call_begins_a_history_and_misses_nothing() -> None:
+def test_the_first_call_enables_history_and_misses_no_event() -> None:
     world = Unordered()
     world.put(b"before")
     assert world.since is None
@@ -145,19 +145,19 @@ def test_the_first_call_begins_a_history_and_misses_nothing() -> None:
     assert (call.found.status, call.keys) == (EventsStatus.OK, [b"after"])
 
 
-def test_a_follower_without_history_sends_callers_elsewhere() -> None:
+def test_a_follower_without_history_redirects_callers() -> None:
     world = Unordered()
     assert world.ask(at=world.follower).found.status is EventsStatus.ELSEWHERE
 
 
-def test_a_cluster_that_is_to_keep_nothing_says_so() -> None:
+def test_a_cluster_with_history_disabled_responds_gone() -> None:
     world = Unordered(HistoryLimits(age_ms=0))
     assert world.ask().found.status is EventsStatus.GONE
     world.put(b"a")
     assert world.since is None
 
 
-def test_nothing_is_ordered_while_nodes_of_the_first_release_may_be_there() -> None:
+def test_history_is_not_enabled_at_feature_level_zero() -> None:
     world = Unordered(level=0)
     world.ask()
     world.tick(20)
@@ -165,7 +165,7 @@ def test_nothing_is_ordered_while_nodes_of_the_first_release_may_be_there() -> N
     assert world.since is None
 
 
-def test_history_goes_on_for_as_long_as_a_reader_may_come_back() -> None:
+def test_history_is_kept_as_long_as_a_watcher_may_resume() -> None:
     world = Unordered()
     left_at = world.ask(wait_ticks=1).call.after[world.group]
     world.run()
@@ -180,7 +180,7 @@ def test_history_goes_on_for_as_long_as_a_reader_may_come_back() -> None:
     assert world.since is None
 
 
-def test_a_new_leader_keeps_what_readers_of_the_last_one_may_ask_for() -> None:
+def test_a_new_leader_keeps_the_history_that_watchers_of_the_old_one_may_need() -> None:
     world = Unordered()
     left_at = world.ask(wait_ticks=1).call.after[world.group]
     for number in range(1, 7):
@@ -195,7 +195,7 @@ def test_a_new_leader_keeps_what_readers_of_the_last_one_may_ask_for() -> None:
     assert len(world.ask(left_at).keys) == 6
 
 
-def test_a_leader_judges_by_the_state_of_its_own_leadership() -> None:
+def test_a_re_elected_leader_forgets_that_history_was_unwanted_in_its_earlier_term() -> None:
     world = Unordered()
     world.ask(wait_ticks=1)
     world.tick(AGE_TICKS + 10)
@@ -227,7 +227,7 @@ def test_a_history_stays_within_its_bounds_on_all_replicas() -> None:
     world.until(world.replicas_agree)
 
 
-def test_orders_are_rare_and_cease_where_nothing_is_written() -> None:
+def test_retention_commands_are_rare_and_stop_when_nothing_is_written() -> None:
     world = Unordered()
     world.ask()
     world.tick(10)

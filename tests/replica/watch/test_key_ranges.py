@@ -1,4 +1,4 @@
-"""A key finds everybody who wants it, and what ranges share is never more than their keys do."""
+"""The prefix index finds every watcher of a key: a range's prefix is common to all its keys."""
 
 from __future__ import annotations
 
@@ -28,7 +28,9 @@ def test_a_key_is_in_the_ranges_that_begin_before_it_and_end_after_it(
 
 
 @given(st.lists(ranges().map(WatchedRanges), max_size=6), keys)
-def test_a_key_finds_all_who_want_it(callers: list[WatchedRanges], key: bytes) -> None:
+def test_the_prefix_index_finds_all_watchers_of_a_key(
+    callers: list[WatchedRanges], key: bytes
+) -> None:
     index: PrefixIndex[int] = PrefixIndex()
     for subscriber, wanted in enumerate(callers):
         index.add(subscriber, wanted.prefixes)
@@ -39,7 +41,7 @@ def test_a_key_finds_all_who_want_it(callers: list[WatchedRanges], key: bytes) -
     assert index.candidates(key) == []
 
 
-def test_a_prefix_and_a_key_are_found_by_all_their_bytes() -> None:
+def test_range_prefix_is_the_common_prefix_of_a_range_up_to_64_bytes() -> None:
     assert range_prefix(b"user/12/", b"user/120") == b"user/12/"
     assert range_prefix(b"user/12", b"user/12\0") == b"user/12"
     assert range_prefix(b"a\xff", b"b") == b"a"

@@ -93,7 +93,9 @@ def trim(world: Watched) -> None:
     [put_one, trim, lambda world: world.tick(40), lambda world: watch(world, 99_999)],
     ids=["an event", "a truncation", "time", "a new call"],
 )
-def test_idle_calls_add_nothing_to_the_cost_of(action: Callable[[Watched], object]) -> None:
+def test_idle_calls_add_nothing_to_the_cost_of_other_work(
+    action: Callable[[Watched], object],
+) -> None:
     assert cost_beside(1000, action) == cost_beside(10, action)
 
 
@@ -112,7 +114,7 @@ def test_callers_that_return_together_do_not_each_read_what_they_missed() -> Non
 # --- bursts
 
 
-def test_calls_whose_wait_ends_together_are_answered_over_several_turns(world: Watched) -> None:
+def test_calls_that_time_out_together_return_over_several_turns(world: Watched) -> None:
     calls = [watch(world, number, ticks=1) for number in range(3 * RESPONSES_PER_TURN)]
     feeds_of_leader(world).tick()
     assert answered(calls) == RESPONSES_PER_TURN
@@ -136,7 +138,9 @@ def test_calls_learn_of_a_new_leader_a_few_per_tick_and_get_events_meanwhile(
         assert 0 < answered(calls) - before <= REDIRECTS_PER_TICK
 
 
-def test_no_call_joins_those_that_still_wait_at_a_replica_without_a_leader(world: Watched) -> None:
+def test_a_leaderless_replica_redirects_new_calls_while_older_ones_are_still_parked(
+    world: Watched,
+) -> None:
     lonely = world.leader
     calls = [watch(world, number) for number in range(10 * REDIRECTS_PER_TICK)]
     world.isolate(lonely)
@@ -170,7 +174,7 @@ def test_the_suggested_wait_grows_with_the_calls(world: Watched, calls: int, wai
     assert crowded(world, calls).suggested_wait_ms(previous=False) == wait_ms
 
 
-def test_the_suggestion_outlasts_the_calls_for_a_while(world: Watched) -> None:
+def test_the_suggested_wait_decays_slowly_after_the_calls_are_gone(world: Watched) -> None:
     node = crowded(world, 1000)
     node.drop(world.group)
     world.tick(2)
@@ -188,7 +192,7 @@ def one_is_a_crowd(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("one_is_a_crowd")
-def test_callers_are_told_to_return_well_within_the_time_that_changes_are_kept() -> None:
+def test_the_suggested_wait_is_well_within_the_history_retention() -> None:
     node = crowded(Watched(history=HistoryLimits(age_ms=20_000)), 1)
     assert node.suggested_wait_ms(previous=False) == 5000
     node = crowded(Watched(), 1)

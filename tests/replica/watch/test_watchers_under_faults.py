@@ -1,5 +1,5 @@
-"""Readers follow a partition while its nodes crash, lose power and are cut off, and its log is
-compacted: they get every event of their ranges once, in order, whichever replica they ask."""
+"""Watchers follow a partition while its nodes crash, lose power and are cut off, and its log is
+compacted. They get every event of their ranges once and in order, from any replica."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Seen = list[tuple[int, bytes]]
 
 
 class Reader:
-    """Goes on behind what it has, at any node."""
+    """A watcher that resumes after its last revision, at a random node."""
 
     def __init__(self, ranges: Ranges) -> None:
         self.ranges = ranges
@@ -56,7 +56,7 @@ class Reader:
 
 
 def chosen(data: bytes, after: int, ranges: Ranges) -> Seen:
-    """The events in `data` that a reader at `after` takes."""
+    """Returns the events in `data` that lie in `ranges` and after the revision `after`."""
     events = decode_events(data)
     return [
         (revision, key)
@@ -67,7 +67,7 @@ def chosen(data: bytes, after: int, ranges: Ranges) -> Seen:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_readers_miss_nothing_and_get_nothing_twice(seed: int) -> None:
+def test_watchers_get_every_event_exactly_once_under_faults(seed: int) -> None:
     random = Random(seed)
     world = Watched(
         seed=seed,

@@ -1,4 +1,4 @@
-"""Backups from a real host: of which moment they are, and what is left when they end early."""
+"""Backups from a real host: which revision they capture, and cleanup when they end early."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ State = dict[bytes, bytes]
 
 
 class Caller:
-    """A gRPC context that takes chunks while it is told to."""
+    """A fake gRPC context that starts a backup call and accepts chunks while `may_read` is set."""
 
     def __init__(self, service: BackupService, partition: int, cluster_id: str = "") -> None:
         self.chunks: list[pb.BackupChunk] = []
@@ -51,7 +51,7 @@ class Caller:
 
     async def write(self, chunk: pb.BackupChunk) -> None:
         await self.takes.wait()
-        await asyncio.sleep(0)  # the loop goes on with other things
+        await asyncio.sleep(0)  # let other tasks run
         self.chunks.append(pb.BackupChunk.FromString(chunk.SerializeToString()))
 
     @property
@@ -59,7 +59,7 @@ class Caller:
         return self.chunks[0].position
 
     def data(self, partition: int, partitions: int) -> State:
-        """What the chunks hold, each of which must be what it says."""
+        """Returns the keys and values in the chunks, after verifying their sequence and totals."""
         tally = SectionVerifier(PartitionId(partition), partitions)
         found = {}
         for number, chunk in enumerate(self.chunks):
@@ -75,7 +75,7 @@ class Caller:
 
 
 class Stage:
-    """A world, and a backup service on the node that leads partition 0."""
+    """A simulated cluster, with a backup service on the leader of partition 0."""
 
     def __init__(self, **service: Any) -> None:
         self.world = World(size=3)
@@ -108,7 +108,7 @@ class Stage:
         return BackupService(view, **more)
 
     def put(self, key: bytes, value: bytes) -> int:
-        """Its revision."""
+        """Writes a key and returns the revision of the write."""
         answer = self.world.put(key, value)
         self.world.until(lambda: answer.answer is not None)
         assert answer.status is Status.OK
@@ -132,7 +132,7 @@ class Stage:
         await asyncio.sleep(0)
 
     async def ended(self, caller: Caller) -> None:
-        """Runs the world until the call is over; raises what it ended with."""
+        """Runs the cluster until the call ends, and raises the call's error, if any."""
         for _ in range(2000):
             if caller.call.done():
                 break
@@ -148,13 +148,13 @@ class Stage:
 
 @pytest.fixture
 def stage(monkeypatch: pytest.MonkeyPatch) -> Stage:
-    """Chunks of a few rows."""
+    """A backup service whose chunks hold only a few rows."""
     monkeypatch.setattr(backup_service, "CHUNK_BYTES", 400)
     return Stage()
 
 
 @pytest.mark.parametrize("seed", range(8))
-async def test_a_backup_is_the_state_at_its_revision_while_writes_go_on(
+async def test_a_backup_is_the_state_at_its_revision_despite_concurrent_writes(
     stage: Stage, seed: int
 ) -> None:
     random = Random(seed)
@@ -172,12 +172,12 @@ async def test_a_backup_is_the_state_at_its_revision_while_writes_go_on(
         await stage.turn()
     await caller.call
     assert caller.position.revision >= acknowledged
-    assert stage.revision > caller.position.revision, "writes went on"
+    assert stage.revision > caller.position.revision, "writes continued during the backup"
     assert len(caller.chunks) > 10
     assert caller.data(0, stage.world.partitions) == states[caller.position.revision]
 
 
-async def test_a_key_that_expires_is_given_with_what_is_left_of_its_ttl(stage: Stage) -> None:
+async def test_a_key_with_a_ttl_is_backed_up_with_its_remaining_ttl(stage: Stage) -> None:
     change = encode_change(Mutation(Action.PUT, b"value", ttl_ms=60_000))
     kinds = bytes([OperationKind.CHANGE])
     command = encode_command(kinds, stage.keys[:1], [change], timed=True)
@@ -198,14 +198,14 @@ async def test_an_empty_partition_is_one_chunk_without_rows(stage: Stage) -> Non
     assert caller.data(0, stage.world.partitions) == {}
 
 
-async def test_who_does_not_lead_refuses(stage: Stage) -> None:
+async def test_a_follower_refuses_a_backup(stage: Stage) -> None:
     follower = next(me for me in stage.world.members_ids if me != stage.leader)
     caller = Caller(stage.service_of(follower), 0)
     assert await stage.refused(caller) is Code.UNAVAILABLE
 
 
-async def test_who_was_deposed_and_does_not_know_gives_no_old_state(stage: Stage) -> None:
-    """It leads as far as it knows; others have taken writes since."""
+async def test_a_deposed_leader_serves_no_stale_backup(stage: Stage) -> None:
+    """The node still believes that it leads, but others may have accepted writes since."""
     stage.put(stage.keys[0], b"old")
     stage.world.isolate(stage.leader)
     caller = Caller(stage.service, 0)
@@ -214,7 +214,7 @@ async def test_who_was_deposed_and_does_not_know_gives_no_old_state(stage: Stage
     assert stage.service.views == 0
 
 
-async def test_losing_the_leadership_changes_nothing_of_a_backup_under_way(stage: Stage) -> None:
+async def test_losing_leadership_does_not_affect_a_backup_in_progress(stage: Stage) -> None:
     expected = {}
     for key in stage.keys[:60]:
         expected[key] = b"value"
@@ -231,7 +231,7 @@ async def test_losing_the_leadership_changes_nothing_of_a_backup_under_way(stage
     assert caller.data(0, stage.world.partitions) == expected
 
 
-async def test_only_so_many_are_read_at_once_and_ends_make_room(stage: Stage) -> None:
+async def test_concurrent_backups_are_limited_and_an_ended_one_frees_its_slot(stage: Stage) -> None:
     for key in stage.keys[:60]:
         stage.put(key, b"value")
     callers = [Caller(stage.service, 0) for _ in range(BACKUPS_PER_USER_MAX)]
@@ -278,7 +278,7 @@ async def test_backups_are_limited_per_user_and_for_all_users_together(stage: St
     assert stage.service.views == 0
 
 
-async def test_who_leaves_while_leadership_is_confirmed_leaves_nothing(stage: Stage) -> None:
+async def test_a_backup_cancelled_while_leadership_is_confirmed_leaks_no_view(stage: Stage) -> None:
     callers = [Caller(stage.service, 0) for _ in range(BACKUPS_PER_USER_MAX)]
     await asyncio.sleep(0)
     for caller in callers:
@@ -290,7 +290,9 @@ async def test_who_leaves_while_leadership_is_confirmed_leaves_nothing(stage: St
     assert stage.service.views == 0
 
 
-async def test_a_caller_that_takes_nothing_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_backup_is_aborted_if_its_client_stops_reading(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     stage = Stage(silence_s_max=0.01)
     caller = Caller(stage.service, 0)
     caller.takes.clear()
@@ -300,7 +302,7 @@ async def test_a_caller_that_takes_nothing_is_given_up(monkeypatch: pytest.Monke
     assert stage.service.views == 0
 
 
-async def test_a_node_that_stops_lets_go_of_views(stage: Stage) -> None:
+async def test_a_stopping_node_releases_the_views_of_backups(stage: Stage) -> None:
     for key in stage.keys[:60]:
         stage.put(key, b"value")
     caller = Caller(stage.service, 0)
@@ -311,7 +313,7 @@ async def test_a_node_that_stops_lets_go_of_views(stage: Stage) -> None:
     assert await stage.refused(Caller(stage.service, 0)) is Code.UNAVAILABLE
 
 
-async def test_damage_found_by_a_backup_stops_the_node(
+async def test_corruption_found_by_a_backup_stops_the_node(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def damaged(*_arguments: object, **_named: object) -> None:
@@ -331,12 +333,12 @@ async def test_damage_found_by_a_backup_stops_the_node(
         (0, "another", Code.FAILED_PRECONDITION),
     ],
 )
-async def test_what_is_not_of_this_cluster_is_refused(
+async def test_a_backup_of_an_unknown_partition_or_another_cluster_is_refused(
     stage: Stage, partition: int, cluster_id: str, code: Code
 ) -> None:
     assert await stage.refused(Caller(stage.service, partition, cluster_id)) is code
 
 
-async def test_a_partition_that_is_elsewhere_is_refused(stage: Stage) -> None:
+async def test_a_node_without_a_replica_of_the_partition_refuses_a_backup(stage: Stage) -> None:
     del stage.world.members[stage.leader].host.replicas[GroupId(2)]
     assert await stage.refused(Caller(stage.service, 1)) is Code.UNAVAILABLE

@@ -1,4 +1,4 @@
-"""Whom the leader of the meta group takes into the cluster, and whom it does not."""
+"""Which join requests the leader of the meta group accepts, and which it refuses."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ class Leader(MetaLeader):
         self.service = JoinService(self.view, self.calls, lambda: announced, self.met)
 
     async def asked(self, **other: Any) -> Any:
-        """The new replica id, or how the call ended."""
+        """Sends a join request. Returns the new replica id, or the error as text."""
         found = await asked(self.service.join, pb.JoinRequest(**(ASKS | other)))
         return found if isinstance(found, str) else found.replica_id
 
 
-async def test_a_newcomer_is_taken_in_once_however_often_it_asks() -> None:
+async def test_a_repeated_join_request_adds_the_node_only_once() -> None:
     leader = Leader()
     assert [await leader.asked(), await leader.asked()] == [4, 4]
     (command,) = leader.proposed
@@ -50,7 +50,7 @@ async def test_a_newcomer_is_taken_in_once_however_often_it_asks() -> None:
     assert leader.map.partitions_of(ReplicaId(4)) == ()
 
 
-async def test_a_name_is_given_once() -> None:
+async def test_a_node_cannot_join_with_a_name_that_is_in_use() -> None:
     leader = Leader()
     said = await leader.asked(node_id="n2")
     assert said == (
@@ -63,7 +63,7 @@ async def test_a_name_is_given_once() -> None:
     assert leader.proposed == []
 
 
-async def test_two_nodes_that_run_do_not_share_an_address() -> None:
+async def test_a_node_cannot_join_with_the_address_of_a_running_node() -> None:
     leader = Leader()
     address = leader.map.nodes[1].address
     assert f"node n2 already uses {address}" in await leader.asked(address=address)
@@ -72,7 +72,9 @@ async def test_two_nodes_that_run_do_not_share_an_address() -> None:
 
 
 @pytest.mark.parametrize("announced", ["", "elsewhere:1"])
-async def test_a_newcomer_waits_for_the_address_of_a_node_that_has_moved(announced: str) -> None:
+async def test_a_join_waits_until_the_previous_user_of_its_address_reports_a_new_one(
+    announced: str,
+) -> None:
     leader = Leader()
     leader.met[ReplicaId(2)] = PeerHandshake("c", 1, 1, announced)
     said = await leader.asked(address=leader.map.nodes[1].address)
@@ -91,8 +93,10 @@ async def test_an_older_release_does_not_join_a_newer_cluster() -> None:
         ({"n1": 1, "n2": 1, "n3": 1}, "UNAVAILABLE: .* the new release$"),
     ],
 )
-async def test_until_all_nodes_are_upgraded_none_joins(levels: dict[str, int], said: str) -> None:
-    """Those that are silent may come back with the old release."""
+async def test_no_node_joins_until_all_nodes_are_upgraded(
+    levels: dict[str, int], said: str
+) -> None:
+    """Unreachable nodes may come back with the old release."""
     leader = Leader(map_of(3, 2), **levels)
     assert re.match(said, await leader.asked())
     assert leader.proposed == []

@@ -1,4 +1,4 @@
-"""Whom the leader of the meta group lets lead."""
+"""`PreferLeaders` calls: how the leader of the meta group sets the preferred leaders."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.partition.maps import map_of
 
 
 class Leader:
-    """The leader of the meta group."""
+    """A fake leader of the meta group, with an admin service."""
 
     def __init__(self, cluster_map: ClusterMap | None) -> None:
         self.map = cluster_map
@@ -50,7 +50,8 @@ class Leader:
         return map_to_wire(self.map, Limits(), {})
 
     async def asked(self, node_id: str) -> list[ReplicaId] | str:
-        """Whom the map then prefers, by partition, or how the call ended."""
+        """Calls `PreferLeaders`. Returns each partition's preferred leader, or the error as
+        text."""
         request = pb.PreferLeadersRequest(node_id=node_id)
         try:
             response = await with_error_status(self.service.prefer_leaders)(request, object())
@@ -71,14 +72,14 @@ async def test_leaders_are_gathered_and_spread_each_by_one_command() -> None:
     assert leader.proposed == 2
 
 
-async def test_a_node_that_is_not_there_is_named_with_those_that_are() -> None:
+async def test_the_error_for_an_unknown_node_lists_the_existing_nodes() -> None:
     leader = Leader(map_of(3, 6))
     said = await leader.asked("n9")
     assert said == "INVALID_ARGUMENT definite: node is 'n9'; the cluster has n1, n2, n3"
     assert leader.proposed == 0
 
 
-async def test_who_cannot_decide_says_so() -> None:
+async def test_a_node_that_cannot_propose_the_change_reports_why() -> None:
     leader = Leader(map_of(3, 6))
     leader.is_leader = False
     assert "does not lead the meta group" in str(await leader.asked("n1"))
@@ -88,7 +89,7 @@ async def test_who_cannot_decide_says_so() -> None:
     assert re.match("UNAVAILABLE definite: .*handed over", str(await leader.asked("n1")))
 
 
-async def test_what_no_majority_has_answered_may_still_come(
+async def test_a_proposal_that_times_out_without_a_quorum_has_an_unknown_outcome(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(admin_service, "_PREFER_TIMEOUT_S", 0.02)

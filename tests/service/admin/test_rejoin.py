@@ -1,4 +1,4 @@
-"""How a node asks for a new place: again and again, until somebody can say yes or no."""
+"""A rejoining node retries its request for a new replica id until it is granted or refused."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def fails(code: Code, details: str) -> Answer:
 
 
 class Nodes:
-    """Those that can be asked; each gives its answers in turn, the last one for ever."""
+    """The reachable nodes. Each returns its responses in order, and repeats the last forever."""
 
     def __init__(self, **answers: list[Answer]) -> None:
         self.answers = answers
@@ -87,7 +87,7 @@ async def ask(nodes: Nodes, *endpoints: str) -> AssignedIdentity:
     return await request_rejoin(QUESTION, endpoints, nodes.open, Random(1))
 
 
-async def test_whoever_knows_gives_the_place_and_says_who_the_others_are() -> None:
+async def test_a_rejoin_returns_the_new_replica_id_and_the_addresses_of_all_nodes() -> None:
     nodes = Nodes(a=[lambda _request: PLACE])
     place = await ask(nodes, "a", "nobody")
     assert place == AssignedIdentity(
@@ -99,17 +99,19 @@ async def test_whoever_knows_gives_the_place_and_says_who_the_others_are() -> No
     assert nodes.is_open == 0
 
 
-async def test_it_asks_until_there_is_an_answer() -> None:
+async def test_a_rejoin_is_retried_until_a_node_grants_it() -> None:
     unavailable = fails(Code.UNAVAILABLE, "no leader")
     silent = fails(Code.DEADLINE_EXCEEDED, "")
     old = fails(Code.UNIMPLEMENTED, "an older node")
     nodes = Nodes(a=[unavailable, silent, unavailable, lambda _request: PLACE], b=[old])
     assert (await ask(nodes, "a", "b", "nobody")).replica == 4
-    assert len({request.new_life for _, request in nodes.asked}) == 1, "always for the same life"
+    assert len({request.new_life for _, request in nodes.asked}) == 1, (
+        "every retry names the same incarnation"
+    )
     assert nodes.is_open == 0
 
 
-async def test_a_refusal_ends_it() -> None:
+async def test_a_refused_rejoin_is_not_retried() -> None:
     refusal = fails(Code.FAILED_PRECONDITION, "it may be the last copy")
     nodes = Nodes(a=[refusal])
     with pytest.raises(
@@ -119,6 +121,6 @@ async def test_a_refusal_ends_it() -> None:
     assert nodes.is_open == 0
 
 
-async def test_where_there_is_nobody_to_ask_it_may_be_the_last_copy() -> None:
+async def test_a_rejoin_without_endpoints_fails_because_it_may_be_the_last_copy() -> None:
     with pytest.raises(ConfigurationError, match="may be the last copy"):
         await ask(Nodes())

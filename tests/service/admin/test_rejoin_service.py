@@ -1,4 +1,4 @@
-"""Whom the leader of the meta group gives a new place, and whom it does not."""
+"""Which rejoin requests the leader of the meta group grants a new replica id."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ ASKS = pb.RejoinRequest(node_id="n2", replica_id=2, life=22, new_life=44)
 
 
 class Leader:
-    """The leader of the meta group, replica 1, which leads all else, too, and the other nodes."""
+    """Fakes replica 1, which leads the meta group and all partitions, and the other nodes."""
 
     def __init__(self, cluster_map: ClusterMap | None = THREE_NODES) -> None:
         self.map = cluster_map
@@ -47,7 +47,7 @@ class Leader:
         self.leader: ReplicaId | None = ReplicaId(1)
         self.silence = {ReplicaId(2): 100, ReplicaId(3): 0}
         self.voters = set(INCARNATIONS)
-        """The voters that its own replica of the meta group knows."""
+        """The voters according to this node's replica of the meta group."""
         self.led_voters: dict[int, list[int]] = {group: [1, 2, 3] for group in range(3)}
         self.changing: set[int] = set()
         self.proposed = 0
@@ -98,7 +98,7 @@ class Leader:
             ]
         )
 
-    # As the channel to any other node
+    # The interface of a channel to any other node
 
     async def call(self, method: Method[Any, Any], request: Any, _timeout_s: float) -> Any:
         if method is REJOIN:
@@ -110,7 +110,7 @@ class Leader:
         pass
 
     async def asked(self, request: pb.RejoinRequest = ASKS) -> int | str:
-        """The new replica id, or how the call ended."""
+        """Sends a rejoin request. Returns the new replica id, or the error as text."""
         try:
             response = await with_error_status(self.service.rejoin)(request, object())
         except CallFailed as end:
@@ -126,7 +126,7 @@ def asks(**fields: Any) -> pb.RejoinRequest:
     return request
 
 
-async def test_a_place_is_given_once_however_often_it_is_asked_for() -> None:
+async def test_a_repeated_rejoin_request_assigns_only_one_replica_id() -> None:
     leader = Leader()
     assert await leader.asked() == 4
     assert await leader.asked() == 4
@@ -136,7 +136,7 @@ async def test_a_place_is_given_once_however_often_it_is_asked_for() -> None:
 @pytest.mark.parametrize(
     ("request_", "answer"),
     [
-        (asks(replica_id=0, life=0), 4),  # wiped: nothing is known, but nobody is heard
+        (asks(replica_id=0, life=0), 4),  # wiped: no proof, but the old replica is silent
         (
             asks(life=23),
             "FAILED_PRECONDITION: .* knows replica 2 of node n2 by another incarnation",
@@ -149,7 +149,7 @@ async def test_a_place_is_given_once_however_often_it_is_asked_for() -> None:
         (asks(node_id="n9"), "FAILED_PRECONDITION: cluster c-1 has no node n9"),
     ],
 )
-async def test_it_has_to_be_the_node_itself_that_asks(
+async def test_a_rejoin_request_must_match_the_identity_of_the_node(
     request_: pb.RejoinRequest, answer: int | str
 ) -> None:
     leader = Leader()
@@ -161,12 +161,12 @@ async def test_it_has_to_be_the_node_itself_that_asks(
         assert leader.proposed == 0
 
 
-async def test_without_proof_nobody_is_replaced_who_is_heard() -> None:
+async def test_a_running_replica_is_not_replaced_without_proof_of_identity() -> None:
     leader = Leader()
     leader.silence[ReplicaId(2)] = 3
     said = await leader.asked(asks(replica_id=0, life=0))
     assert said == "UNAVAILABLE: replica 2 of node n2 is still running"
-    assert await leader.asked() == 4, "its data prove who it was"
+    assert await leader.asked() == 4, "its data prove its identity"
 
 
 @pytest.mark.parametrize(
@@ -176,7 +176,9 @@ async def test_without_proof_nobody_is_replaced_who_is_heard() -> None:
         (map_of(2, 1), "the cluster has 2 nodes"),
     ],
 )
-async def test_the_last_copy_stays(cluster_map: ClusterMap, reason: str) -> None:
+async def test_a_replica_that_may_be_the_last_copy_is_not_replaced(
+    cluster_map: ClusterMap, reason: str
+) -> None:
     leader = Leader(cluster_map)
     said = str(await leader.asked())
     assert said.startswith("FAILED_PRECONDITION")
@@ -184,8 +186,8 @@ async def test_the_last_copy_stays(cluster_map: ClusterMap, reason: str) -> None
     assert leader.proposed == 0
 
 
-async def test_a_node_that_was_only_about_to_vote_is_not_needed() -> None:
-    """The map has made it the only voter, and it lost its data before the group followed."""
+async def test_a_node_that_was_about_to_become_the_only_voter_can_rejoin() -> None:
+    """The map made it the only voter, but it lost its data before the group was reconfigured."""
     leader = Leader(replace(levelled(THREE_NODES), meta_voters=(ReplicaId(2),)))
     leader.voters, leader.led_voters[META_GROUP] = {ReplicaId(1)}, [1]
     request = asks(level=1)
@@ -195,7 +197,7 @@ async def test_a_node_that_was_only_about_to_vote_is_not_needed() -> None:
     assert leader.map.voters == (1,)
 
 
-async def test_a_group_without_a_leader_is_waited_for() -> None:
+async def test_a_rejoin_waits_for_a_group_without_a_leader() -> None:
     for group, name in ((0, "the meta group"), (2, "partition 1")):
         leader = Leader()
         del leader.led_voters[group]
@@ -203,7 +205,7 @@ async def test_a_group_without_a_leader_is_waited_for() -> None:
 
 
 @pytest.mark.parametrize(("voters", "is_changing"), [([1, 2, 9], False), ([1, 2, 3], True)])
-async def test_a_group_whose_voters_are_not_yet_those_of_the_map_is_waited_for(
+async def test_a_rejoin_waits_for_a_group_whose_membership_is_changing(
     voters: list[int], is_changing: bool
 ) -> None:
     leader = Leader()
@@ -213,11 +215,11 @@ async def test_a_group_whose_voters_are_not_yet_those_of_the_map_is_waited_for(
     assert leader.proposed == 0
 
 
-async def test_before_the_cluster_begins_nobody_is_given_a_place() -> None:
+async def test_a_rejoin_is_refused_while_the_cluster_is_starting() -> None:
     assert await Leader(None).asked() == "UNAVAILABLE: the cluster is still starting"
 
 
-async def test_other_nodes_pass_the_call_on_once() -> None:
+async def test_a_follower_forwards_a_rejoin_request_at_most_once() -> None:
     node = Leader()
     node.is_leader, node.leader = False, ReplicaId(3)
     assert await node.asked() == 9

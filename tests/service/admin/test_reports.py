@@ -1,4 +1,4 @@
-"""What the planner hears of nodes and groups: all are asked, and who is silent holds up nobody."""
+"""Status reports for the rebalancer: all nodes are polled, and a silent one blocks no other."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CAME = member_of(ReplicaId(2), 7)
 
 
 def status(replica: int, *, leads: int) -> pb.StatusResponse:
-    """Of a node that leads a group and follows two."""
+    """Returns the status of a node that leads one group and follows two."""
     led = pb.ReplicaStatus(
         group_id=leads, role="leader", term=3, voter_member_ids=[1, CAME], ready_member_ids=[1]
     )
@@ -30,7 +30,7 @@ def status(replica: int, *, leads: int) -> pb.StatusResponse:
 
 
 class Cluster:
-    """Node 1, which asks, node 2, and node 3, which does not answer."""
+    """Three nodes: node 1 polls, node 2 responds, and node 3 does not."""
 
     def __init__(self) -> None:
         self.asked: list[str] = []
@@ -64,13 +64,13 @@ class Way:
         pass
 
 
-async def test_all_other_nodes_are_asked_once_at_a_time() -> None:
+async def test_all_other_nodes_are_polled_with_one_poll_in_flight_at_a_time() -> None:
     cluster = Cluster()
     reports = cluster.reports
     assert [reports.start_poll(), reports.start_poll()] == [True, False]
     assert reports.count == 0
     await reports.refresh()
-    assert reports.count == 2, "what was under way began too early"
+    assert reports.count == 2, "the poll in flight began too early for the refresh"
     assert cluster.asked == cluster.addresses[1:] * 2
     assert reports.nodes() == {
         1: NodeReport(0, 1000),

@@ -1,4 +1,4 @@
-"""What an operator may ask of the cluster's shape, and what is refused with a reason."""
+"""Requests to drain or remove nodes and to pause rebalancing, and why some are refused."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ REMOVE_DEAD, PAUSE, RESUME = pb.CHANGE_REMOVE_DEAD, pb.CHANGE_PAUSE, pb.CHANGE_R
 
 
 class Leader(MetaLeader):
-    """Knows all of `cluster`, whose groups follow when it is told to."""
+    """A meta leader with complete reports of `cluster`, whose partitions move only on demand."""
 
     def __init__(self, cluster: ElasticCluster) -> None:
         super().__init__(cluster.map)
@@ -51,14 +51,14 @@ class Leader(MetaLeader):
         self.begin_with_fresh_map += 1
 
     async def asked(self, change: pb.Change, node: str = "", **more: Any) -> bool | str:
-        """Whether it is done, or how the call ended."""
+        """Sends a reshape request. Returns whether the change is done, or the error as text."""
         request = pb.ReshapeRequest(change=change, node_id=node, **more)
         found = await asked(self.service.reshape, request)
         self.cluster.map = self.map
         return found if isinstance(found, str) else bool(found.is_done)
 
     def rest(self) -> None:
-        """All partitions move that have to."""
+        """Completes all necessary partition moves."""
         self.cluster.rest()
         self.map = self.cluster.map
 
@@ -76,11 +76,11 @@ async def test_a_node_is_drained_and_then_removed() -> None:
     leader.rest()
     assert await leader.asked(REMOVE, "n4", replica_id=4) is True
     assert leader.map.replica(ReplicaId(4)) is None
-    assert await leader.asked(REMOVE, "n4", replica_id=4) is True, "the first answer was lost"
+    assert await leader.asked(REMOVE, "n4", replica_id=4) is True, "a retry after a lost response"
 
 
 async def test_a_new_node_of_the_same_name_is_not_removed_in_place_of_the_old_one() -> None:
-    """The first answer was lost, and the machine was set up anew before the client asked again."""
+    """The first response was lost, and the machine was reinstalled before the client retried."""
     leader = Leader(settled(elastic(4)))
     await leader.asked(DRAIN, "n4")
     leader.rest()
@@ -92,7 +92,7 @@ async def test_a_new_node_of_the_same_name_is_not_removed_in_place_of_the_old_on
 
 
 async def test_a_node_is_not_removed_while_the_meta_group_counts_its_vote() -> None:
-    """The map gives it none any more, and the group has yet to follow."""
+    """The map no longer lists it as a voter, but the Raft configuration still does."""
     leader = Leader(settled(elastic(4)))
     leader.configuration = Configuration(frozenset(map(MemberId, (1, 2, 4))))
     await leader.asked(DRAIN, "n4")
@@ -114,14 +114,14 @@ async def test_a_late_request_does_not_undo_a_later_one() -> None:
     assert leader.proposed == [PauseBalance(True), PauseBalance(False)]
 
 
-async def test_an_undrained_node_stays() -> None:
+async def test_undraining_a_node_cancels_its_drain() -> None:
     leader = Leader(settled(elastic(4)))
     for change in (UNDRAIN, DRAIN, UNDRAIN):
         assert await leader.asked(change, "n4") is True
     assert leader.proposed == [SetDraining("n4", True), SetDraining("n4", False)]
 
 
-async def test_what_cannot_end_is_refused_by_what_is_known_now() -> None:
+async def test_an_impossible_drain_is_refused_based_on_fresh_reports() -> None:
     leader = Leader(settled(elastic(3)))
     said = "INVALID_ARGUMENT: node n3 cannot be drained: 3 replicas of each partition need 3 nodes"
     for change in (DRAIN, UNDRAIN):
@@ -154,20 +154,20 @@ async def test_a_drain_does_not_wait_for_a_majority_that_is_gone(
     assert "has no leader: too few of its replicas answer" in said
 
 
-async def test_a_wrong_name_is_answered_by_the_right_ones() -> None:
+async def test_the_error_for_an_unknown_node_lists_the_existing_nodes() -> None:
     said = "INVALID_ARGUMENT: there is no node n33 in this cluster; it has n1, n2, n3"
     assert await Leader(settled(elastic(3))).asked(DRAIN, "n33") == said
 
 
-async def test_a_leader_that_was_replaced_answers_by_no_old_map() -> None:
-    """It was paused. Meanwhile n4 has joined the cluster, as another node has decided."""
+async def test_a_deposed_leader_does_not_respond_from_its_stale_map() -> None:
+    """The leader was paused. Meanwhile, its successor has admitted n4 to the cluster."""
     leader = Leader(settled(elastic(3)))
     leader.was_deposed = True
     said = "UNAVAILABLE: this node does not lead the group"
     assert str(await leader.asked(DRAIN, "n4")).startswith(said)
 
 
-async def test_a_dead_node_is_removed_when_others_have_what_it_held() -> None:
+async def test_a_dead_node_is_removed_once_its_partitions_have_moved() -> None:
     leader = Leader(settled(elastic(4)))
     assert "node n2 is not dead: it answers" in str(await leader.asked(REMOVE_DEAD, "n2"))
     leader.cluster.fail(2)
@@ -185,7 +185,7 @@ async def test_a_dead_node_is_removed_when_others_have_what_it_held() -> None:
         ((RESUME,), []),
     ],
 )
-async def test_balance_is_paused_once(
+async def test_pausing_and_resuming_the_rebalancer_are_idempotent(
     changes: tuple[pb.Change, ...], proposed: list[MetaCommand]
 ) -> None:
     leader = Leader(settled(elastic(3)))
@@ -194,14 +194,14 @@ async def test_balance_is_paused_once(
     assert leader.proposed == proposed
 
 
-async def test_before_an_upgrade_is_complete_nothing_is_changed() -> None:
+async def test_reshaping_is_refused_until_an_upgrade_is_complete() -> None:
     cluster = elastic(3)
     cluster.map = map_of(3)
     said = "UNAVAILABLE: the nodes of a cluster can only change when all have reported"
     assert str(await Leader(cluster).asked(PAUSE)).startswith(said)
 
 
-def test_the_shape_says_who_holds_what_and_what_waits() -> None:
+def test_the_shape_reports_partitions_votes_and_wait_reasons_per_node() -> None:
     leader = Leader(settled(elastic(4)))
     leader.planning.last_plan = Plan(
         (), {ReplicaId(0): "why all wait", ReplicaId(2): "why n2 waits"}

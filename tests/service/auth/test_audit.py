@@ -1,4 +1,4 @@
-"""What the audit log says, and that callers cannot forge lines of the log."""
+"""What the audit log records, and that callers cannot forge log lines."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_every_refusal_is_counted_in_one_line_a_minute(clock: SimpleNamespace) -
     assert [each.get("times", 1) for each in logs] == [1, 59, 10, 1]
 
 
-def test_strangers_of_one_host_do_not_hide_those_of_another() -> None:
+def test_refusals_of_anonymous_callers_from_one_host_do_not_hide_those_of_another() -> None:
     with capture_logs() as logs:
         for peer in ("a:1", "a:2", "b:1"):
             audit.log_refusal(

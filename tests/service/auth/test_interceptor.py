@@ -1,4 +1,4 @@
-"""Who is let in at the door of a call."""
+"""Authentication and authorization of calls by `AuthInterceptor`."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ RESHAPE, BACKUP, JOIN = (f"/kvstore.v1.Admin/{name}" for name in ("Reshape", "Ba
 
 
 class Call:
-    """A call, as far as the door looks at it."""
+    """The parts of a call's context that the interceptor uses."""
 
     def __init__(self, caller: Caller, headers: Headers = ()) -> None:
         self.caller = caller
@@ -53,7 +53,7 @@ class Call:
 
 
 class Meta:
-    """Users and nodes."""
+    """A fake meta state machine, with users and the cluster map."""
 
     def __init__(self) -> None:
         self.map = map_of(3)
@@ -61,19 +61,19 @@ class Meta:
         self.give("alice", "app")
 
     def give(self, user: str, *roles: str) -> None:
-        """The only user has these roles from now on."""
+        """Makes `user` the only user, with these roles."""
         tokens = (cast("TokenHash", hash_token(TOKEN)),)
         self.access = Access(self.access.epoch + 1, ROLES, [User(user, roles, tokens)])
 
 
 class Door:
-    """Every call is answered with who made it."""
+    """Runs calls through an `AuthInterceptor`, to a handler that returns the caller's context."""
 
     def __init__(self, *, is_on: bool = True, news_s: float = 10.0) -> None:
         self.meta = Meta()
         self.now_s = 10.0
         self.news_s = news_s
-        """All changes of users up to then are known here."""
+        """This node knows all changes of users up to this time."""
         self.keeper = AuthInterceptor(
             cast("MetaStateMachine", self.meta),
             lambda: self.now_s,
@@ -116,12 +116,12 @@ def with_her_token() -> Call:
     return Call(Caller("[::1]:1"), with_token(TOKEN).headers)
 
 
-async def test_a_method_that_is_missing_in_the_table_stops_the_start(door: Door) -> None:
+async def test_a_method_without_a_defined_permission_fails_at_startup(door: Door) -> None:
     with pytest.raises(InvariantViolation, match="no permission is defined for"):
         await door("/kvstore.v1.KV/New", with_her_token())
 
 
-async def test_whom_a_token_names_is_known_by_its_rights(door: Door) -> None:
+async def test_a_token_identifies_its_user_and_the_users_rights(door: Door) -> None:
     caller_context = await door(GET, with_her_token())
     assert caller_context is not None
     assert caller_context.caller.user == "alice"
@@ -130,7 +130,7 @@ async def test_whom_a_token_names_is_known_by_its_rights(door: Door) -> None:
     door.meta.give("alice", "all")
     caller_context = await door(GET, with_her_token())
     assert caller_context is not None
-    assert caller_context.restricted_rights is None  # no key has to be looked at
+    assert caller_context.restricted_rights is None  # no key needs a check
 
 
 def test_a_call_without_a_task_runs_as_its_caller_and_leaves_no_identity_behind(door: Door) -> None:
@@ -146,18 +146,20 @@ def test_a_call_that_may_be_refused_does_not_begin_without_a_task(door: Door) ->
     assert just_started.begin(GET, with_her_token()) is None
 
 
-async def test_who_shows_nothing_or_a_wrong_token_is_a_stranger(door: Door) -> None:
+async def test_a_call_without_credentials_or_with_a_wrong_token_is_unauthenticated(
+    door: Door,
+) -> None:
     assert await door.refused(GET, Call(Caller("a"))) is Code.UNAUTHENTICATED
     wrong = Call(Caller("a"), with_token(new_token()).headers)
     assert await door.refused(GET, wrong) is Code.UNAUTHENTICATED
-    # A certificate does not help whose token was revoked.
+    # A valid certificate does not make up for a revoked token.
     wrong.caller = Caller("a", user="alice")
     assert await door.refused(GET, wrong) is Code.UNAUTHENTICATED
     wrong.caller = Caller("a", node="n1")
     assert await door.refused(JOIN, wrong) is Code.UNAUTHENTICATED
 
 
-async def test_one_connection_may_bring_calls_of_several(door: Door) -> None:
+async def test_each_call_on_a_connection_is_authenticated_separately(door: Door) -> None:
     call = with_her_token()
     assert await door(GET, call)
     shown, call.headers = call.headers, {}
@@ -166,7 +168,7 @@ async def test_one_connection_may_bring_calls_of_several(door: Door) -> None:
     assert await door(GET, call)
 
 
-async def test_a_revoked_token_is_refused_on_connections_that_have_shown_it(door: Door) -> None:
+async def test_a_revoked_token_is_refused_on_connections_that_have_used_it(door: Door) -> None:
     call = with_her_token()
     assert await door(GET, call)
     door.meta.access = Access(9, ROLES, [User("alice", ("app",))])
@@ -181,10 +183,10 @@ async def test_calls_that_manage_the_cluster_are_for_admins_and_nodes(door: Door
     assert await door(RESHAPE, with_her_token())
     assert await door(RESHAPE, Call(Caller("a", node="n1")))
     assert await door.refused(JOIN, with_her_token()) is Code.PERMISSION_DENIED
-    await door(JOIN, Call(Caller("a", node="n9")))  # it is about to become one
+    await door(JOIN, Call(Caller("a", node="n9")))  # not in the map yet: it is joining
 
 
-async def test_a_node_that_passes_a_call_on_may_only_do_what_the_user_may(door: Door) -> None:
+async def test_a_forwarded_call_has_only_the_rights_of_its_user(door: Door) -> None:
     node = Caller("a", node="n1")
     caller_context = await door(GET, Call(node, forwarding_login("alice").headers))
     assert caller_context is not None
@@ -193,24 +195,24 @@ async def test_a_node_that_passes_a_call_on_may_only_do_what_the_user_may(door: 
     assert await door.refused(RESHAPE, call) is Code.PERMISSION_DENIED
     assert await door.refused(JOIN, call) is Code.PERMISSION_DENIED
     for caller, user in (
-        (node, ""),  # for somebody who has not said who he is
+        (node, ""),  # forwarded for an anonymous caller
         (node, "carol"),
         (Caller("a"), "alice"),
         (Caller("a", user="alice"), "alice"),
-        (Caller("a", node="n9"), "alice"),  # has left, or never was there
+        (Caller("a", node="n9"), "alice"),  # removed, or never a member
     ):
         call = Call(caller, forwarding_login(user).headers)
         assert await door.refused(GET, call) is Code.UNAUTHENTICATED
 
 
-async def test_a_node_that_was_removed_manages_nothing_any_more(door: Door) -> None:
+async def test_a_removed_node_loses_its_admin_rights(door: Door) -> None:
     call = Call(Caller("a", node="n3"))
     assert await door(RESHAPE, call)
     door.meta.map = map_of(2)
     assert await door.refused(RESHAPE, call) is Code.PERMISSION_DENIED
 
 
-async def test_nodes_may_end_the_transactions_of_others_and_read_nothing(door: Door) -> None:
+async def test_nodes_may_resolve_transactions_but_not_read_keys(door: Door) -> None:
     call = Call(Caller("a", node="n3"))
     caller_context = await door(GET, call)
     assert caller_context is not None
@@ -224,7 +226,7 @@ async def test_nodes_may_end_the_transactions_of_others_and_read_nothing(door: D
     assert not caller_context.restricted_rights.may_resolve_transactions
 
 
-async def test_a_long_call_ends_when_its_keys_may_not_be_read_any_more(door: Door) -> None:
+async def test_a_long_call_ends_when_its_user_loses_read_permission(door: Door) -> None:
     under_way = asyncio.Event()
 
     async def wait(_request: object, _context: object) -> None:
@@ -245,7 +247,7 @@ async def test_a_long_call_ends_when_its_keys_may_not_be_read_any_more(door: Doo
     task.cancel()
 
 
-async def test_a_backup_ends_when_not_all_keys_may_be_read_any_more(door: Door) -> None:
+async def test_a_backup_ends_when_its_user_loses_permission_to_read_all_keys(door: Door) -> None:
     assert await door.refused(BACKUP, with_her_token()) is Code.PERMISSION_DENIED
     door.meta.give("alice", "all")
     call = with_her_token()
@@ -263,8 +265,8 @@ async def test_a_backup_ends_when_not_all_keys_may_be_read_any_more(door: Door) 
     task.cancel()
 
 
-async def test_where_permissions_are_off_everybody_may_do_everything() -> None:
-    """And a node still says for whom it passes a call on: others may ask."""
+async def test_everything_is_allowed_when_auth_is_off() -> None:
+    """The user is still identified: a call may be forwarded to a node that has auth on."""
     door = Door(is_on=False)
     for call in (Call(Caller("a")), with_her_token()):
         caller_context = await door(GET, call)
@@ -274,7 +276,7 @@ async def test_where_permissions_are_off_everybody_may_do_everything() -> None:
         assert await door(RESHAPE, call)
 
 
-async def test_a_token_that_this_node_learns_of_only_now_counts(
+async def test_a_token_that_the_node_learns_of_during_the_delay_is_accepted(
     door: Door, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     known = door.meta.access
@@ -288,7 +290,7 @@ async def test_a_token_that_this_node_learns_of_only_now_counts(
     assert await door(GET, with_her_token())
 
 
-async def test_a_node_that_does_not_know_the_cluster_yet_sends_callers_to_others(
+async def test_a_node_without_a_cluster_map_responds_unavailable(
     door: Door,
 ) -> None:
     door.meta.map = cast("Any", None)
@@ -296,10 +298,10 @@ async def test_a_node_that_does_not_know_the_cluster_yet_sends_callers_to_others
     assert await door.refused(GET, with_her_token()) is Code.UNAVAILABLE
 
 
-async def test_a_node_that_has_lost_the_others_sends_those_whom_it_would_refuse_to_them(
+async def test_an_isolated_node_responds_unavailable_instead_of_denying(
     door: Door,
 ) -> None:
-    """They may have a token or a role of which this one has not heard."""
+    """The caller may have a token or a role that this node has not learned of."""
     door.now_s = door.news_s + 60.0
     assert await door(GET, with_her_token())
     wrong = Call(Caller("a"), with_token(new_token()).headers)
@@ -315,7 +317,7 @@ async def test_a_node_that_has_lost_the_others_sends_those_whom_it_would_refuse_
     assert await door.refused(GET, wrong) is Code.UNAUTHENTICATED
 
 
-async def test_a_node_that_was_away_serves_no_keys_before_it_has_caught_up() -> None:
+async def test_a_restarted_node_serves_no_keys_before_it_has_caught_up() -> None:
     door = Door(news_s=9.0)
     door.meta.give("alice", "all")
     assert await door.refused(GET, with_her_token()) is Code.UNAVAILABLE
@@ -326,7 +328,7 @@ async def test_a_node_that_was_away_serves_no_keys_before_it_has_caught_up() -> 
     assert await door(GET, with_her_token())
 
 
-async def test_a_node_that_finds_no_others_goes_on_with_the_users_that_it_knows() -> None:
+async def test_a_node_that_cannot_catch_up_falls_back_to_the_users_that_it_knows() -> None:
     door = Door(news_s=9.0)
     door.now_s += 4.0
     door.keeper.tick()

@@ -1,4 +1,4 @@
-"""What a user may do with keys: the operations of a command, and reads."""
+"""Key permissions of a user, for the operations of a command and for reads."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def allows(kind: int, key: bytes, argument: bytes = b"") -> bool:
     return not denied_places((kind, key, argument))
 
 
-def test_each_operation_is_judged_for_itself() -> None:
+def test_each_operation_is_authorized_separately() -> None:
     simple = [(PUT, each, b"x") for each in (BOTH, READ, WRITE, NONE, WRITE)]
     assert denied_places(*simple) == (1, 3)
     touch = encode_change(Mutation(Action.TOUCH))
@@ -70,7 +70,7 @@ def test_each_operation_is_judged_for_itself() -> None:
     ],
     ids=["previous", "condition", "sum"],
 )
-def test_a_write_that_tells_of_the_value_needs_to_read(change: Mutation) -> None:
+def test_a_write_that_reveals_the_value_needs_read_permission(change: Mutation) -> None:
     argument = encode_change(change)
     assert [allows(CHANGE, key, argument) for key in (BOTH, READ, WRITE)] == [True, False, False]
 
@@ -86,14 +86,14 @@ def test_a_transaction_may_check_only_ranges_that_its_user_may_read() -> None:
     assert not allows_range(WRITE, WRITE + b"z")
 
 
-def test_an_anchor_key_serves_only_to_clean_up() -> None:
+def test_an_anchor_key_allows_only_resolve_and_forget() -> None:
     allowed = {
         kind for kind in (PUT, DELETE, *STEP_KINDS[2:]) if allows(kind, ANCHOR_PREFIX + b"1")
     }
     assert allowed == {OperationKind.RESOLVE, OperationKind.FORGET}
 
 
-def test_a_write_may_depend_on_whether_there_is_such_a_key() -> None:
+def test_a_condition_on_existence_or_revision_needs_no_read_permission() -> None:
     for change in (
         Mutation(Action.PUT, b"x", if_absent=True),
         Mutation(Action.DELETE, if_revision=3),
@@ -101,8 +101,8 @@ def test_a_write_may_depend_on_whether_there_is_such_a_key() -> None:
         assert allows(CHANGE, WRITE, encode_change(change))
 
 
-def test_a_token_of_a_lock_is_shown_only_by_those_who_may_write_the_lock() -> None:
-    """It shuts out all earlier holders."""
+def test_a_fencing_token_needs_write_permission_for_its_lock() -> None:
+    """A fencing token locks out all earlier holders of the lock."""
     for lock, is_allowed in ((BOTH, True), (WRITE, True), (READ, False), (NONE, False)):
         change = Mutation(Action.PUT, b"x", fence=Fence(lock, 1))
         assert allows(CHANGE, BOTH, encode_change(change)) is is_allowed
@@ -119,10 +119,10 @@ def test_a_token_of_a_lock_is_shown_only_by_those_who_may_write_the_lock() -> No
         (NONE, OperationKind.GET, READ, False),
     ],
 )
-def test_all_of_a_transaction_has_to_be_allowed(
+def test_every_part_of_a_transaction_must_be_allowed(
     compared: bytes, kind: OperationKind, key: bytes, is_allowed: bool
 ) -> None:
-    """In both branches: which one is done tells of a value, too."""
+    """Both branches are checked: which one runs also reveals something about a value."""
     comparison = Comparison(compared, Subject.VALUE, Relation.EQUAL, b"x")
     branch = Operations(bytes((kind,)), [key], [b""])
     for branches in ((branch, Operations()), (Operations(), branch)):
@@ -172,17 +172,17 @@ def test_the_operations_of_leaders_are_denied_to_users(kind: int) -> None:
     assert list(key_checks.denied_operations(command, RIGHTS)) == [0]
 
 
-def test_reads_are_of_keys_that_may_be_read() -> None:
+def test_a_read_needs_read_permission_for_each_key() -> None:
     require_read_permission([BOTH, READ], RIGHTS)
     with pytest.raises(OperationsDenied) as caught:
         require_read_permission([BOTH, WRITE, READ, NONE], RIGHTS)
     assert decode_positions(caught.value.encoded_positions) == (1, 3)
 
 
-def test_scans_are_of_ranges_that_may_be_read_as_a_whole() -> None:
+def test_a_scan_needs_read_permission_for_its_whole_range() -> None:
     require_read_permission(Scan(b"read/", b"read0", 0, 1), RIGHTS)
     for start, end in ((b"read/", b"read1"), (b"", None), (b"write/", b"write0")):
         with pytest.raises(OperationsDenied, match="may not read all keys from"):
             require_read_permission(Scan(start, end, 0, 1), RIGHTS)
-        # This one reads nothing, and names no range of its own.
+        # Closing a view reads nothing, and has no range of its own.
         require_read_permission(Scan(start, end, 0, 1, view_action=ViewAction.CLOSE), RIGHTS)

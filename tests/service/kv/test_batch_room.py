@@ -1,4 +1,4 @@
-"""Answers that are large: a response never has more than a message can, and nothing is lost."""
+"""Large results: a response never exceeds the message size limit, and no result is lost."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ SectionOf = tuple[int, int, bytes]
 
 @pytest.fixture
 def world() -> World:
-    """A node alone, which leads everything."""
+    """A single node, which leads all groups."""
     world = World(size=1)
     world.until(world.serves)
     return world
@@ -50,7 +50,7 @@ def put(world: World, key: bytes, value: bytes = LARGE) -> None:
 
 
 async def ask(world: World, *sections: SectionOf) -> pb.BatchResponse:
-    """What one call is answered with."""
+    """Submits the sections as one call and returns the response."""
     request = pb.BatchRequest()
     for partition, kind, body in sections:
         request.partition_ids.append(partition)
@@ -69,7 +69,7 @@ def records_in(result: bytes) -> list[bytes | None]:
 
 
 @pytest.mark.parametrize("kind", [pb.SECTION_KIND_READ, pb.SECTION_KIND_READ_SESSION])
-async def test_a_read_is_answered_as_far_as_there_is_room(world: World, kind: int) -> None:
+async def test_a_read_returns_as_many_records_as_fit(world: World, kind: int) -> None:
     keys = keys_of(world, 0, 6)
     for key in keys:
         put(world, key, bytes(RESPONSE_BYTES_MAX // 4))
@@ -79,7 +79,7 @@ async def test_a_read_is_answered_as_far_as_there_is_room(world: World, kind: in
     assert len(records_in(response.results[0])) == 3, "with its header, a fourth is too much"
 
 
-async def test_a_read_is_answered_with_one_record_at_least(world: World) -> None:
+async def test_a_read_returns_at_least_one_record(world: World) -> None:
     keys = keys_of(world, 0, 2)
     put(world, keys[0])
     response = await ask(world, (0, pb.SECTION_KIND_READ, encode_list(keys)))
@@ -102,7 +102,7 @@ async def test_many_keys_are_read_part_by_part(world: World, size: int) -> None:
     assert None not in found
 
 
-async def test_what_does_not_fit_beside_others_is_to_be_asked_again(world: World) -> None:
+async def test_sections_that_do_not_fit_in_the_response_succeed_on_retry(world: World) -> None:
     sections: list[SectionOf] = []
     for partition in range(world.partitions):
         (key,) = keys_of(world, partition, 1)
@@ -117,7 +117,7 @@ async def test_what_does_not_fit_beside_others_is_to_be_asked_again(world: World
         response = await ask(world, *left)
         assert set(response.statuses) <= {OK, NO_ROOM}
         fitted = [each == OK for each in response.statuses]
-        assert any(fitted), "each call gets further"
+        assert any(fitted), "each call makes progress"
         answered += sum(fitted)
         asked += 1
         for section, result, fits in zip(left, response.results, fitted, strict=True):
@@ -128,7 +128,7 @@ async def test_what_does_not_fit_beside_others_is_to_be_asked_again(world: World
     assert asked == -(-len(sections) // 3), "three of them fit in a message"
 
 
-async def test_a_write_whose_answer_has_no_room_is_applied_and_answered_under_its_stamp(
+async def test_a_write_whose_result_does_not_fit_is_applied_once_and_its_retry_gets_it(
     world: World,
 ) -> None:
     sections: list[SectionOf] = []
@@ -155,10 +155,10 @@ async def test_a_write_whose_answer_has_no_room_is_applied_and_answered_under_it
         assert isinstance(results, Results)
         assert results.extras is not None
         assert all(len(extra or b"") > (16 << 20) - 100 for extra in results.extras)
-        assert again.revisions == [4], "two puts of before, and each change once"
+        assert again.revisions == [4], "two earlier puts, and each change once"
 
 
-async def test_ttls_are_told_as_what_is_left_of_them_without_values(world: World) -> None:
+async def test_a_ttl_read_returns_remaining_ttls_without_values(world: World) -> None:
     mortal, lasting, absent = keys_of(world, 0, 3)
     put(world, lasting)
     change = encode_change(Mutation(Action.PUT, b"value", ttl_ms=60_000))

@@ -1,4 +1,4 @@
-"""A large call reaches the host in waves, and no round serves reads for long."""
+"""A large call is submitted to the host in waves, and no round serves reads for long."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ async def answered(
     rights: Rights | None = None,
     ticks_left: Callable[[], int] = lambda: LONG_TICKS,
 ) -> tuple[list[SectionResult], list[int]]:
-    """Returns the answers to sections for partition 0, and how many were entered in each turn."""
+    """Returns the results of sections for partition 0, and how many were submitted per turn."""
     call, reply = call_of(kind, bodies)
     entered: list[Request] = []
     waves = WaveSubmitter(view_of(world), reply, ticks_left, rights)
@@ -70,26 +70,26 @@ def command(kind: int, keys: list[bytes], argument: bytes) -> bytes:
     return encode_command(bytes([kind]) * len(keys), keys, [argument] * len(keys))
 
 
-async def test_commands_for_one_partition_enter_one_by_one_in_order(world: World) -> None:
+async def test_commands_for_one_partition_are_submitted_one_by_one_in_order(world: World) -> None:
     put = command(OperationKind.PUT, keys_of(world, 0, 1), b"v")
     answers, turns = await answered(world, WRITE, [put] * 5)
     assert max(turns) == 1
     assert [answer.revision for answer in answers] == [1, 2, 3, 4, 5]
 
 
-async def test_scans_enter_a_few_at_a_time(world: World) -> None:
+async def test_scans_are_submitted_a_few_at_a_time(world: World) -> None:
     answers, turns = await answered(world, SCAN, [PAGE] * 200)
     assert {answer.status for answer in answers} == {Status.OK}
     assert max(turns) <= 20
 
 
-async def test_later_waves_are_not_entered_when_the_time_is_up(world: World) -> None:
+async def test_later_waves_are_not_submitted_after_the_deadline(world: World) -> None:
     answers, turns = await answered(world, SCAN, [PAGE] * 200, ticks_left=lambda: 0)
     assert sum(turns) <= 20
     assert {answer.status for answer in answers[sum(turns) :]} == {Status.UNAVAILABLE}
 
 
-async def test_a_denial_names_its_places_in_the_whole_command(world: World) -> None:
+async def test_a_denial_names_positions_in_the_whole_command(world: World) -> None:
     allowed, other = keys_of(world, 0, 2)
     access = Access(1, [Role("one", write=(allowed,))], [User("ada", ("one",))])
     keys = [other if place in (3, 2900) else allowed for place in range(3000)]
@@ -102,10 +102,10 @@ async def test_a_denial_names_its_places_in_the_whole_command(world: World) -> N
 
 
 @pytest.mark.parametrize(("level", "done"), [(VERSIONED_RULES, 3), (ELASTIC, 20)])
-async def test_transactions_beyond_the_weight_of_a_command_are_to_be_sent_again(
+async def test_transactions_beyond_the_weight_limit_of_a_command_get_status_busy(
     world: World, level: int, done: int
 ) -> None:
-    """Clients of 0.2.0 send such commands, and repeat what is BUSY."""
+    """Clients of 0.2.0 send such commands, and retry the operations that are BUSY."""
     host = world.members[ME].host
     for each in range(level):
         host.propose_meta(RaiseLevel(each + 1))
@@ -122,7 +122,7 @@ async def test_transactions_beyond_the_weight_of_a_command_are_to_be_sent_again(
     assert results.revisions[20] == 1
 
 
-async def test_changes_beyond_the_weight_of_a_command_are_to_be_sent_again(world: World) -> None:
+async def test_changes_beyond_the_weight_limit_of_a_command_get_status_busy(world: World) -> None:
     host = world.members[ME].host
     for each in range(VERSIONED_RULES):
         host.propose_meta(RaiseLevel(each + 1))
@@ -152,7 +152,7 @@ async def test_large_reads_of_one_partition_take_several_rounds(world: World) ->
 def test_a_round_that_is_out_of_time_leaves_reads_to_the_next(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rounds, "_SERVING_S_MAX", 1e-9)  # each look at the clock takes longer
+    monkeypatch.setattr(rounds, "_SERVING_S_MAX", 1e-9)  # less than one clock reading takes
     host = world.members[ME].host
     before = host.rounds
     gets = [world.get(keys_of(world, PartitionId(each), 1)[0]) for each in range(2)]

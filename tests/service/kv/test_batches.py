@@ -1,4 +1,4 @@
-"""`Batch` calls on a real host: what is taken, and what is left of a call whose caller is gone."""
+"""`Batch` calls on a real host: validation, admission control and cleanup after cancellation."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ KEY = b"key"
 
 
 class Call:
-    """As much of a gRPC context as an answer needs."""
+    """The parts of a gRPC context that the handlers use."""
 
     def __init__(self, peer: str = "[::1]:1") -> None:
         self._peer = peer
@@ -44,7 +44,7 @@ class Call:
 
 @pytest.fixture
 def world() -> World:
-    """A node alone, which leads everything."""
+    """A single node, which leads all groups."""
     world = World(size=1)
     world.until(world.serves)
     return world
@@ -75,7 +75,7 @@ def write_to(partition: PartitionId) -> pb.BatchRequest:
     )
 
 
-async def test_a_key_is_taken_only_by_its_own_partition(world: World) -> None:
+async def test_a_key_is_accepted_only_by_its_own_partition(world: World) -> None:
     view = view_of(world)
     for partition in map(PartitionId, range(world.partitions)):
         reply = BatchReply(asyncio.get_running_loop().create_future(), 1)
@@ -88,7 +88,7 @@ async def test_a_key_is_taken_only_by_its_own_partition(world: World) -> None:
 
 
 async def answer_of(world: World, partition: int, kind: int, body: bytes) -> pb.BatchResponse:
-    """What one section is answered with."""
+    """Submits one section and returns the response."""
     request = pb.BatchRequest(partition_ids=[partition], bodies=[body])
     request.kinds.append(kind)  # type: ignore[arg-type]  # its number
     reply = BatchReply(asyncio.get_running_loop().create_future(), 1)
@@ -97,7 +97,9 @@ async def answer_of(world: World, partition: int, kind: int, body: bytes) -> pb.
     return response_of(reply)
 
 
-async def test_every_answer_says_where_it_stands_and_a_refusal_says_nothing(world: World) -> None:
+async def test_a_result_has_its_index_term_and_revision_and_a_refusal_has_zeros(
+    world: World,
+) -> None:
     partition = world.partition_of(KEY)
     command = encode_command(bytes((OperationKind.PUT,)), [KEY], [b"value"])
     written = await answer_of(world, partition, pb.SECTION_KIND_WRITE, command)
@@ -118,14 +120,14 @@ async def test_every_answer_says_where_it_stands_and_a_refusal_says_nothing(worl
     assert (*refused.indexes, *refused.terms, *refused.revisions) == (0, 0, 0)
 
 
-async def test_keys_of_level_reads_keep_the_limits(world: World) -> None:
+async def test_session_and_stale_reads_validate_their_keys(world: World) -> None:
     for kind in (pb.SECTION_KIND_READ_SESSION, pb.SECTION_KIND_READ_STALE):
         for body in (encode_level_read(0, [b""]), encode_level_read(0, [])):
             response = await answer_of(world, 0, kind, body)
             assert list(response.statuses) == [pb.SECTION_STATUS_INVALID]
 
 
-async def test_scans_of_any_replica_are_answered_and_have_no_view(world: World) -> None:
+async def test_session_and_stale_scans_are_served_but_cannot_open_a_view(world: World) -> None:
     partition = world.partition_of(KEY)
     command = encode_command(bytes((OperationKind.PUT,)), [KEY], [b"value"])
     (index,) = (await answer_of(world, partition, pb.SECTION_KIND_WRITE, command)).indexes
@@ -143,7 +145,7 @@ async def test_scans_of_any_replica_are_answered_and_have_no_view(world: World) 
             assert list(refused.statuses) == [pb.SECTION_STATUS_INVALID]
 
 
-async def test_a_level_read_that_waits_ends_with_its_call(world: World) -> None:
+async def test_a_session_read_that_waits_too_long_gets_status_behind(world: World) -> None:
     service = KVService(view_of(world), AsyncClient, tick_ms=50)
     body = encode_level_read(1000, [KEY])
     kinds = [pb.SECTION_KIND_READ_SESSION]
@@ -156,14 +158,14 @@ async def test_a_level_read_that_waits_ends_with_its_call(world: World) -> None:
     assert "needs entry 1000" in response.details[0]
 
 
-async def test_a_call_whose_caller_is_gone_does_not_stay_counted(world: World) -> None:
+async def test_a_cancelled_call_releases_its_admission_slot(world: World) -> None:
     service = KVService(view_of(world), AsyncClient, tick_ms=50)
     request = write_to(world.partition_of(KEY))
     call = asyncio.create_task(service.batch(request, cast("Context", Call())))
     await asyncio.sleep(0)
     admission = world.members[ME].host.admission
     everything = AdmissionLimits().requests_max
-    assert admission.admit("other", everything, 0) is not None, "the call is under way"
+    assert admission.admit("other", everything, 0) is not None, "the call is in flight"
     call.cancel()
     with pytest.raises(asyncio.CancelledError):
         await call
@@ -185,7 +187,7 @@ async def test_a_small_call_is_served_without_a_task(world: World) -> None:
     assert caught.value.code is Code.RESOURCE_EXHAUSTED
 
 
-async def test_a_connection_that_floods_a_node_takes_no_room_from_another(world: World) -> None:
+async def test_a_connection_that_floods_a_node_does_not_starve_another(world: World) -> None:
     service = KVService(view_of(world), AsyncClient, tick_ms=50)
     world.members[ME].host.admission.limits = AdmissionLimits(requests_max=10)  # type: ignore[misc]
     request = write_to(world.partition_of(KEY))
@@ -202,7 +204,7 @@ async def test_a_connection_that_floods_a_node_takes_no_room_from_another(world:
     assert sum(isinstance(outcome, CallFailed) for outcome in outcomes) == 95
 
 
-async def test_a_call_for_which_there_is_no_room_is_told_when_to_come_back(world: World) -> None:
+async def test_a_call_rejected_by_admission_control_gets_a_retry_pushback(world: World) -> None:
     service = KVService(view_of(world), AsyncClient, tick_ms=50)
     everything = AdmissionLimits().requests_max
     assert world.members[ME].host.admission.admit("other", everything, 0) is None
@@ -210,4 +212,4 @@ async def test_a_call_for_which_there_is_no_room_is_told_when_to_come_back(world
         await with_error_status(service.batch)(write_to(world.partition_of(KEY)), Call())
     assert caught.value.code is Code.RESOURCE_EXHAUSTED
     assert caught.value.trailers["kvstore-outcome"] == "definite"
-    assert caught.value.trailers["grpc-retry-pushback-ms"] == "1000", "nothing has left so far"
+    assert caught.value.trailers["grpc-retry-pushback-ms"] == "1000", "no request has completed yet"

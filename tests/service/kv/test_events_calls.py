@@ -1,4 +1,4 @@
-"""`Events` calls on a real host: what is refused and why, and what an answer tells."""
+"""`Events` calls on a real host: what is refused and why, and what a response contains."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ OK = pb.PartitionEvents.STATUS_OK
 
 
 class Node:
-    """A node alone, with one partition that keeps its history."""
+    """A single-node cluster, with one partition that keeps its history."""
 
     def __init__(self, level: int = 1, **settings: Any) -> None:
         self.world = World(size=1, partitions=1, member_epochs={ME: 1} if level else {}, **settings)
@@ -93,13 +93,13 @@ async def test_a_call_waits_for_the_first_event(node: Node) -> None:
     assert (found.since_revision, found.leader) == (0, ME)
 
 
-async def test_the_answer_has_the_map_if_the_caller_knows_an_older_one(node: Node) -> None:
+async def test_the_response_includes_the_map_if_the_callers_map_is_older(node: Node) -> None:
     epoch = node.view.epoch
     assert (await node.ask(map_epoch=epoch - 1)).map.epoch == epoch
     assert not (await node.ask(map_epoch=epoch)).HasField("map")
 
 
-async def test_a_caller_that_goes_away_leaves_nothing_behind(node: Node) -> None:
+async def test_a_cancelled_call_does_not_stay_parked(node: Node) -> None:
     call = asyncio.create_task(node.ask(wait_ms=20_000))
     await until(lambda: node.parked == 1)
     call.cancel()
@@ -108,7 +108,7 @@ async def test_a_caller_that_goes_away_leaves_nothing_behind(node: Node) -> None
     assert not node.world.members[ME].host.feeds.parked
 
 
-async def test_a_connection_leaves_room_for_the_calls_of_others(
+async def test_one_connection_cannot_use_up_the_limit_of_waiting_calls(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(events, "CALLS_MAX", 4)
@@ -124,7 +124,7 @@ async def test_a_connection_leaves_room_for_the_calls_of_others(
     assert len(await asyncio.gather(*calls)) == 3
 
 
-async def test_a_user_leaves_room_for_other_users_however_many_connections_it_has(
+async def test_one_user_cannot_use_up_the_limit_of_waiting_calls_with_many_connections(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(events, "CALLS_MAX", 4)
@@ -152,7 +152,7 @@ async def test_a_user_leaves_room_for_other_users_however_many_connections_it_ha
     await asyncio.gather(*calls)
 
 
-async def test_a_large_request_counts_as_several_and_is_not_kept(
+async def test_a_large_request_counts_as_several_and_is_not_cached(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(events, "CALLS_MAX", 16)
@@ -166,7 +166,9 @@ async def test_a_large_request_counts_as_several_and_is_not_kept(
     assert code is Code.RESOURCE_EXHAUSTED
 
 
-async def test_a_position_ahead_of_the_partition_is_gone_at_once(node: Node) -> None:
+async def test_a_revision_ahead_of_the_partition_gets_status_gone_without_waiting(
+    node: Node,
+) -> None:
     node.put(KEY)
     call = asyncio.create_task(node.ask(after_revisions=[50], wait_ms=20_000))
     while not call.done():
@@ -194,7 +196,7 @@ async def test_a_position_ahead_of_the_partition_is_gone_at_once(node: Node) -> 
         ({"ranges": [pb.KeyRange(start=b"b", end=b"c"), pb.KeyRange(start=b"a")]}, "in order"),
     ],
 )
-async def test_what_makes_no_sense_is_refused(node: Node, fields: Any, why: str) -> None:
+async def test_an_invalid_events_request_is_refused(node: Node, fields: Any, why: str) -> None:
     code, said = await node.refusal(**fields)
     assert code is Code.INVALID_ARGUMENT
     assert why in said
@@ -206,19 +208,19 @@ async def test_a_node_of_another_cluster_refuses(node: Node) -> None:
     assert f"belongs to cluster {node.view.cluster_id}, not another" in why
 
 
-async def test_a_cluster_with_older_nodes_says_that_it_has_to_be_upgraded() -> None:
+async def test_a_cluster_with_older_nodes_reports_that_it_needs_an_upgrade() -> None:
     code, why = await Node(level=0).refusal()
     assert code is Code.FAILED_PRECONDITION
     assert "older release" in why
 
 
-async def test_nodes_that_keep_no_changes_name_the_setting() -> None:
+async def test_the_error_for_disabled_history_names_the_setting() -> None:
     code, why = await Node(history=HistoryLimits(age_ms=0)).refusal()
     assert code is Code.FAILED_PRECONDITION
     assert "a history-s other than 0" in why
 
 
-async def test_a_crowded_node_suggests_a_longer_wait(
+async def test_a_node_with_many_waiting_calls_suggests_a_longer_wait(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(feeds, "MANY_CALLS_MIN", 2)

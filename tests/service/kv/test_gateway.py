@@ -1,4 +1,4 @@
-"""Plain calls as other languages make them: what they give, and how they fail."""
+"""Gateway calls, as clients in other languages make them: their responses and their errors."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ REQUESTS: dict[str, tuple[Any, Any]] = {
 
 
 class Plain:
-    """Calls by name, over a real connection."""
+    """Makes gateway calls by method name, over a real connection."""
 
     def __init__(self, channel: grpc.aio.Channel, cluster: FakeCluster) -> None:
         self._channel = channel
@@ -76,7 +76,9 @@ async def plain() -> AsyncIterator[Plain]:
             await server.stop(None)
 
 
-async def test_puts_and_deletes_have_conditions_and_give_what_was_there(plain: Plain) -> None:
+async def test_puts_and_deletes_support_conditions_and_return_the_previous_record(
+    plain: Plain,
+) -> None:
     first = (await plain("Put", key=b"k", value=b"1", ttl_ms=500)).revision
     record = (await plain("Get", key=b"k")).record
     assert (record.value, record.expiry_ms) == (b"1", 1_000_500)
@@ -93,7 +95,7 @@ async def test_puts_and_deletes_have_conditions_and_give_what_was_there(plain: P
     assert (await plain("Put", key=b"k", value=b"4", if_absent=True)).revision
 
 
-async def test_sums_appends_and_touches(plain: Plain) -> None:
+async def test_increment_append_and_touch_apply_and_return_their_results(plain: Plain) -> None:
     assert (await plain("Increment", key=b"n")).number == 1
     assert (await plain("Increment", key=b"n", by=-5)).number == -4
     assert (await plain("Increment", key=b"n", by=0)).number == -4
@@ -106,7 +108,7 @@ async def test_sums_appends_and_touches(plain: Plain) -> None:
     assert (await plain("Touch", key=b"absent")).touched is False
 
 
-async def test_a_key_says_how_long_it_has_left_to_live(plain: Plain) -> None:
+async def test_ttl_returns_the_remaining_ttl_of_a_key(plain: Plain) -> None:
     await plain("Put", key=b"mortal", value=b"1", ttl_ms=60_000)
     await plain("Put", key=b"lasting", value=b"1")
     mortal = await plain("Ttl", key=b"mortal")
@@ -116,7 +118,7 @@ async def test_a_key_says_how_long_it_has_left_to_live(plain: Plain) -> None:
     assert (absent.found, absent.HasField("ttl_ms")) == (False, False)
 
 
-async def test_many_keys_are_read_at_once(plain: Plain) -> None:
+async def test_get_many_returns_each_existing_key_once(plain: Plain) -> None:
     for key in (b"a", b"b", b"c"):
         await plain("Put", key=key, value=b"of " + key)
     found = (await plain("GetMany", keys=[b"c", b"x", b"a", b"c"])).records
@@ -126,7 +128,7 @@ async def test_many_keys_are_read_at_once(plain: Plain) -> None:
     ]
 
 
-async def test_a_transaction_gives_what_each_operation_gives(plain: Plain) -> None:
+async def test_a_transaction_returns_the_result_of_each_operation(plain: Plain) -> None:
     await plain("Put", key=b"{t}a", value=b"1")
     response = await plain(
         "Transaction",
@@ -162,7 +164,9 @@ async def test_a_transaction_gives_what_each_operation_gives(plain: Plain) -> No
     assert other.results[0].get.record.expiry_ms == 1_000_007
 
 
-async def test_what_is_there_says_no_in_words_for_programs(plain: Plain) -> None:
+async def test_a_write_refused_by_the_current_state_has_a_machine_readable_reason(
+    plain: Plain,
+) -> None:
     revision = (
         await plain("Put", key=b"{t}", value=b"ten", fence=pb.Fence(lock=b"l", token=5))
     ).revision
@@ -267,7 +271,7 @@ def compare(**fields: Any) -> dict[str, Any]:
         ),
     ],
 )
-async def test_what_breaks_a_rule_is_refused_as_invalid_and_changes_nothing(
+async def test_an_invalid_request_is_refused_and_changes_nothing(
     plain: Plain, name: str, fields: dict[str, Any], words: str
 ) -> None:
     code, details, metadata = await plain.refused(name, **fields)
@@ -277,7 +281,7 @@ async def test_what_breaks_a_rule_is_refused_as_invalid_and_changes_nothing(
     assert plain.cluster.calls == 0
 
 
-async def test_every_answer_has_a_receipt(plain: Plain) -> None:
+async def test_every_response_has_a_receipt(plain: Plain) -> None:
     put = pb.PutRequest(key=b"k", value=b"v")
     for name, fields in (
         ("Put", {"key": b"k", "value": b"1"}),
@@ -305,7 +309,9 @@ async def test_every_answer_has_a_receipt(plain: Plain) -> None:
             assert answer.index == answer.receipt.index
 
 
-async def test_many_keys_are_read_at_a_level_with_receipts(plain: Plain) -> None:
+async def test_get_many_reads_at_the_requested_consistency_level_with_receipts(
+    plain: Plain,
+) -> None:
     keys = [b"key-%d" % number for number in range(600)]
     for key in keys[:20]:
         await plain("Put", key=key, value=b"v")
@@ -324,7 +330,7 @@ async def test_many_keys_are_read_at_a_level_with_receipts(plain: Plain) -> None
         assert ages == {7 if level == pb.CONSISTENCY_STALE else 0}
 
 
-async def test_records_that_do_not_fit_in_one_answer_are_refused(
+async def test_records_that_do_not_fit_in_one_response_are_refused(
     plain: Plain, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(plain_calls, "_RESPONSE_BYTES_MAX", 100)

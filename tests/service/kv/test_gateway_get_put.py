@@ -40,7 +40,7 @@ class CountedCalls(GatewayCalls):
 
 
 class Gateway:
-    """A node's port in front of a fake cluster of one node."""
+    """A node's server in front of a fake cluster of one node."""
 
     async def open(self, stack, *, is_fast):
         self.cluster = await stack.enter_async_context(running(nodes=1))
@@ -152,7 +152,7 @@ async def test_a_cancelled_call_cancels_its_operation(fast):
     assert operation.cancelled()
 
 
-async def test_a_stopping_node_says_that_a_put_may_have_been_applied(fast):
+async def test_a_stopping_node_reports_that_a_put_may_have_been_applied(fast):
     fast.leader.always = hang
     put = asyncio.ensure_future(fast.outcome(PUT))
     await until(lambda: fast.leader.calls)

@@ -1,4 +1,4 @@
-"""`Watch` as other languages call it: gRPC's own client at a node's port."""
+"""The gateway call `Watch`, as other languages make it: with a grpcio client."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ PUT, DELETE = pb.KeyChange.KIND_PUT, pb.KeyChange.KIND_DELETE
 
 
 class Node:
-    """A node's port, with the call alone."""
+    """A client of a node's server that serves only `Watch`."""
 
     def __init__(self, kv: AsyncClient, calls: WatchCalls, channel: grpc.aio.Channel) -> None:
         self.kv = kv
@@ -38,7 +38,7 @@ class Node:
         )
 
     async def watch(self, **fields: Any) -> Stream:
-        """A stream that has begun."""
+        """Opens a watch stream and reads its first response."""
         stream = Stream(self._watch(pb.WatchRequest(**fields)))
         await stream.read()
         return stream
@@ -58,7 +58,7 @@ class Stream:
         return list(message.changes)
 
     async def changes(self, count: int) -> list[pb.KeyChange]:
-        """The next so many."""
+        """Reads until at least `count` changes have arrived, and returns them."""
         found: list[pb.KeyChange] = []
         while len(found) < count:
             found += await self.read()
@@ -83,7 +83,7 @@ async def node() -> AsyncIterator[Node]:
             yield Node(kv, calls, channel)
 
 
-async def test_a_stream_gives_every_change_after_its_first_answer(node: Node) -> None:
+async def test_a_stream_delivers_every_change_after_its_first_response(node: Node) -> None:
     await node.kv.put("user/1", "before")
     stream = await node.watch(prefix=b"user/", previous=True)
     revision = await node.kv.put("user/1", "Ada")
@@ -95,7 +95,7 @@ async def test_a_stream_gives_every_change_after_its_first_answer(node: Node) ->
     assert (delete.kind, delete.key, delete.value) == (DELETE, b"user/1", b"")
 
 
-async def test_a_cursor_goes_on_behind_what_came_with_it(node: Node) -> None:
+async def test_a_cursor_resumes_after_the_changes_that_came_with_it(node: Node) -> None:
     first = await node.watch()
     await node.kv.put("a", "1")
     await first.changes(1)
@@ -117,7 +117,9 @@ async def test_a_snapshot_comes_before_the_changes(node: Node) -> None:
     assert (change.key, change.value, change.is_snapshot) == (b"c", b"", False)
 
 
-async def test_quiet_keys_have_progress_too(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_cursor_of_an_idle_key_advances_with_progress_notifications(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(plain_watch, "PROGRESS_S", 0.01)
     monkeypatch.setattr("kvstore.client.watch.feed.WAIT_MS", 10)
     stream = await node.watch(key=b"{q}/quiet")
@@ -127,7 +129,7 @@ async def test_quiet_keys_have_progress_too(node: Node, monkeypatch: pytest.Monk
         assert await stream.read() == []
 
 
-async def test_a_stream_is_not_silent_while_nothing_changes(
+async def test_an_idle_stream_sends_progress_notifications(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(plain_watch, "PROGRESS_S", 0.01)
@@ -145,7 +147,7 @@ async def test_a_cursor_that_is_ahead_of_the_cluster_is_out_of_range(node: Node)
     assert "rolled back" in said
 
 
-async def test_one_that_does_not_read_holds_nothing_and_misses_nothing(
+async def test_a_stalled_reader_holds_no_watch_and_misses_no_change(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(plain_watch, "SEND_TIMEOUT_S", 0.01)
@@ -197,7 +199,7 @@ async def test_large_messages_wait_for_each_other_but_not_for_another_caller() -
     assert order.count("greedy") == 6
 
 
-async def test_when_the_node_stops_callers_go_elsewhere(node: Node) -> None:
+async def test_a_stopping_node_tells_watchers_to_resume_at_another_node(node: Node) -> None:
     stream = await node.watch()
     await node.calls.stop()
     for each in (stream, Stream(node._watch(pb.WatchRequest()))):
@@ -223,7 +225,7 @@ async def test_when_the_node_stops_callers_go_elsewhere(node: Node) -> None:
         ({"start": b"b", "end": b"a"}, "no key can be watched"),
     ],
 )
-async def test_what_makes_no_sense_is_refused(node: Node, fields: Any, why: str) -> None:
+async def test_an_invalid_watch_request_is_refused(node: Node, fields: Any, why: str) -> None:
     code, said = await Stream(node._watch(pb.WatchRequest(**fields))).end()
     assert code is grpc.StatusCode.INVALID_ARGUMENT
     assert why in said

@@ -1,4 +1,4 @@
-"""Answers that callers have not read are bounded: what finds no room waits for it."""
+"""A quota bounds the responses that callers have not read yet. Reads beyond it wait."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ MIB = 1 << 20
 
 
 class Call:
-    """The part of a call's context that is asked here."""
+    """The parts of a call's context that the quota uses."""
 
     def __init__(self, caller: str = "one", timeout_s: float = 60) -> None:
         self.caller = caller
@@ -53,7 +53,7 @@ class Call:
 
 
 class Reads:
-    """A method that answers with values, and counts how often it is asked."""
+    """A method that responds with a value of the requested size, and counts its reads."""
 
     def __init__(self, room: ResponseQuota) -> None:
         self.room = room
@@ -75,7 +75,7 @@ class Reads:
         return found
 
 
-async def test_a_read_waits_while_its_caller_has_left_enough_unread() -> None:
+async def test_a_read_waits_while_unread_responses_fill_its_callers_share() -> None:
     reads = Reads(ResponseQuota(10 * MIB))
     first, second, other = Call(), Call(), Call("other")
     await reads.room.run_repeatable(reads.answer, 6 * MIB, first.context)
@@ -90,7 +90,7 @@ async def test_a_read_waits_while_its_caller_has_left_enough_unread() -> None:
     assert reads.room.bytes == 0
 
 
-async def test_an_answer_larger_than_expected_is_let_go_of_until_there_is_room() -> None:
+async def test_an_unexpectedly_large_response_is_dropped_and_read_again_when_it_fits() -> None:
     reads = Reads(ResponseQuota(10 * MIB))
     calls = [Call() for _ in range(3)]
     reading = [
@@ -104,7 +104,7 @@ async def test_an_answer_larger_than_expected_is_let_go_of_until_there_is_room()
             if task.done():
                 call.leave()
         _done, waiting = await asyncio.wait(reading, timeout=0.01)
-    assert reads.count > 3, "what found no room was read again"
+    assert reads.count > 3, "a response that exceeded the quota was read again"
     for call in calls:
         call.leave()
     assert reads.room.bytes == 0
@@ -133,21 +133,21 @@ async def test_small_reads_pass_while_others_have_left_the_whole_quota_unread() 
     assert reads.room.bytes == held
 
 
-async def test_a_read_of_many_keys_does_not_wait_until_nobody_else_reads() -> None:
+async def test_a_read_of_many_keys_does_not_need_the_whole_quota() -> None:
     reads = Reads(ResponseQuota(10 * MIB))
     await reads.room.run_repeatable(reads.answer, MIB, Call().context)
     asked = reads.room.run_repeatable(reads.answer, 2 * MIB, Call().context, keys=10_000)
     assert len((await asked).record.value) == 2 * MIB
 
 
-async def test_who_waits_for_too_long_is_told_why() -> None:
+async def test_a_read_that_times_out_waiting_for_quota_reports_why() -> None:
     reads = Reads(ResponseQuota(10 * MIB))
     await reads.room.run_repeatable(reads.answer, 9 * MIB, Call().context)
     with pytest.raises(ResourceExhausted, match="wait for their callers to read them"):
         await reads.room.run_repeatable(reads.answer, 9 * MIB, Call(timeout_s=0.1).context)
 
 
-async def test_a_caller_that_gives_up_takes_no_room_with_it() -> None:
+async def test_a_read_cancelled_while_waiting_leaks_no_quota() -> None:
     reads = Reads(ResponseQuota(10 * MIB))
     first, last = Call(), Call()
     await reads.room.run_repeatable(reads.answer, 9 * MIB, first.context)
@@ -171,7 +171,7 @@ async def door() -> AsyncIterator[tuple[Door, Reads]]:
 
 
 @pytest.mark.parametrize("is_direct", [True, False], ids=["direct", "foreign"])
-async def test_a_burst_of_large_reads_is_answered_in_bounded_memory(
+async def test_a_burst_of_large_reads_is_served_in_bounded_memory(
     door: tuple[Door, Reads], is_direct: bool
 ) -> None:
     opened, reads = door
@@ -190,7 +190,7 @@ async def test_a_burst_of_large_reads_is_answered_in_bounded_memory(
         await dialer.close()
 
 
-async def test_an_answer_counts_until_the_caller_has_read_it() -> None:
+async def test_a_response_counts_until_the_caller_has_read_it() -> None:
     service = Service()
     ended: list[str] = []
 
@@ -202,7 +202,7 @@ async def test_an_answer_counts_until_the_caller_has_read_it() -> None:
     link, pipe = served(service)
     link.data_received(frames.settings(()) + call_frames(1, "Size", b"70000"))
     await until(lambda: len(frames_of(bytes(pipe.written))) > 4)
-    assert not ended, "the windows of the caller are full"
+    assert not ended, "the caller's flow-control windows are exhausted"
     link.data_received(frames.window_update(0, MIB) + frames.window_update(1, MIB))
     await until(lambda: ended == ["70000"])
     link.pause_writing()
@@ -219,7 +219,7 @@ async def test_an_answer_counts_until_the_caller_has_read_it() -> None:
     await until(lambda: ended == ["70000", "10", "11"])
 
 
-async def test_sections_without_room_are_to_be_asked_for_again() -> None:
+async def test_a_section_that_exceeds_the_quota_gets_status_no_room() -> None:
     room = ResponseQuota(10 * MIB)
     other, call = Call("other"), Call()
     assert room.try_reserve(other.context, 6 * MIB)

@@ -1,4 +1,4 @@
-"""Plain calls that scan and count, as other languages make them."""
+"""The gateway calls `Scan` and `Count`, as clients in other languages make them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ KEYS = [b"key-%02d" % number for number in range(40)]
 
 
 class Plain:
-    """Calls by name, over a real connection."""
+    """Makes gateway calls by method name, over a real connection."""
 
     def __init__(self, channel: grpc.aio.Channel, cluster: FakeCluster, kv: AsyncClient) -> None:
         self._channel = channel
@@ -50,7 +50,7 @@ class Plain:
         return await call(request, timeout=30)
 
     async def refused(self, **fields: Any) -> tuple[grpc.StatusCode, str, str]:
-        """Of a scan: status, words and outcome."""
+        """Makes a scan that must fail. Returns its status code, message and outcome."""
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await self.scan(**fields)
         pairs = cast("Iterable[tuple[str, str]]", caught.value.trailing_metadata())
@@ -83,7 +83,7 @@ async def filled(plain: Plain) -> Plain:
     return plain
 
 
-# --- as of one moment
+# --- consistent scans
 
 
 @pytest.mark.parametrize("reverse", [False, True])
@@ -93,11 +93,11 @@ async def test_pages_of_a_consistent_scan_show_the_revisions_of_the_first(
 ) -> None:
     revisions = {number: each.revision for number, each in enumerate(filled.cluster.partitions)}
     page = await filled.scan(consistent=True, limit=7, reverse=reverse, keys_only=keys_only)
-    assert not page.HasField("next_start"), "which would leave the view"
+    assert not page.HasField("next_start"), "resuming by key would bypass the view"
     found = list(page.records)
     pages = 1
     while page.HasField("next_cursor"):
-        assert filled.views == 4, "each partition has one, however many pages were asked for"
+        assert filled.views == 4, "one view per partition, however many pages were read"
         await filled.kv.put_many(dict.fromkeys((b"key-%02dx" % pages, *KEYS), "new"))
         await filled.kv.delete(KEYS[-pages])
         page = await filled.scan(cursor=page.next_cursor, limit=7, keys_only=keys_only)
@@ -110,14 +110,14 @@ async def test_pages_of_a_consistent_scan_show_the_revisions_of_the_first(
     assert filled.views == 0, "after the last page nothing is kept"
 
 
-async def test_a_consistent_scan_of_nothing_tells_its_revisions(filled: Plain) -> None:
+async def test_an_empty_consistent_scan_reports_its_revisions(filled: Plain) -> None:
     page = await filled.scan(consistent=True, prefix=b"none")
     assert not page.HasField("next_cursor")
     assert set(page.revisions) == {0, 1, 2, 3}
     assert filled.views == 0
 
 
-async def test_two_callers_may_have_the_same_page(filled: Plain) -> None:
+async def test_two_callers_may_fetch_the_same_page(filled: Plain) -> None:
     first = await filled.scan(consistent=True, limit=10)
     one, two = await asyncio.gather(
         *(filled.scan(cursor=first.next_cursor, limit=10) for _ in range(2))
@@ -127,7 +127,7 @@ async def test_two_callers_may_have_the_same_page(filled: Plain) -> None:
     await filled.scan(cursor=two.next_cursor, close=True)
 
 
-async def test_who_does_not_want_the_rest_says_so(filled: Plain) -> None:
+async def test_closing_a_cursor_releases_its_views_and_is_idempotent(filled: Plain) -> None:
     page = await filled.scan(consistent=True, limit=7)
     assert filled.views == 4
     for _ in range(2):
@@ -135,7 +135,7 @@ async def test_who_does_not_want_the_rest_says_so(filled: Plain) -> None:
         assert filled.views == 0
 
 
-async def test_a_cursor_whose_view_is_gone_is_refused_and_nothing_is_mixed(filled: Plain) -> None:
+async def test_a_cursor_whose_view_is_gone_or_at_another_revision_is_aborted(filled: Plain) -> None:
     page = await filled.scan(consistent=True, limit=7)
     views = filled.cluster.partitions[2].views
     _, (data, revision) = views.popitem()
@@ -149,10 +149,10 @@ async def test_a_cursor_whose_view_is_gone_is_refused_and_nothing_is_mixed(fille
     assert "restart the scan" in words
 
 
-# --- at a level
+# --- consistency levels
 
 
-async def test_a_page_is_of_the_level_that_is_asked_for(filled: Plain) -> None:
+async def test_a_page_is_read_at_the_requested_consistency_level(filled: Plain) -> None:
     seen = {number: each.revision + 1 for number, each in enumerate(filled.cluster.partitions)}
     more: dict[str, Any]
     for level, more in (
@@ -175,12 +175,12 @@ async def test_a_page_is_of_the_level_that_is_asked_for(filled: Plain) -> None:
         assert found == KEYS
 
 
-async def test_a_session_that_nobody_can_serve_is_refused_as_unavailable(
+async def test_a_session_scan_that_no_replica_can_serve_is_unavailable(
     filled: Plain, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for node in filled.cluster.nodes.values():
         node.is_behind = True
-    assert (await filled.scan(consistency=2, min_indexes={0: 1})).records, "leaders lack nothing"
+    assert (await filled.scan(consistency=2, min_indexes={0: 1})).records, "leaders never lag"
     for partition in filled.cluster.partitions:
         partition.leader = 9
     monkeypatch.setattr(handlers, "_TIMEOUT_S_MAX", 0.5)  # the caller's deadline is in real time
@@ -201,7 +201,7 @@ async def test_a_count_has_receipts(filled: Plain) -> None:
     assert sorted(each.partition_id for each in answer.receipts) == [0, 1, 2, 3]
 
 
-# --- what breaks a rule
+# --- invalid requests
 
 ELSEWHERE = Cursor("elsewhere", b"", None, False, b"k", 5, {0: 1, 1: 1, 2: 1, 3: 1})
 TOO_FEW = Cursor(CLUSTER_ID, b"", None, False, b"k", 5, {0: 1})
@@ -229,7 +229,9 @@ TOO_FEW = Cursor(CLUSTER_ID, b"", None, False, b"k", 5, {0: 1})
         ({"consistency": 3, "max_staleness_ms": 86_400_001}, "max_staleness_ms is 86400001"),
     ],
 )
-async def test_it_is_refused_as_invalid(plain: Plain, fields: dict[str, Any], words: str) -> None:
+async def test_an_invalid_scan_request_is_refused(
+    plain: Plain, fields: dict[str, Any], words: str
+) -> None:
     code, details, outcome = await plain.refused(**fields)
     assert words in details
     assert (code, outcome) == (INVALID, "definite")

@@ -1,4 +1,4 @@
-"""A turnstile lets a few calls pass in each turn of the event loop."""
+"""`PerTurnLimiter` admits only a few calls in each turn of the event loop."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import asyncio
 from kvstore.service.kv.turnstile import PerTurnLimiter
 
 
-async def test_calls_pass_in_order_and_a_cancelled_one_takes_no_place() -> None:
+async def test_calls_are_admitted_in_order_and_a_cancelled_one_takes_no_slot() -> None:
     turnstile = PerTurnLimiter(per_turn=2)
     passed: list[int] = []
 

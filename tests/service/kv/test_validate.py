@@ -1,4 +1,4 @@
-"""What a node takes of a client's command, and what it refuses before anything is proposed."""
+"""Validation of a client's command, before anything is proposed."""
 
 from __future__ import annotations
 
@@ -219,18 +219,18 @@ MALFORMED = {
 
 
 @pytest.mark.parametrize("command", TAKEN.values(), ids=TAKEN.keys())
-def test_what_keeps_the_rules_is_taken(command: bytes) -> None:
+def test_a_valid_command_is_accepted(command: bytes) -> None:
     check_command(command, HOME, PARTITIONS, LIMITS)
 
 
 @pytest.mark.parametrize(("command", "words"), REFUSED.values(), ids=REFUSED.keys())
-def test_what_breaks_a_rule_is_refused_and_named(command: bytes, words: str) -> None:
+def test_an_invalid_command_is_refused_with_the_reason(command: bytes, words: str) -> None:
     with pytest.raises(InvalidArgument, match=words):
         check_command(command, HOME, PARTITIONS, LIMITS)
 
 
 @pytest.mark.parametrize("command", MALFORMED.values(), ids=MALFORMED.keys())
-def test_what_does_not_follow_the_format_is_refused(command: bytes) -> None:
+def test_a_malformed_command_is_refused(command: bytes) -> None:
     with pytest.raises(CodecError):
         check_command(command, HOME, PARTITIONS, LIMITS)
 

@@ -1,4 +1,4 @@
-"""Who is taken for a peer, by which data, and where peers are reached."""
+"""Peer handshakes: which nodes are accepted, with which incarnation, and at which address."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ FIRST_MAP = ClusterMap(
 
 
 def replaced(cluster_map: ClusterMap, node: str, incarnation: int) -> ClusterMap:
-    """The map in which a node has a new life."""
+    """Returns the map after a node has rejoined with a new incarnation."""
     info = cluster_map.node(NodeId(node))
     assert info is not None
     state = apply(cluster_map, ReplaceReplica(info.node_id, info.replica, incarnation)).state
@@ -44,7 +44,7 @@ THIRD_MAP = replaced(SECOND_MAP, "n3", 55)
 
 
 class Door:
-    """The introductions of replica 1."""
+    """The `PeerHandshakes` of replica 1, with fake dependencies."""
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class Door:
         return self.introductions.handshake_for(to)
 
     def takes(self, sender: ReplicaId, said: PeerHandshake, to: ReplicaId = ONE) -> str | None:
-        """Why not, and in capitals where it is for good; None: it does."""
+        """Returns None if the handshake is accepted, else the reason (in capitals if permanent)."""
         objection = self.introductions.check_peer(sender, to, said)
         if objection is None:
             self.introductions.record_accepted(sender, said)
@@ -86,7 +86,7 @@ class Door:
 
 
 def of(replica: ReplicaId, incarnation: int, cluster: str = "the cluster") -> PeerHandshake:
-    """What a replica says of itself."""
+    """Returns the handshake that `replica` sends."""
     return PeerHandshake(
         cluster, incarnation, INCARNATIONS[ONE], f"{'abcbc'[replica - 1]}:1", LEVEL
     )
@@ -101,9 +101,9 @@ ELSEWHERE = Door(nodes={**NODES, "n3": "d:1"}).says().cluster
     [
         ("", FIRST_START, True),
         ("", ELSEWHERE, False),
-        ("", "the cluster", True),  # it has begun, and this node has not heard yet
+        ("", "the cluster", True),  # the cluster has formed, but this node does not know yet
         ("the cluster", "the cluster", True),
-        ("the cluster", FIRST_START, True),  # the sender has not heard yet
+        ("the cluster", FIRST_START, True),  # the sender does not know yet
         ("the cluster", ELSEWHERE, False),
         ("the cluster", "another", False),
     ],
@@ -113,7 +113,7 @@ def test_only_nodes_of_the_same_cluster_are_peers(known: str, said: str, fits: b
 
 
 @pytest.mark.parametrize(("sender", "to"), [(TWO, THREE), (FOUR, ONE), (ONE, ONE)])
-def test_a_peer_that_counts_the_nodes_otherwise_is_refused(
+def test_a_peer_that_numbers_the_nodes_differently_is_refused(
     sender: ReplicaId, to: ReplicaId
 ) -> None:
     for door in (Door(), Door(cluster_map=FIRST_MAP)):
@@ -122,21 +122,19 @@ def test_a_peer_that_counts_the_nodes_otherwise_is_refused(
         assert "different --initial-nodes" in said
 
 
-def test_whoever_was_replaced_is_told_so_for_good_whomever_it_means() -> None:
-    """A node that has lost its data knows the others only as they were in the beginning, and by now
-    each of them may be another replica."""
+def test_a_replaced_replica_is_rejected_permanently_whichever_replica_it_addresses() -> None:
+    """A node that has lost its data knows only the initial replica ids of the others, and any of
+    them may have been replaced since."""
     said = Door(cluster_map=SECOND_MAP).takes(TWO, of(TWO, 99, FIRST_START), to=THREE)
     assert said == "CLUSTER THE CLUSTER HAS REPLACED REPLICA 2 BY ANOTHER"
 
 
-def test_the_order_in_which_nodes_are_named_makes_no_difference() -> None:
+def test_the_order_of_the_initial_nodes_does_not_matter() -> None:
     turned = dict(reversed(NODES.items()))
     assert Door(nodes=turned).says().cluster == FIRST_START
 
 
-def test_a_node_says_its_incarnation_its_address_and_by_which_incarnation_it_knows_the_other() -> (
-    None
-):
+def test_a_handshake_has_the_senders_address_and_the_incarnations_of_both_nodes() -> None:
     assert Door(cluster_map=FIRST_MAP).says(TWO) == PeerHandshake(
         "the cluster", 11, 22, "a:1", LEVEL, process=1
     )
@@ -160,19 +158,19 @@ def test_a_node_says_its_incarnation_its_address_and_by_which_incarnation_it_kno
         (SECOND_MAP, TWO, 22, "HAS REPLACED REPLICA 2"),
         (SECOND_MAP, FOUR, 44, None),
         (SECOND_MAP, FOUR, 22, "KNOWS REPLICA 4 BY ANOTHER INCARNATION"),
-        (FIRST_MAP, FOUR, 44, None),  # of a newer map than is known here
-        (None, TWO, 99, None),  # nothing is known yet: the window that remains
+        (FIRST_MAP, FOUR, 44, None),  # from a newer map than this node has
+        (None, TWO, 99, None),  # no map yet: a known gap in the check
         (None, FIVE, 55, None),
     ],
 )
-def test_a_replica_is_known_by_its_data(
+def test_a_peer_must_have_the_incarnation_that_the_map_records(
     cluster_map: ClusterMap | None, sender: ReplicaId, incarnation: int, refusal: str | None
 ) -> None:
     said = Door(cluster_map=cluster_map).takes(sender, of(sender, incarnation))
     assert said is None if refusal is None else refusal in str(said)
 
 
-def test_an_incarnation_that_is_not_recorded_yet_is_taken_and_remembered() -> None:
+def test_an_unrecorded_incarnation_is_accepted_and_remembered() -> None:
     unrecorded = replace(
         FIRST_MAP, nodes=tuple(replace(node, incarnation=0) for node in FIRST_MAP.nodes)
     )
@@ -184,11 +182,11 @@ def test_an_incarnation_that_is_not_recorded_yet_is_taken_and_remembered() -> No
     }
     before = door.introductions.version
     door.follow(FIRST_MAP)
-    assert door.introductions.version > before, "streams that were taken are looked at again"
+    assert door.introductions.version > before, "accepted streams are checked again"
     assert "BY ANOTHER INCARNATION" in str(door.takes(TWO, of(TWO, 99)))
 
 
-def test_a_node_that_others_know_by_other_data_takes_nothing_and_says_so() -> None:
+def test_a_node_known_by_another_incarnation_rejects_the_peer_and_reports_it() -> None:
     door = Door(cluster_map=FIRST_MAP)
     assert door.takes(TWO, replace(of(TWO, 22), receiver_incarnation=0)) is None
     assert door.unknown == []
@@ -210,14 +208,14 @@ def test_a_node_that_others_know_by_other_data_takes_nothing_and_says_so() -> No
         ),
     ],
 )
-def test_the_map_says_whether_this_node_is_still_who_it_was(
+def test_a_node_checks_its_own_incarnation_against_the_map(
     cluster_map: ClusterMap, wrong: str | None
 ) -> None:
     said = Door(cluster_map=cluster_map).introductions.check_own_incarnation()
     assert said is None if wrong is None else wrong in str(said)
 
 
-def test_of_two_processes_with_the_same_data_the_one_that_is_heard_stays() -> None:
+def test_a_second_process_with_the_same_data_is_rejected_while_the_first_is_alive() -> None:
     door = Door(cluster_map=FIRST_MAP)
     first, second = (replace(of(TWO, 22), process=number) for number in (7, 8))
     assert door.takes(TWO, first) is None
@@ -227,7 +225,7 @@ def test_of_two_processes_with_the_same_data_the_one_that_is_heard_stays() -> No
     door.heard.clear()
     before = door.introductions.version
     assert door.takes(TWO, second) is None
-    assert door.introductions.version > before, "the stream of the first is looked at again"
+    assert door.introductions.version > before, "the first one's stream is checked again"
     door.heard.add(TWO)
     assert "wait until that one has stopped" in str(door.takes(TWO, first))
 

@@ -1,4 +1,4 @@
-"""Rounds over real sockets: in order, after a restart of the peer again, and in bounded memory."""
+"""The peer transport over real sockets: ordering, reconnecting and bounded memory."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ SAID = PeerHandshake("cluster", 17, 0, "127.0.0.1:1")
 
 
 class Receiver:
-    """A peer that takes rounds; it can end and come back at the same address."""
+    """A peer that receives rounds. It can stop and restart at the same address."""
 
     def __init__(self) -> None:
         self.address = f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}"
@@ -129,7 +129,7 @@ async def test_a_peer_is_reached_by_the_route_that_is_given_for_its_address(
     await transport.close()
 
 
-async def test_what_gathers_while_there_is_no_room_travels_as_one(
+async def test_messages_queued_under_backpressure_are_sent_as_one_round(
     receiver: Receiver, transport: PeerTransport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     transport.send(PEER, ())
@@ -144,7 +144,7 @@ async def test_what_gathers_while_there_is_no_room_travels_as_one(
     assert receiver.rounds - before == 1
 
 
-async def test_a_peer_that_comes_back_is_reached_again(
+async def test_the_transport_reconnects_to_a_restarted_peer(
     receiver: Receiver, transport: PeerTransport
 ) -> None:
     await until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
@@ -155,7 +155,7 @@ async def test_a_peer_that_comes_back_is_reached_again(
     assert receiver.met == [ME, ME]  # once for each connection
 
 
-async def test_a_peer_that_refuses_is_asked_again(
+async def test_a_rejected_handshake_is_retried(
     receiver: Receiver, transport: PeerTransport
 ) -> None:
     receiver.wrong = HandshakeRejection("another cluster")
@@ -166,7 +166,7 @@ async def test_a_peer_that_refuses_is_asked_again(
     await until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
 
 
-async def test_a_peer_that_refuses_for_good_says_so(receiver: Receiver) -> None:
+async def test_a_permanent_handshake_rejection_is_reported(receiver: Receiver) -> None:
     receiver.wrong = HandshakeRejection(
         "replica 1 is registered with another incarnation", is_permanent=True
     )
@@ -178,7 +178,7 @@ async def test_a_peer_that_refuses_for_good_says_so(receiver: Receiver) -> None:
     await transport.close()
 
 
-async def test_a_stream_is_refused_in_its_middle_when_others_are_taken_from_then_on(
+async def test_an_open_stream_is_rejected_once_its_handshake_is_no_longer_valid(
     receiver: Receiver, transport: PeerTransport
 ) -> None:
     await until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
@@ -188,22 +188,22 @@ async def test_a_stream_is_refused_in_its_middle_when_others_are_taken_from_then
     assert receiver.messages == []
 
 
-async def test_links_follow_the_peers_that_there_are(
+async def test_links_follow_changes_of_the_peer_set(
     receiver: Receiver, transport: PeerTransport
 ) -> None:
     await until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
     transport.set_peers({PEER: [receiver.address]})
     transport.send(PEER, [numbered(1)])
     await until(lambda: receiver.messages == [numbered(1)])
-    assert receiver.met == [ME], "a link that stays is not disturbed"
+    assert receiver.met == [ME], "the link to an unchanged peer is kept"
     transport.set_peers({})
-    transport.send(PEER, [numbered(2)])  # for nobody
+    transport.send(PEER, [numbered(2)])  # dropped: the peer is unknown
     transport.set_peers({PEER: [receiver.address]})
     await until(lambda: len(receiver.met) == 2, lambda: transport.send(PEER, ()))
     assert receiver.messages == [numbered(1)]
 
 
-async def test_a_stream_that_the_peer_cancels_is_made_anew() -> None:
+async def test_a_stream_that_the_peer_cancels_is_reopened() -> None:
     streams = 0
 
     async def rounds(_requests: object, context: Any) -> peer_pb2.RoundsSummary:
@@ -235,7 +235,7 @@ async def test_messages_larger_than_a_round_are_sent_in_several(
     assert receiver.rounds - before >= 2
 
 
-async def test_what_is_queued_for_a_peer_that_is_away_is_bounded(
+async def test_the_queue_for_an_unreachable_peer_is_bounded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(peer_transport, "_QUEUE_BYTES_MAX", 10_000)
@@ -247,7 +247,7 @@ async def test_what_is_queued_for_a_peer_that_is_away_is_bounded(
     await transport.close()
 
 
-async def test_a_port_that_was_bound_and_never_served_is_given_back() -> None:
+async def test_a_port_that_was_bound_but_never_served_is_released() -> None:
     address = f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}"
     for _ in range(3):
         await NodeServer(address).stop(None)

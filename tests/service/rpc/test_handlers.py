@@ -1,4 +1,4 @@
-"""What all RPCs of a node share: they are all answered, in time, and keep nothing when refused."""
+"""Rules for all RPCs: each has a handler, responds in time, and frees a refused request."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ from tests.service.door import Door, link_of
     ],
     ids=lambda each: getattr(each, "name", ""),
 )
-def test_each_method_of_proto_is_answered(
+def test_every_method_in_the_proto_files_has_a_handler(
     service: ServiceDescriptor, servicers: tuple[type[object], ...]
 ) -> None:
     names = [python_name(method.name) for method in service.methods]
@@ -67,7 +67,7 @@ def test_each_method_of_proto_is_answered(
 
 
 class Asked:
-    """A call whose caller waits for `left_s` more."""
+    """A call whose deadline is `left_s` away."""
 
     def __init__(self, left_s: float | None) -> None:
         self._left_s = left_s
@@ -81,27 +81,27 @@ def time_for(left_s: float | None) -> float:
 
 
 @pytest.mark.parametrize("left_s", [0.002, 0.02, 0.05, 0.06, 1.0, 50.0])
-def test_the_answer_is_due_before_the_caller_gives_up_however_short_the_deadline(
+def test_the_response_is_due_before_the_deadline_however_short_it_is(
     left_s: float,
 ) -> None:
     assert left_s / 2 <= time_for(left_s) < left_s
 
 
-def test_a_call_whose_time_is_up_is_tried_for_a_moment() -> None:
+def test_a_call_past_its_deadline_still_gets_a_brief_attempt() -> None:
     assert 0 < time_for(0.0) < 0.01
 
 
-def test_a_call_without_a_deadline_has_ten_seconds_and_none_has_more_than_a_minute() -> None:
+def test_the_timeout_defaults_to_ten_seconds_and_is_capped_at_a_minute() -> None:
     assert time_for(None) == 10
     assert time_for(7200.0) < 60
 
 
 class Request:
-    """What a weak reference can be made to."""
+    """A request that supports weak references."""
 
 
 class Refusing:
-    """A method that refuses all there is, and remembers what is still held of it."""
+    """A method that refuses every request, and tracks which requests are still referenced."""
 
     def __init__(self) -> None:
         self.held: weakref.WeakSet[Request] = weakref.WeakSet()
@@ -126,7 +126,7 @@ class Refusing:
 
 
 @pytest.mark.parametrize("is_direct", [True, False], ids=["direct", "foreign"])
-async def test_a_refused_request_is_let_go_of_without_the_garbage_collector(
+async def test_a_refused_request_is_freed_without_the_garbage_collector(
     is_direct: bool,
 ) -> None:
     refusing = Refusing()

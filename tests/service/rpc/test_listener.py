@@ -1,4 +1,4 @@
-"""A node that runs out of file descriptors refuses clients, and goes on for all others."""
+"""A node that runs out of file descriptors refuses new clients and keeps serving the others."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def lowest_free() -> int:
 
 
 def take_no_more_clients(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Other nodes still find room."""
+    """Makes the server refuse new clients. Peers are still accepted."""
     monkeypatch.setattr("kvstore.service.server.can_accept_client", lambda _descriptor: False)
 
 
@@ -46,7 +46,7 @@ async def refusal_of(dialer: Dialer) -> CallFailed:
     return caught.value
 
 
-async def test_clients_beyond_the_bound_are_refused_and_the_others_served(
+async def test_clients_beyond_the_limit_are_refused_and_the_others_served(
     door: Door, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first = door.dialer()
@@ -58,7 +58,7 @@ async def test_clients_beyond_the_bound_are_refused_and_the_others_served(
             problem = await refusal_of(dialer)
             assert "as many connections as it can take" in problem.details
             assert classify_error(problem, "n1").verdict is RetryVerdict.AGAIN
-    assert [each["log_level"] for each in logs] == ["warning"], "each connection is logged"
+    assert [each["log_level"] for each in logs] == ["warning"], "only one of the refusals is logged"
     assert await link.unary(path("Echo"), b"early", 60, bytes) == b"early"
     monkeypatch.undo()
     assert await (await link_of(late[0])).unary(path("Echo"), b"again", 60, bytes) == b"again"
@@ -66,7 +66,7 @@ async def test_clients_beyond_the_bound_are_refused_and_the_others_served(
         await dialer.close()
 
 
-async def test_another_node_is_let_in_where_clients_are_refused(
+async def test_a_peer_is_accepted_while_clients_are_refused(
     door: Door, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     take_no_more_clients(monkeypatch)
@@ -82,7 +82,7 @@ async def test_another_node_is_let_in_where_clients_are_refused(
     await dialer.close()
 
 
-async def test_a_foreign_client_beyond_the_bound_is_refused_and_the_others_served(
+async def test_a_grpcio_client_beyond_the_limit_is_refused_and_the_others_served(
     door: Door, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with door.channel() as early, door.channel() as late:
@@ -94,19 +94,19 @@ async def test_a_foreign_client_beyond_the_bound_is_refused_and_the_others_serve
         assert await early.unary_unary(path("Echo"))(b"on", timeout=60) == b"on"
 
 
-def test_a_node_without_any_descriptor_left_accepts_again_when_there_are_some() -> None:
+def test_a_node_that_ran_out_of_descriptors_accepts_again_when_some_are_free() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
 
     async def run() -> None:
         async with Door() as door:
             with ExitStack() as stack:
-                # The first ones may get descriptors that earlier tests let go of only now.
+                # The first ones may get descriptors that earlier tests release only now.
                 visitors = [stack.enter_context(socket.socket()) for _ in range(8)]
                 resource.setrlimit(resource.RLIMIT_NOFILE, (lowest_free(), hard))
                 try:
                     with capture_logs() as logs:
                         for visitor in visitors:
-                            visitor.connect(("127.0.0.1", door.port))  # the system answers alone
+                            visitor.connect(("127.0.0.1", door.port))  # the kernel accepts it
                         await until(lambda: logs)
                 finally:
                     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
@@ -119,7 +119,7 @@ def test_a_node_without_any_descriptor_left_accepts_again_when_there_are_some() 
 
 
 @pytest.mark.skipif(not hasattr(socket, "TCP_INFO"), reason="the system does not say")
-async def test_a_thousand_callers_may_wait_to_be_accepted(door: Door) -> None:
+async def test_the_listen_backlog_is_1024(door: Door) -> None:
     said = door.server._listener._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 32)
     (backlog,) = struct.unpack_from("=L", said, 28)  # of a listening socket: tcpi_sacked
     assert backlog == 1024
@@ -137,7 +137,7 @@ def test_a_node_may_open_as_many_files_as_the_system_allows() -> None:
 
 
 @pytest.mark.parametrize("files", [256, 1024, 65_536])
-def test_the_last_descriptors_are_for_other_nodes_and_then_for_files(
+def test_the_last_descriptors_are_reserved_for_peers_and_then_for_files(
     monkeypatch: pytest.MonkeyPatch, files: int
 ) -> None:
     monkeypatch.setattr(listener, "files_max", lambda: files)

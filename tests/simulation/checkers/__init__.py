@@ -1,1 +1,1 @@
-"""Each checker, with what it has to pass over and what it has to find."""
+"""Each invariant checker, with cases that it must accept and violations that it must find."""

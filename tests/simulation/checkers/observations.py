@@ -1,4 +1,4 @@
-"""Nodes that are nothing but what checkers see of them."""
+"""Fake nodes with only the attributes that checkers read."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def entry(index: int, term: int, data: bytes = b"") -> Entry:
 
 
 def status(**changes: object) -> Status:
-    """Of a leader at rest."""
+    """Returns the status of an idle leader, with `changes` applied."""
     rest = Status(
         replica=ONE,
         role=Role.LEADER,
@@ -167,7 +167,7 @@ class FakeHost:
 
 
 class FakeNode:
-    """One replica of GROUP."""
+    """A node with one replica of GROUP."""
 
     def __init__(self, me: ReplicaId = ONE) -> None:
         self.replica_id = me
@@ -209,7 +209,7 @@ def view(
 
 
 class Observed:
-    """Makes the changes of one replica, one after another."""
+    """Builds the successive `ReplicaChange`s of one replica."""
 
     def __init__(self, me: ReplicaId = ONE) -> None:
         self.me = me
@@ -226,7 +226,7 @@ class Observed:
         applied: int = 0,
         log: Sequence[Entry] = (),
     ) -> ReplicaChange:
-        """It is now so; `log` is the whole of its log."""
+        """Moves the replica to this state, and returns the change. `log` is its entire log."""
         old = self.replica.log.held
         kept = 0
         while kept < min(len(old), len(log)) and old[kept] == log[kept]:
@@ -240,5 +240,5 @@ class Observed:
         return ReplicaChange(self.me, GROUP, self.replica, before, now, Index(kept), log[kept:])
 
     def restart(self) -> None:
-        """A new life begins."""
+        """Starts a new incarnation, whose first change has no previous state."""
         self.before = None

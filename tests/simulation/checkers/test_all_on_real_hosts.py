@@ -1,6 +1,6 @@
-"""All checkers on real hosts: what they pass over under faults, and what they find if planted.
+"""All checkers on real hosts: no false alarms under faults, and planted bugs are found.
 
-That they pass over what is right is tested for many seeds in `tests/replica`.
+`tests/replica` checks for false alarms with many more seeds.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ KEYS = [b"%d" % number for number in range(100)]
 
 
 class Incarnation:
-    """Leaders change, nodes lose power and disks stall, while clients write; then all rests."""
+    """Leaders change, nodes lose power and disks stall while clients write. Then all heals."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -82,13 +82,13 @@ class Incarnation:
             member.worker.release()
 
 
-def test_nothing_is_found_where_nothing_is_planted() -> None:
+def test_no_violation_is_found_without_a_planted_bug() -> None:
     for seed in range(5):
         Incarnation(seed).run()
 
 
 def found(monkeypatch: pytest.MonkeyPatch, owner: object, name: str, mistake: object) -> str:
-    """The first invariant that is seen broken with `mistake` in place of the real thing."""
+    """Returns the first invariant that is violated with `owner.name` replaced by a mutant."""
     monkeypatch.setattr(owner, name, mistake)
     for seed in range(40):
         try:
@@ -98,14 +98,16 @@ def found(monkeypatch: pytest.MonkeyPatch, owner: object, name: str, mistake: ob
     return "nothing"
 
 
-def test_messages_that_do_not_wait_for_the_disk_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_messages_sent_before_their_state_is_persisted_are_found(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def send(state: ReplicaState, message: Message) -> None:
         state.messages.append(message)
 
     assert found(monkeypatch, ReplicaState, "send", send) == "persisted before sent"
 
 
-def test_entries_that_count_when_they_are_sent_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entries_counted_as_replicated_when_sent_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     real = Progress.on_sent
 
     def sent(progress: Progress, count: int, size: int, now: int) -> None:
@@ -118,7 +120,9 @@ def test_entries_that_count_when_they_are_sent_are_found(monkeypatch: pytest.Mon
     )
 
 
-def test_votes_for_whoever_asks_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_votes_for_a_candidate_with_an_outdated_log_are_found(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def up_to_date(log: RaftLog, last_index: int, last_term: int) -> bool:
         return True
 

@@ -1,4 +1,4 @@
-"""A client is told of writes that were applied, and of no others."""
+"""The checker that only applied writes are acknowledged to clients."""
 
 from __future__ import annotations
 
@@ -30,28 +30,32 @@ def checker() -> AppliedBeforeAcknowledged:
 
 
 @pytest.mark.parametrize(("key", "value"), [(b"a", b"1"), (b"b", b"2")])
-def test_what_was_applied_may_be_answered(
+def test_an_applied_write_may_be_acknowledged(
     checker: AppliedBeforeAcknowledged, key: bytes, value: bytes
 ) -> None:
     checker.on_done(key, value)
 
 
 @pytest.mark.parametrize(("key", "value"), [(b"a", b"3"), (b"a", b"2"), (b"c", b"1")])
-def test_what_nobody_applied_and_somebody_was_told_is_found(
+def test_an_acknowledged_write_that_no_replica_applied_is_found(
     checker: AppliedBeforeAcknowledged, key: bytes, value: bytes
 ) -> None:
     with pytest.raises(Violation, match="no replica has applied that"):
         checker.on_done(key, value)
 
 
-def test_it_does_not_matter_who_applied_it(checker: AppliedBeforeAcknowledged) -> None:
+def test_a_write_applied_by_any_replica_may_be_acknowledged(
+    checker: AppliedBeforeAcknowledged,
+) -> None:
     other = Observed(TWO)
     checker.on_change(other.change(log=LOG))
     checker.on_change(other.change(log=LOG, commit=3, applied=3))
     checker.on_done(b"a", b"3")
 
 
-def test_what_a_start_finds_applied_was_seen_before(checker: AppliedBeforeAcknowledged) -> None:
+def test_writes_applied_after_a_restart_may_be_acknowledged(
+    checker: AppliedBeforeAcknowledged,
+) -> None:
     replica = Observed()
     checker.on_change(replica.change(log=LOG, commit=2, applied=2))
     checker.on_change(replica.change(log=LOG, commit=3, applied=3))

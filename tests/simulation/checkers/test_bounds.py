@@ -1,4 +1,4 @@
-"""Nothing grows without bound."""
+"""The checkers for unbounded growth and leaks in replicas, hosts and sessions."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def lead(applied: int, **told: Any) -> None:
         (1, {"peers": (peer(1, inflight_messages=1, inflight_bytes=1 << 30),)}),
     ],
 )
-def test_what_is_within_bounds_is_right(applied: int, told: dict[str, Any]) -> None:
+def test_a_replica_within_its_bounds_passes(applied: int, told: dict[str, Any]) -> None:
     lead(applied, **told)
 
 
@@ -61,12 +61,14 @@ def test_what_is_within_bounds_is_right(applied: int, told: dict[str, Any]) -> N
         (1, {"peers": (peer(2, inflight_messages=1),)}, "it has everything, and 1 messages"),
     ],
 )
-def test_what_leaks_or_exceeds_is_found(applied: int, told: dict[str, Any], sentence: str) -> None:
+def test_a_replica_that_leaks_or_exceeds_a_bound_is_found(
+    applied: int, told: dict[str, Any], sentence: str
+) -> None:
     with pytest.raises(Violation, match=sentence):
         lead(applied, **told)
 
 
-def test_proposals_stand_in_the_log_or_where_it_was_cut() -> None:
+def test_pending_proposals_must_be_in_the_log_or_in_its_truncated_tail() -> None:
     checker, seen = BoundedReplicas(), Observed()
     seen.replica.proposed = 2
     checker.on_change(seen.change(Role.LEADER, log=LOG))
@@ -75,7 +77,7 @@ def test_proposals_stand_in_the_log_or_where_it_was_cut() -> None:
         checker.on_change(seen.change(term=2, commit=1, applied=1, log=LOG[:1]))
 
 
-def test_a_host_at_rest_has_nothing_under_way() -> None:
+def test_an_idle_host_with_nothing_in_flight_passes() -> None:
     BoundedHosts().at_end(FakeCluster([FakeNode()]))
 
 
@@ -99,7 +101,7 @@ def read_that_waits(node: FakeNode) -> None:
         (read_that_waits, "there are 1 requests that wait in group 1"),
     ],
 )
-def test_what_is_left_at_rest_is_found(leave: Any, sentence: str) -> None:
+def test_work_left_over_on_an_idle_host_is_found(leave: Any, sentence: str) -> None:
     node = FakeNode()
     leave(node)
     BoundedHosts().on_round(node)
@@ -107,7 +109,7 @@ def test_what_is_left_at_rest_is_found(leave: Any, sentence: str) -> None:
         BoundedHosts().at_end(FakeCluster([node]))
 
 
-def test_more_that_leave_than_entered_are_found() -> None:
+def test_releasing_more_requests_than_were_admitted_is_found() -> None:
     node = FakeNode()
     assert node.host.admission.admit("one", 1, 0) is None
     node.host.admission.release("one", 2, 0)
@@ -115,21 +117,21 @@ def test_more_that_leave_than_entered_are_found() -> None:
         BoundedHosts().on_round(node)
 
 
-def test_more_bytes_than_are_admitted_are_found() -> None:
+def test_request_bytes_above_the_admission_limit_are_found() -> None:
     node = FakeNode()
     node.host.admission.admit("one", 1, 1 << 30)
     with pytest.raises(Violation, match="bytes of requests are under way"):
         BoundedHosts().on_round(node)
 
 
-def test_a_queue_to_the_disk_that_only_grows_is_found() -> None:
+def test_an_unbounded_disk_write_queue_is_found() -> None:
     node = FakeNode()
     node.host.pipeline._pending.extend([None] * 5000)  # type: ignore[list-item]
     with pytest.raises(Violation, match="5000 bundles wait for the disk"):
         BoundedHosts().on_round(node)
 
 
-def test_a_log_that_stays_in_memory_is_found() -> None:
+def test_a_log_cache_above_its_limit_is_found() -> None:
     node = FakeNode()
     BoundedHosts().on_persisted(node)
     node.log.cached_bytes = 1 << 30
@@ -137,7 +139,7 @@ def test_a_log_that_stays_in_memory_is_found() -> None:
         BoundedHosts().on_persisted(node)
 
 
-def test_views_that_are_opened_without_end_are_found() -> None:
+def test_too_many_open_scrub_views_are_found() -> None:
     node = FakeNode()
     node.host.scrubber.hashing = HASH_JOBS_MAX
     BoundedHosts().on_round(node)
@@ -147,7 +149,7 @@ def test_views_that_are_opened_without_end_are_found() -> None:
 
 
 def serve(sessions: int, sequences: int, sessions_max: int) -> None:
-    """A partition to which so many sessions have written so often."""
+    """Checks a partition in which each of `sessions` sessions has written `sequences` times."""
     engine, seen = MemoryEngine(), Observed()
     table = SessionTable(engine, GROUP, 0, Index(0))
     for client in range(sessions):
@@ -158,15 +160,15 @@ def serve(sessions: int, sequences: int, sessions_max: int) -> None:
     BoundedSessions().on_change(seen.change(applied=1, commit=1, log=LOG))
 
 
-def test_as_many_sessions_and_results_as_may_be_are_right() -> None:
+def test_sessions_and_results_at_their_limits_pass() -> None:
     serve(sessions=2, sequences=WINDOW, sessions_max=2)
 
 
-def test_a_session_too_many_is_found() -> None:
+def test_one_session_above_the_limit_is_found() -> None:
     with pytest.raises(Violation, match="keeps 3 sessions, and may keep 2"):
         serve(sessions=3, sequences=1, sessions_max=2)
 
 
-def test_a_result_too_many_is_found() -> None:
+def test_one_cached_result_above_the_limit_is_found() -> None:
     with pytest.raises(Violation, match="keeps 257 results of one session"):
         serve(sessions=1, sequences=WINDOW + 1, sessions_max=2)

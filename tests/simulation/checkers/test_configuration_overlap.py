@@ -1,4 +1,4 @@
-"""Configurations that follow each other."""
+"""The checker that the quorums of successive configurations overlap."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def walk(*configurations: str, role: Role = Role.LEADER, terms: tuple[int, ...] 
         ("1", "12", "2|12", "2"),
     ],
 )
-def test_one_at_a_time_and_by_joint_consensus_is_right(way: tuple[str, ...]) -> None:
+def test_single_node_changes_and_joint_consensus_pass(way: tuple[str, ...]) -> None:
     walk(*way)
 
 
@@ -46,12 +46,12 @@ def test_a_step_between_majorities_that_can_be_disjoint_is_found(way: tuple[str,
         walk(*way)
 
 
-def test_a_follower_and_another_term_may_have_skipped_what_was_between() -> None:
+def test_a_follower_or_a_leader_of_a_later_term_may_skip_configurations() -> None:
     walk("123", "456", role=Role.FOLLOWER)
     walk("123", "456", terms=(1, 2))
 
 
-def test_overlap_is_that_of_trying_all_majorities() -> None:
+def test_quorum_intersection_agrees_with_brute_force() -> None:
     sets = [frozenset(c) for n in (1, 2, 3, 4) for c in combinations(ids("12345"), n)]
     for one in sets:
         for other in sets:

@@ -20,7 +20,7 @@ def test_terms_may_have_different_leaders() -> None:
     checker.on_change(Observed(ONE).change(Role.LEADER, term=3))
 
 
-def test_two_candidates_are_no_leaders() -> None:
+def test_two_candidates_in_one_term_pass() -> None:
     checker = ElectionSafety()
     checker.on_change(Observed(ONE).change(Role.CANDIDATE, term=1))
     checker.on_change(Observed(TWO).change(Role.CANDIDATE, term=1))
@@ -33,7 +33,7 @@ def test_two_leaders_of_a_term_are_found() -> None:
         checker.on_change(Observed(TWO).change(Role.LEADER, term=4))
 
 
-def test_one_that_only_speaks_as_a_leader_is_found() -> None:
+def test_a_second_leader_is_found_by_its_heartbeat_alone() -> None:
     checker = ElectionSafety()
     checker.on_change(Observed(ONE).change(Role.LEADER, term=4))
     answer = HeartbeatResponse(TWO, ONE, Term(4))

@@ -10,14 +10,14 @@ from kvstore.proof.simulation.checkers.logs import LeaderAppendOnly
 from tests.simulation.checkers.observations import Observed, entry
 
 
-def test_a_leader_may_append_and_a_follower_may_be_cut() -> None:
+def test_a_leader_may_append_and_a_follower_may_truncate() -> None:
     checker, seen = LeaderAppendOnly(), Observed()
     checker.on_change(seen.change(Role.LEADER, log=[entry(1, 1)]))
     checker.on_change(seen.change(Role.LEADER, log=[entry(1, 1), entry(2, 1)]))
     checker.on_change(seen.change(Role.FOLLOWER, term=2, log=[entry(1, 1), entry(2, 2)]))
 
 
-def test_a_leader_that_was_deposed_in_between_may_have_been_cut() -> None:
+def test_a_reelected_leader_may_have_truncated_its_log_in_between() -> None:
     checker, seen = LeaderAppendOnly(), Observed()
     checker.on_change(seen.change(Role.LEADER, term=1, log=[entry(1, 1), entry(2, 1)]))
     checker.on_change(seen.change(Role.LEADER, term=3, log=[entry(1, 1), entry(2, 2)]))

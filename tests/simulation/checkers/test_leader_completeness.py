@@ -1,4 +1,4 @@
-"""Leader completeness, and one history of commits."""
+"""Leader completeness, and agreement on the committed entry at each index."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ def committed_two_in_term_one() -> LeaderCompleteness:
     return checker
 
 
-def test_a_leader_may_lack_what_was_not_committed() -> None:
+def test_a_leader_may_lack_uncommitted_entries() -> None:
     checker = committed_two_in_term_one()
     checker.on_change(Observed(TWO).change(Role.LEADER, term=2, log=LOG[:2]))
 
 
-def test_a_leader_of_an_older_term_may_lack_it() -> None:
+def test_a_leader_of_an_older_term_may_lack_entries_committed_later() -> None:
     checker = LeaderCompleteness()
     checker.on_change(Observed(ONE).change(Role.LEADER, term=3, log=[entry(1, 3)], commit=1))
     checker.on_change(Observed(TWO).change(Role.LEADER, term=2, log=[]))
 
 
 @pytest.mark.parametrize("log", [[], LOG[:1], [entry(1, 1), entry(2, 2)]])
-def test_a_leader_without_what_was_committed_before_is_found(log: list[object]) -> None:
+def test_a_leader_that_lacks_a_committed_entry_is_found(log: list[object]) -> None:
     checker = committed_two_in_term_one()
     with pytest.raises(Violation, match="without the entry 2 of term 1"):
         checker.on_change(
@@ -39,7 +39,7 @@ def test_a_leader_without_what_was_committed_before_is_found(log: list[object]) 
         )
 
 
-def test_what_was_committed_in_a_term_that_was_seen_late_counts_too() -> None:
+def test_a_commit_in_an_earlier_term_counts_even_if_observed_late() -> None:
     checker = LeaderCompleteness()
     checker.on_change(Observed(THREE).change(term=5, log=LOG, commit=1))
     checker.on_change(Observed(ONE).change(term=2, log=LOG, commit=3))
@@ -53,7 +53,7 @@ def test_two_commits_at_one_index_are_found() -> None:
         checker.on_change(Observed(TWO).change(term=2, log=[LOG[0], entry(2, 2)], commit=2))
 
 
-def test_a_new_incarnation_that_has_lost_what_was_committed_is_found() -> None:
+def test_a_new_incarnation_that_lost_a_committed_entry_is_found() -> None:
     checker = committed_two_in_term_one()
     follower = Observed(TWO)
     checker.on_change(follower.change(log=LOG, commit=2))

@@ -32,14 +32,14 @@ def test_an_entry_that_differs_in_two_logs_is_found() -> None:
         checker.on_change(Observed(TWO).change(log=[entry(1, 1, b"b")]))
 
 
-def test_the_same_entry_behind_different_ones_is_found() -> None:
+def test_the_same_entry_after_different_predecessors_is_found() -> None:
     checker = LogMatching()
     checker.on_change(Observed(ONE).change(log=[entry(1, 1), entry(2, 3)]))
     with pytest.raises(Violation, match="two entries 2 of term 3 follow entries of different"):
         checker.on_change(Observed(TWO).change(log=[entry(1, 2), entry(2, 3)]))
 
 
-def test_an_entry_that_is_sent_otherwise_than_it_stands_in_a_log_is_found() -> None:
+def test_a_sent_entry_that_differs_from_the_log_is_found() -> None:
     checker = LogMatching()
     checker.on_change(Observed(ONE).change(log=[entry(1, 1, b"a")]))
     request = AppendRequest(ONE, TWO, Term(1), Index(0), Term(0), Index(0), (entry(1, 1, b"b"),))
@@ -47,7 +47,7 @@ def test_an_entry_that_is_sent_otherwise_than_it_stands_in_a_log_is_found() -> N
         checker.on_send(FakeNode(ONE), TWO, [(GROUP, request)])
 
 
-def test_one_that_is_alone_may_live_through_a_term_again() -> None:
+def test_a_sole_voter_may_reuse_a_term_with_different_entries() -> None:
     checker = LogMatching()
     for data in (b"a", b"b"):
         alone = Observed(ONE)

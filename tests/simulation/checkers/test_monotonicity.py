@@ -1,4 +1,4 @@
-"""What only ever rises."""
+"""The checker that terms, votes, commit, applied and match indexes never go back."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ AT_FIRST: dict[str, Any] = {"term": 2, "vote": TWO, "commit": 2, "applied": 1, "
         AT_FIRST | {"term": 3, "vote": THREE},
     ],
 )
-def test_what_goes_on_is_right(later: dict[str, Any]) -> None:
+def test_an_advancing_term_commit_or_applied_index_passes(later: dict[str, Any]) -> None:
     checker, seen = Monotonicity(), Observed()
     checker.on_change(seen.change(**AT_FIRST))
     checker.on_change(seen.change(**later))
@@ -49,7 +49,7 @@ def test_what_goes_on_is_right(later: dict[str, Any]) -> None:
         ({"vote": THREE}, "its vote in term 2 went from 2 to 3"),
     ],
 )
-def test_what_goes_back_within_an_incarnation_is_found(
+def test_state_that_regresses_within_an_incarnation_is_found(
     later: dict[str, Any], sentence: str
 ) -> None:
     checker, seen = Monotonicity(), Observed()
@@ -73,7 +73,7 @@ def crash_with(checker: Monotonicity, seen: Observed) -> None:
         {"term": 2, "vote": TWO, "log": LOG[:1]},
     ],
 )
-def test_a_new_incarnation_may_have_forgotten_what_was_not_on_disk(later: dict[str, Any]) -> None:
+def test_a_new_incarnation_may_lose_unpersisted_state(later: dict[str, Any]) -> None:
     checker, seen = Monotonicity(), Observed()
     checker.on_change(seen.change(**(AT_FIRST | {"term": 2})))
     crash_with(checker, seen)
@@ -88,7 +88,7 @@ def test_a_new_incarnation_may_have_forgotten_what_was_not_on_disk(later: dict[s
         ({"term": 2, "vote": THREE}, "begins again with 3"),
     ],
 )
-def test_a_new_incarnation_that_has_forgotten_what_was_on_disk_is_found(
+def test_a_new_incarnation_that_lost_its_persisted_term_or_vote_is_found(
     later: dict[str, Any], sentence: str
 ) -> None:
     checker, seen = Monotonicity(), Observed()
@@ -102,7 +102,7 @@ def lead(checker: Monotonicity, seen: Observed, term: int, match: int) -> None:
     checker.on_change(seen.change(Role.LEADER, term=term, log=LOG))
 
 
-def test_a_match_index_begins_anew_with_a_term() -> None:
+def test_a_match_index_may_reset_in_a_new_term() -> None:
     checker, seen = Monotonicity(), Observed()
     lead(checker, seen, 1, 2)
     lead(checker, seen, 2, 0)

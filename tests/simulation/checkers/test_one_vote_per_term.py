@@ -24,11 +24,11 @@ def send(checker: OneVotePerTerm, *messages: Message) -> None:
         checker.on_send(FakeNode(ONE), message.to, [(GROUP, message)])
 
 
-def test_a_vote_may_be_repeated_and_given_anew_in_another_term() -> None:
+def test_a_vote_may_be_repeated_and_may_change_in_a_new_term() -> None:
     send(OneVotePerTerm(), grant(TWO), grant(TWO), grant(THREE, 5), campaign(6), campaign(6))
 
 
-def test_refusals_and_pre_votes_bind_nobody() -> None:
+def test_rejections_and_pre_votes_do_not_count_as_votes() -> None:
     send(
         OneVotePerTerm(),
         grant(TWO),
@@ -41,7 +41,7 @@ def test_refusals_and_pre_votes_bind_nobody() -> None:
 @pytest.mark.parametrize(
     "votes", [(grant(TWO), grant(THREE)), (grant(TWO), campaign()), (campaign(), grant(TWO))]
 )
-def test_two_votes_are_found(votes: tuple[Message, Message]) -> None:
+def test_two_votes_in_one_term_are_found(votes: tuple[Message, Message]) -> None:
     with pytest.raises(Violation, match="in term 4 of group 1"):
         send(OneVotePerTerm(), *votes)
 

@@ -1,4 +1,4 @@
-"""What is applied is on disk, and what is committed is on most disks."""
+"""The checkers that applied entries are on disk, and committed entries on a majority of disks."""
 
 from __future__ import annotations
 
@@ -41,34 +41,34 @@ class Group:
         self.watch.on_round(self.nodes[me])
 
 
-def test_what_is_on_disk_may_be_applied() -> None:
+def test_a_persisted_entry_may_be_applied() -> None:
     group = Group(PersistedBeforeApplied)
     group.round(ONE, commit=2)
     group.write(ONE)
     group.round(ONE, commit=2, applied=2)
 
 
-def test_what_is_applied_and_not_on_disk_is_found() -> None:
+def test_applying_an_unpersisted_entry_is_found() -> None:
     group = Group(PersistedBeforeApplied)
     with pytest.raises(Violation, match="applied entry 2 of term 2; on its disk is nothing there"):
         group.round(ONE, commit=2, applied=2)
 
 
-def test_what_is_applied_while_another_entry_is_on_disk_is_found() -> None:
+def test_applying_an_entry_while_a_conflicting_one_is_on_disk_is_found() -> None:
     group = Group(PersistedBeforeApplied)
     group.write(ONE, term=1)
     with pytest.raises(Violation, match="on its disk is one of term 1 there"):
         group.round(ONE, commit=2, applied=2)
 
 
-def test_what_is_on_most_disks_may_be_committed() -> None:
+def test_an_entry_persisted_by_a_majority_may_be_committed() -> None:
     group = Group(CommittedOnDisks)
     group.write(ONE)
     group.write(THREE)
     group.round(TWO, commit=2)
 
 
-def test_a_disk_whose_node_is_down_counts() -> None:
+def test_the_disk_of_a_crashed_node_counts_toward_the_majority() -> None:
     group = Group(CommittedOnDisks)
     group.write(ONE)
     group.write(THREE)
@@ -78,7 +78,7 @@ def test_a_disk_whose_node_is_down_counts() -> None:
 
 
 @pytest.mark.parametrize("others_term", [None, 1])
-def test_what_is_committed_and_not_on_most_disks_is_found(others_term: int | None) -> None:
+def test_committing_an_entry_that_no_majority_persisted_is_found(others_term: int | None) -> None:
     group = Group(CommittedOnDisks)
     group.write(ONE)
     if others_term is not None:

@@ -1,4 +1,4 @@
-"""Nothing is claimed that is not on disk."""
+"""The checker that no Raft message relies on state that is not yet on disk."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Setup:
         self.node.commit_log.hold(4, TWO)
 
     def write(self, place: int) -> None:
-        """Entries from that place on, by way of the pipeline."""
+        """Writes the entries from that list position on, through the log pipeline."""
         payload = encode_entries(self.node.log.held[place:])
         self.node.host.pipeline._log.append([LogRecord(GROUP, RecordKind.ENTRIES, payload)])
 
@@ -68,7 +68,7 @@ def vote(term: int, *, pre_vote: bool = False) -> Message:
         AppendRequest(ONE, TWO, Term(4), Index(2), Term(4), Index(0), (entry(3, 4),)),
     ],
 )
-def test_what_is_on_disk_may_be_said(message: Message) -> None:
+def test_a_message_backed_by_persisted_state_passes(message: Message) -> None:
     Setup().send(message)
 
 
@@ -86,14 +86,16 @@ def test_what_is_on_disk_may_be_said(message: Message) -> None:
         (HeartbeatResponse(ONE, TWO, Term(5)), "on its disk is term 4"),
     ],
 )
-def test_what_is_not_on_disk_is_found(message: Message, sentence: str) -> None:
+def test_a_message_that_relies_on_unpersisted_state_is_found(
+    message: Message, sentence: str
+) -> None:
     setup = Setup()
     setup.node.log.held.append(entry(3, 4))
     with pytest.raises(Violation, match=sentence):
         setup.send(message)
 
 
-def test_an_entry_that_has_yet_to_take_the_place_of_another_on_disk_is_found() -> None:
+def test_acknowledging_an_entry_before_it_overwrites_the_old_one_on_disk_is_found() -> None:
     setup = Setup()
     setup.node.log.held[1] = entry(2, 5)
     setup.node.core.term = Term(5)
@@ -104,7 +106,7 @@ def test_an_entry_that_has_yet_to_take_the_place_of_another_on_disk_is_found() -
     setup.send(ack(2, term=5))
 
 
-def test_an_acknowledgement_may_come_late_to_the_network() -> None:
+def test_an_acknowledgement_from_an_earlier_term_may_be_sent_late() -> None:
     setup = Setup()
     setup.node.log.held[1:] = []
     setup.node.core.term = Term(5)

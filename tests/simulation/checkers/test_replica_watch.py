@@ -1,4 +1,4 @@
-"""What changed in a replica, from looking at it after each round."""
+"""`ReplicaChangeDetector`, which finds changes by inspecting a replica after each round."""
 
 from __future__ import annotations
 
@@ -27,19 +27,19 @@ def watched() -> tuple[ReplicaChangeDetector, Notes, FakeNode]:
     return watch, notes, node
 
 
-def test_what_an_incarnation_begins_with_is_new() -> None:
+def test_the_initial_log_is_reported_as_new_entries() -> None:
     _watch, notes, node = watched()
     (first,) = notes.changes
     assert (first.before, first.unchanged_index, list(first.entries)) == (None, 0, node.log.held)
 
 
-def test_a_round_that_changes_nothing_is_passed_over() -> None:
+def test_a_round_that_changes_nothing_is_not_reported() -> None:
     watch, notes, node = watched()
     watch.on_round(node)
     assert len(notes.changes) == 1
 
 
-def test_a_change_beside_the_log_has_no_entries() -> None:
+def test_a_term_change_is_reported_without_entries() -> None:
     watch, notes, node = watched()
     node.core.term = Term(5)
     watch.on_round(node)
@@ -49,7 +49,7 @@ def test_a_change_beside_the_log_has_no_entries() -> None:
     assert (change.unchanged_index, change.entries) == (2, ())
 
 
-def test_entries_that_were_appended_or_replaced_are_told() -> None:
+def test_appended_replaced_and_truncated_entries_are_reported() -> None:
     watch, notes, node = watched()
     node.log.held.append(entry(3, 1))
     watch.on_round(node)
@@ -65,7 +65,7 @@ def test_entries_that_were_appended_or_replaced_are_told() -> None:
     assert (notes.changes[-1].unchanged_index, notes.changes[-1].entries) == (1, ())
 
 
-def test_a_new_incarnation_has_no_before_but_knows_the_log_of_the_old_one() -> None:
+def test_a_new_incarnation_has_no_previous_state_but_is_compared_with_the_old_log() -> None:
     watch, notes, node = watched()
     watch.on_crash(node)
     node.log.held[1:] = [entry(2, 3)]

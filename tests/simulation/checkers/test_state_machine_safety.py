@@ -49,7 +49,7 @@ def test_the_same_entries_may_be_applied_in_pieces_and_again() -> None:
 
 
 @pytest.mark.parametrize("other", [entry(2, 1, b"x"), entry(2, 2, b"b")])
-def test_another_entry_applied_at_an_index_is_found(other: object) -> None:
+def test_different_entries_applied_at_one_index_are_found(other: object) -> None:
     checker = StateMachineSafety()
     apply_all(checker, Observed(ONE), [*LOG])
     with pytest.raises(Violation, match="replica 2 applied another entry 2"):
@@ -84,7 +84,7 @@ def test_different_states_are_found_when_there_is_nothing_left_to_apply() -> Non
         apply_all(checker, two, [*log])
 
 
-def test_a_state_is_not_read_more_often_than_it_is_worth() -> None:
+def test_a_state_is_fingerprinted_only_once_per_interval() -> None:
     checker, seen = StateMachineSafety(), Observed()
     state = seen.replica.state = FakeState()
     log = [entry(index, 1) for index in range(1, 4 * ENTRIES_BETWEEN_FINGERPRINTS + 1)]
@@ -94,7 +94,7 @@ def test_a_state_is_not_read_more_often_than_it_is_worth() -> None:
     assert state.reads == 4
 
 
-def test_a_state_that_was_damaged_on_purpose_is_left_to_the_scrub() -> None:
+def test_a_deliberately_corrupted_state_is_left_to_the_scrub() -> None:
     (one, _), (two, _) = with_state(ONE, 3, 100), with_state(TWO, 3, 101)
     checker = StateMachineSafety()
     for node in (one, two):

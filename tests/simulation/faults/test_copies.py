@@ -1,4 +1,4 @@
-"""A second process with the data of a node ends while that node runs."""
+"""A second process with a copy of a node's data exits while the original is running."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvstore.proof.simulation.runtime.trace import RunTrace
 
 
 @pytest.mark.parametrize("is_clone", [False, True], ids=["another address", "the same settings"])
-def test_a_copy_ends_and_the_original_goes_on(is_clone: bool) -> None:
+def test_a_copy_of_a_node_exits_and_the_original_keeps_running(is_clone: bool) -> None:
     run = SimulationRun(1, profile_named("calm"), RunTrace(None), ())
     kernel, (original, *others) = run.kernel, run.cluster.machines.values()
     for node in (original, *others):

@@ -16,8 +16,8 @@ def written_level(node: SimulatedNode) -> int:
     return -1 if identity is None else identity.level
 
 
-def test_the_level_is_written_down_when_there_is_room_again() -> None:
-    """Until then an older release would take the directory for one that it can read."""
+def test_the_feature_level_is_persisted_once_the_disk_has_space_again() -> None:
+    """Until then, an older release would wrongly assume that it can read the directory."""
     run = SimulationRun(1, profile_named("calm"), RunTrace(None), ())
     kernel, nodes = run.kernel, list(run.cluster.machines.values())
 

@@ -1,4 +1,4 @@
-"""What holds during and after `kvstore recover`, on simulated nodes in virtual time."""
+"""The guarantees during and after `kvstore recover`, on simulated nodes in virtual time."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def started(stage: ClusterDriver, **settings: int) -> AsyncClient[bytes]:
 
 
 def leave_n1_behind(stage: ClusterDriver) -> Callable[[], None]:
-    """Cuts n1 off until the others lead. Returns a function that loses them, and recovers n1."""
+    """Isolates n1 until the others lead. Returns a function that loses them and recovers n1."""
     heal = stage.split(["n1"], LOST)
     stage.pass_time(8.0)
 
@@ -163,11 +163,11 @@ def commit(stage: ClusterDriver, kv: AsyncClient[bytes], ticket: int, intent: in
 
 
 @pytest.mark.parametrize("seed", [0, 1])
-def test_a_seed_with_interruptions_keeps_all_promises(seed: int) -> None:
+def test_a_seed_with_interrupted_recoveries_violates_no_invariant(seed: int) -> None:
     assert run_task(Task(seed, "recovery")).failure is None
 
 
-# What clients kept from before
+# Client state from before the recovery
 
 
 @staged
@@ -199,7 +199,7 @@ def test_a_cursor_a_token_and_a_cache_do_not_hide_lost_writes(stage: ClusterDriv
         stage.run_in_app(lambda: anext(fresh.watch(cursor=cursor)))
     with pytest.raises(InvalidArgument, match="from before the cluster was recovered"):
         stage.run_in_app(lambda: fresh.merge_token(token))
-    # A client of before makes valid tokens again.
+    # A client from before the recovery issues valid tokens again.
     stage.run_in_app(lambda: fresh.merge_token(kv.token()))
 
 
@@ -220,7 +220,7 @@ def test_the_holder_of_a_lost_lock_is_fenced(stage: ClusterDriver) -> None:
 
 
 @staged
-def test_revisions_grow_over_a_rollback_that_undoes_a_recovery(stage: ClusterDriver) -> None:
+def test_revisions_increase_across_a_rollback_that_undoes_a_recovery(stage: ClusterDriver) -> None:
     kv = started(stage)
     roll_back, revisions = stage.copy_volumes(), []
     for _ in range(2):
@@ -254,7 +254,7 @@ def test_a_write_that_is_retried_across_a_recovery_is_applied_once(stage: Cluste
 
 
 @staged
-def test_a_ttl_goes_on_where_it_was(stage: ClusterDriver) -> None:
+def test_a_ttl_keeps_its_remaining_time_across_a_recovery(stage: ClusterDriver) -> None:
     kv = started(stage)
     stage.pass_time(20.0)
     stage.run_in_app(lambda: kv.put(PRIMARY, b"brief", ttl=10))
@@ -311,7 +311,7 @@ def test_a_committed_transaction_is_completed(stage: ClusterDriver) -> None:
 
 
 @staged
-def test_a_write_is_kept_that_the_survivor_did_not_know_to_be_committed(
+def test_a_write_is_kept_even_if_the_survivor_did_not_know_it_was_committed(
     stage: ClusterDriver,
 ) -> None:
     kv = started(stage)
@@ -325,7 +325,9 @@ def test_a_write_is_kept_that_the_survivor_did_not_know_to_be_committed(
 
 
 @staged
-def test_clients_never_return_to_lost_nodes_that_go_on_by_themselves(stage: ClusterDriver) -> None:
+def test_clients_never_return_to_lost_nodes_that_restart_as_their_own_cluster(
+    stage: ClusterDriver,
+) -> None:
     kv = started(stage)
     stage.lose(LOST)
     stage.recover(LOST)
@@ -359,7 +361,7 @@ def test_a_recovery_completes_an_upgrade_that_lost_nodes_held_up(stage: ClusterD
 
 
 @staged
-def test_errors_name_the_command_only_without_a_majority(stage: ClusterDriver) -> None:
+def test_errors_suggest_the_recover_command_only_without_a_majority(stage: ClusterDriver) -> None:
     kv = started(stage)
     stage.lose(["n3"])
     stage.pass_time(5.0)

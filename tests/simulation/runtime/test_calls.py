@@ -1,4 +1,4 @@
-"""Calls and rounds between simulated processes end as gRPC's do."""
+"""Calls between simulated processes succeed and fail as gRPC calls do."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class World:
     def server_on(self, machine: str) -> SimulatedServer | None:
         return self.server
 
-    # What tests do
+    # Helpers for tests
 
     def call(self, timeout_s: float = 1.0) -> asyncio.Task[None]:
         async def ask() -> None:
@@ -102,7 +102,7 @@ async def answer(request: kv_pb2.GetRequest, _context: Any) -> kv_pb2.GetRespons
 
 
 class Held:
-    """A handler that does not end, and knows if it was cancelled."""
+    """A handler that hangs, and counts how often it was started and cancelled."""
 
     def __init__(self) -> None:
         self.begun = 0
@@ -118,7 +118,7 @@ class Held:
         return kv_pb2.GetResponse()
 
 
-def test_a_call_is_answered() -> None:
+def test_a_call_returns_the_response_of_its_handler() -> None:
     world = World(answer)
     world.call()
     world.run_for(1.0)
@@ -127,16 +127,16 @@ def test_a_call_is_answered() -> None:
     assert world.channel.is_ready()
 
 
-def test_a_connection_does_not_follow_a_machine_that_gives_its_address_away() -> None:
+def test_a_connection_breaks_when_its_address_moves_to_another_machine() -> None:
     world = World(answer)
-    assert not world.channel.is_ready()  # it connects
+    assert not world.channel.is_ready()  # this starts a connection attempt
     world.owner = "other"
     world.call()
     world.run_for(1.0)
     assert world.code is Code.UNAVAILABLE
 
 
-def test_a_handler_ends_its_call_with_a_status_and_says_how_definite_it_is() -> None:
+def test_the_status_details_and_trailers_of_a_handler_reach_the_caller() -> None:
     async def refuse(_request: kv_pb2.GetRequest, _context: Any) -> kv_pb2.GetResponse:
         raise CallFailed(Code.UNAVAILABLE, "not here", {"outcome": "definite"})
 
@@ -158,7 +158,7 @@ def test_a_deadline_ends_the_call_on_both_sides() -> None:
     assert (held.begun, held.cancelled) == (1, 1)
 
 
-def test_a_caller_that_gives_up_has_its_handler_cancelled() -> None:
+def test_cancelling_a_call_cancels_its_handler() -> None:
     held = Held()
     world = World(held)
     task = world.call(timeout_s=100.0)
@@ -168,7 +168,7 @@ def test_a_caller_that_gives_up_has_its_handler_cancelled() -> None:
     assert (held.begun, held.cancelled) == (1, 1)
 
 
-def test_a_handler_hears_too_late_of_a_caller_that_gave_up_behind_a_cut() -> None:
+def test_a_cancellation_reaches_the_handler_only_after_a_cut_link_heals() -> None:
     held = Held()
     world = World(held)
     task = world.call(timeout_s=100.0)
@@ -182,7 +182,7 @@ def test_a_handler_hears_too_late_of_a_caller_that_gave_up_behind_a_cut() -> Non
     assert held.cancelled == 1
 
 
-def test_a_request_may_arrive_after_its_caller_gave_up() -> None:
+def test_a_request_may_arrive_after_its_deadline_has_passed() -> None:
     held = Held()
     world = World(held)
     world.call()
@@ -196,7 +196,7 @@ def test_a_request_may_arrive_after_its_caller_gave_up() -> None:
     assert held.begun == 2
 
 
-def test_a_killed_server_breaks_the_connection_at_once_and_a_new_one_is_found() -> None:
+def test_a_killed_server_fails_calls_at_once_and_the_channel_reconnects_later() -> None:
     world = World(Held())
     world.call(timeout_s=10.0)
     world.run_for(0.5)
@@ -208,7 +208,7 @@ def test_a_killed_server_breaks_the_connection_at_once_and_a_new_one_is_found() 
     assert world.code is Code.UNAVAILABLE
     world.call(timeout_s=0.2)
     world.run_for(0.2)
-    assert world.channel.is_down(), "refused"
+    assert world.channel.is_down(), "the connection was refused"
     world.handler = answer
     world.start_server()
     world.run_for(2.0)
@@ -217,7 +217,7 @@ def test_a_killed_server_breaks_the_connection_at_once_and_a_new_one_is_found() 
     assert isinstance(world.outcome, kv_pb2.GetResponse)
 
 
-def test_a_machine_without_power_says_nothing_and_its_connection_breaks_in_time() -> None:
+def test_a_call_to_a_powered_off_machine_fails_after_the_stream_timeout() -> None:
     world = World(answer)
     world.call()
     world.run_for(0.5)
@@ -225,13 +225,13 @@ def test_a_machine_without_power_says_nothing_and_its_connection_breaks_in_time(
     world.server, world.server_is_on = None, False
     world.call(timeout_s=2 * STREAM_TIMEOUT_S)
     world.run_for(STREAM_TIMEOUT_S - 0.5)
-    assert isinstance(world.outcome, kv_pb2.GetResponse), "still the first one"
+    assert isinstance(world.outcome, kv_pb2.GetResponse), "still the response to the first call"
     world.run_for(1.0)
     assert world.code is Code.UNAVAILABLE
 
 
 @pytest.mark.parametrize("way", [("client", "server"), ("server", "client")])
-def test_connecting_over_a_cut_takes_its_time_and_fails(way: tuple[str, str]) -> None:
+def test_connecting_over_a_cut_link_times_out_and_is_retried(way: tuple[str, str]) -> None:
     world = World(answer)
     world.network.cut(*way)
     world.call(timeout_s=3.0)
@@ -242,10 +242,10 @@ def test_connecting_over_a_cut_takes_its_time_and_fails(way: tuple[str, str]) ->
     assert world.channel.is_down()
     world.network.heal(*way)
     world.run_for(3.0)
-    assert world.channel.is_ready(), "it tries again by itself"
+    assert world.channel.is_ready(), "the channel reconnects automatically"
 
 
-def test_a_paused_server_answers_later() -> None:
+def test_a_paused_server_responds_after_it_resumes() -> None:
     world = World(answer)
     world.call()
     world.run_for(0.5)
@@ -259,7 +259,7 @@ def test_a_paused_server_answers_later() -> None:
     assert isinstance(world.outcome, kv_pb2.GetResponse)
 
 
-def test_closing_a_channel_ends_what_is_under_way_on_it() -> None:
+def test_closing_a_channel_cancels_its_calls_in_flight() -> None:
     held = Held()
     world = World(held)
     world.call(timeout_s=100.0)

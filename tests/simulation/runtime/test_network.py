@@ -1,4 +1,4 @@
-"""What arrives over a simulated network, and when."""
+"""Delivery over the simulated network: loss, duplication, reordering, delays and cut links."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MANY = 500
 
 
 class World:
-    """Two machines, and what has arrived at the second."""
+    """Two machines, and the messages that have arrived at the second."""
 
     def __init__(self, **conditions: float) -> None:
         self.kernel = Kernel(1, RunTrace())
@@ -41,14 +41,14 @@ class World:
         self.kernel.run_until(self.kernel.now_ns + int(seconds * NS_PER_S))
 
 
-def test_rounds_arrive_once_and_in_order_on_a_calm_link() -> None:
+def test_rounds_arrive_once_and_in_order_on_a_fault_free_link() -> None:
     world = World()
     world.send_rounds()
     world.run_for(1.0)
     assert world.arrived == list(range(MANY))
 
 
-def test_rounds_are_lost() -> None:
+def test_a_lossy_link_drops_some_rounds_and_keeps_the_rest_in_order() -> None:
     world = World(loss=0.2)
     world.send_rounds()
     world.run_for(1.0)
@@ -56,7 +56,7 @@ def test_rounds_are_lost() -> None:
     assert world.arrived == sorted(world.arrived)
 
 
-def test_rounds_are_repeated() -> None:
+def test_a_duplicating_link_delivers_some_rounds_more_than_once() -> None:
     world = World(duplication=0.2)
     world.send_rounds()
     world.run_for(DELAY_S_MAX)
@@ -64,7 +64,7 @@ def test_rounds_are_repeated() -> None:
     assert set(world.arrived) == set(range(MANY))
 
 
-def test_rounds_are_overtaken() -> None:
+def test_a_reordering_link_delivers_all_rounds_but_out_of_order() -> None:
     world = World(reordering=0.2)
     world.send_rounds()
     world.run_for(DELAY_S_MAX)
@@ -86,7 +86,7 @@ def test_a_cut_link_carries_nothing_one_way_until_every_cut_is_healed() -> None:
     assert (world.arrived, back) == ([0], [1])
 
 
-def test_a_slow_link_is_slow_within_a_bound() -> None:
+def test_the_delay_of_a_slow_link_is_bounded() -> None:
     world = World()
     world.network.link(A, B).slowness = 1e9
     world.send_rounds(3)
@@ -96,7 +96,7 @@ def test_a_slow_link_is_slow_within_a_bound() -> None:
     assert world.arrived == [0, 1, 2]
 
 
-def test_a_stream_loses_nothing() -> None:
+def test_a_stream_loses_nothing_on_a_lossy_link() -> None:
     world = World(loss=0.3)
     for number in range(MANY):
         world.send_on_stream(number)
@@ -115,7 +115,7 @@ def test_a_stream_delivers_after_a_short_cut() -> None:
     assert (world.arrived, world.unavailable_partitions) == ([1], [])
 
 
-def test_a_stream_breaks_when_a_cut_lasts() -> None:
+def test_a_stream_breaks_when_a_cut_outlasts_its_timeout() -> None:
     world = World()
     world.network.cut(A, B)
     world.send_on_stream(1)

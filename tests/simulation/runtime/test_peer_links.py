@@ -1,5 +1,4 @@
-"""Simulated links between nodes try addresses as the real ones do
-(service/peer/peer_transport.py)."""
+"""Simulated peer links try addresses as the real ones in service/peer/peer_transport.py do."""
 
 from __future__ import annotations
 
@@ -17,7 +16,7 @@ PEER = ReplicaId(2)
 
 
 class World:
-    """A node whose peer has two addresses. The first one leads into a network that is cut."""
+    """A node whose peer has two addresses, of which the first is unreachable."""
 
     def __init__(self) -> None:
         self.now_s = 0.0
@@ -47,7 +46,7 @@ class World:
             self.links.send(PEER, ())
 
 
-def test_an_address_that_nothing_gets_through_to_is_left_for_the_next_one() -> None:
+def test_a_link_fails_over_from_an_unreachable_address_to_the_next() -> None:
     world = World()
     world.links.set_peers({PEER: ("cut", "open")})
     world.send_keep_alives(PING_TIMEOUT_S - 0.2)

@@ -42,7 +42,7 @@ def test_time_passes_only_between_callbacks() -> None:
     assert seen == [0.0, 1.5, 101.5]
 
 
-def test_what_is_due_together_runs_in_the_order_of_asking() -> None:
+def test_timers_due_at_the_same_time_run_in_scheduling_order() -> None:
     world = kernel()
     loops = [process(world, name) for name in "ab"]
     seen: list[str] = []
@@ -53,7 +53,7 @@ def test_what_is_due_together_runs_in_the_order_of_asking() -> None:
     assert seen == ["a0", "b0", "a1", "b1", "a2", "b2"]
 
 
-def test_a_timer_never_finds_that_it_is_early() -> None:
+def test_a_timer_never_fires_early_on_a_fast_clock() -> None:
     world = kernel()
     loop = process(world, rate=1.1)
     early: list[float] = []
@@ -68,7 +68,7 @@ def test_a_timer_never_finds_that_it_is_early() -> None:
     assert early == []
 
 
-def test_a_paused_process_does_later_what_fell_due() -> None:
+def test_a_paused_process_runs_its_overdue_timers_when_it_resumes() -> None:
     world = kernel()
     loop = process(world)
     seen: list[tuple[str, float]] = []
@@ -82,7 +82,7 @@ def test_a_paused_process_does_later_what_fell_due() -> None:
     assert seen == [("first", 5.0), ("second", 5.0)]
 
 
-def test_a_killed_process_does_nothing_more_and_its_tasks_end_in_silence() -> None:
+def test_a_killed_process_runs_nothing_more_and_its_tasks_end_silently() -> None:
     world = kernel()
     loop = process(world)
     seen: list[str] = []
@@ -92,7 +92,7 @@ def test_a_killed_process_does_nothing_more_and_its_tasks_end_in_silence() -> No
             await asyncio.sleep(1.0)
             seen.append("worked")
         finally:
-            await asyncio.sleep(1.0)  # what waits on its way out is no obstacle
+            await asyncio.sleep(1.0)  # an await during cleanup must not block the shutdown
 
     loop.spawn(work())
     run_for(world, 0.5)
@@ -139,14 +139,14 @@ def raise_in_thread_that_nobody_awaits(loop: ProcessLoop) -> None:
 @pytest.mark.parametrize(
     "plant", [raise_in_callback, raise_in_task, raise_in_thread_that_nobody_awaits]
 )
-def test_an_error_that_nobody_handles_ends_the_run(plant: Callable[[ProcessLoop], None]) -> None:
+def test_an_unhandled_error_fails_the_run(plant: Callable[[ProcessLoop], None]) -> None:
     world = kernel()
     plant(process(world))
     with pytest.raises(Violation, match=r"every error is handled.*ZeroDivisionError"):
         run_for(world, 1.0)
 
 
-def test_a_task_that_fails_and_is_never_looked_at_ends_the_run() -> None:
+def test_a_task_exception_that_is_never_retrieved_fails_the_run() -> None:
     world = kernel()
     loop = process(world)
 
@@ -159,7 +159,7 @@ def test_a_task_that_fails_and_is_never_looked_at_ends_the_run() -> None:
     assert "every error is handled" in str(world.violation)
 
 
-def test_a_task_that_failed_may_be_looked_at_when_its_companions_are_done() -> None:
+def test_a_task_exception_that_gather_retrieves_late_does_not_fail_the_run() -> None:
     world = kernel()
     loop = process(world)
     found: list[object] = []
@@ -182,7 +182,7 @@ def test_a_task_that_failed_may_be_looked_at_when_its_companions_are_done() -> N
     assert list(map(type, found)) == [ZeroDivisionError, type(None)]
 
 
-def test_work_without_end_in_one_moment_ends_the_run() -> None:
+def test_a_livelock_fails_the_run() -> None:
     world = kernel()
     loop = process(world)
 
@@ -194,14 +194,14 @@ def test_work_without_end_in_one_moment_ends_the_run() -> None:
         run_for(world, 1.0)
 
 
-def test_each_purpose_has_a_source_of_randomness_of_its_own() -> None:
+def test_each_purpose_has_an_independent_random_stream() -> None:
     one, other = kernel(), kernel()
     one.random("network").random()
     assert one.random("faults").random() == other.random("faults").random()
     assert one.random("faults").random() != other.random("network").random()
 
 
-def test_a_trace_tells_runs_apart_by_their_events_and_not_by_what_is_said_beside() -> None:
+def test_the_trace_hash_depends_on_events_but_not_on_log_lines() -> None:
     first, second, third = RunTrace(), RunTrace(), RunTrace()
     for trace in (first, second, third):
         trace.record(1, "send", ("n1", 2))

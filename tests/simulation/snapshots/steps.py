@@ -1,4 +1,4 @@
-"""Helpers to take a snapshot step by step, and to look at the nodes meanwhile."""
+"""Helpers to take a snapshot step by step, and to inspect the nodes between steps."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ def sent(program: Program, step: int) -> list[pb.SnapshotRequest]:
 
 
 def attempts(program: Program) -> int:
-    """Returns under how many ids `program` has paused nodes."""
+    """Returns the number of distinct snapshot ids with which `program` has paused nodes."""
     return len({request.snapshot_id for request in sent(program, PAUSE)})
 
 
 def open_snapshots(stage: Stage) -> int:
-    """Returns the most snapshots that any node has."""
+    """Returns the highest number of open snapshots on any node."""
     return max(len(node.host.cluster_snapshots) for node in stage.cluster.nodes)
 
 

@@ -1,4 +1,4 @@
-"""Each rule that makes the views of a snapshot one moment (docs/snapshots.md)."""
+"""The rules that make all views of a snapshot show one point in time (docs/snapshots.md)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ FIRST, LAST = key_in(0), key_in(3)
 
 @pytest.fixture
 def lasting_intents(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Neither clients nor nodes resolve intents of their own accord."""
+    """Keeps clients and nodes from resolving intents automatically."""
     monkeypatch.setattr(two_phase, "_BATCH_RESOLVES_ABOVE", 0)
     monkeypatch.setattr(two_phase, "_RESOLVE_EVERY_S", 1e6)
     monkeypatch.setattr(intent_resolver, "ABANDONED_AFTER_MS", 10**9)
@@ -58,7 +58,7 @@ def test_a_step_begins_when_all_nodes_have_done_the_previous_one(
     assert (stage.result(reading), attempts(reader)) == ({}, 1)
 
 
-def test_writes_wait_for_the_pause_and_reads_go_on(stage: Stage) -> None:
+def test_a_pause_blocks_writes_but_not_reads(stage: Stage) -> None:
     reader, writer = stage.program(), stage.program()
     writer.run(writer.kv.put(FIRST, "old"))
     reading = reader.start_until(everything(reader.kv), at(OPEN))
@@ -82,7 +82,7 @@ def test_a_pause_waits_for_the_writes_that_are_already_proposed(stage: Stage) ->
 
 
 @pytest.mark.usefixtures("lasting_intents")
-def test_a_committed_transaction_is_whole_although_nobody_has_resolved_it(stage: Stage) -> None:
+def test_a_committed_transaction_is_fully_visible_before_it_is_resolved(stage: Stage) -> None:
     reader, writer = stage.program(), stage.program()
 
     async def write(txn: Any) -> None:
@@ -142,7 +142,7 @@ def test_no_key_expires_during_a_pause(stage: Stage, meanwhile: str) -> None:
     stage.wait(0.2)
     if meanwhile == "get":
         assert other.run(other.kv.get(FIRST)) == b"1"
-    elif meanwhile == "watch":  # makes the leader log an order to keep changes, with the time
+    elif meanwhile == "watch":  # makes the leader log a timestamped command to keep a history
         other.start(other.kv.watch(FIRST).__aenter__())
     stage.wait(0.2)
     reader.release()
@@ -150,7 +150,7 @@ def test_no_key_expires_during_a_pause(stage: Stage, meanwhile: str) -> None:
     assert other.run(other.kv.get(FIRST)) is None
 
 
-def test_a_leader_that_cannot_confirm_its_leadership_spoils_the_attempt(stage: Stage) -> None:
+def test_a_leader_that_cannot_confirm_its_leadership_forces_a_retry(stage: Stage) -> None:
     reader, leader = stage.program(), stage.leader(0)
     reading = reader.start_until(everything(reader.kv), at(RESUME))
     for follower in stage.others(leader):
@@ -161,7 +161,7 @@ def test_a_leader_that_cannot_confirm_its_leadership_spoils_the_attempt(stage: S
     assert attempts(reader) > 1
 
 
-def test_a_leader_that_lost_and_regained_its_leadership_spoils_the_attempt(stage: Stage) -> None:
+def test_a_leader_that_lost_and_regained_its_leadership_forces_a_retry(stage: Stage) -> None:
     reader, writer, leader = stage.program(), stage.program(), stage.leader(0)
     reading = reader.start_until(everything(reader.kv), at(RESUME))
     began_s = stage.cluster.now_s
@@ -173,7 +173,7 @@ def test_a_leader_that_lost_and_regained_its_leadership_spoils_the_attempt(stage
     assert stage.result(reading) == {FIRST: "unpaused"}
 
 
-def test_a_pause_that_ran_out_spoils_the_attempt(stage: Stage) -> None:
+def test_an_expired_pause_forces_a_retry(stage: Stage) -> None:
     reader, writer = stage.program(), stage.program()
     reading = reader.start_until(everything(reader.kv), at(RESUME))
     writer.run(writer.kv.put(FIRST, "after the limit"))

@@ -28,7 +28,7 @@ from tests.simulation.stage import Program, Stage, a_stage, key_in
 
 
 class Writer:
-    """Writes again and again, `think_s` apart. A write that fails ends the test."""
+    """Writes in a loop, `think_s` apart. A failed write fails the test."""
 
     def __init__(self, stage: Stage, *partitions: int, think_s: float = 0.03) -> None:
         self._think_s = think_s
@@ -98,7 +98,7 @@ def test_a_dead_node_delays_writes_on_others_for_under_a_second(stage: Stage, ho
     assert stage.result(reading)
 
 
-def test_a_cluster_that_lacks_a_leader_is_not_paused(stage: Stage) -> None:
+def test_a_cluster_without_a_leader_is_not_paused(stage: Stage) -> None:
     reader = stage.program()
     for node in stage.cluster.nodes[1:]:
         node.kill()
@@ -121,7 +121,7 @@ Snapshots = Callable[[Program, list[dict[str, str]]], Coroutine[Any, Any, None]]
     ("take", "programs", "seconds"),
     [(without_end, 1, 4.0), (without_end, 4, 5.0), (ignoring_the_wait, 1, 16.0)],
 )
-def test_snapshots_without_end_leave_writers_four_fifths_of_their_rate(
+def test_continuous_snapshots_leave_writers_four_fifths_of_their_rate(
     take: Snapshots, programs: int, seconds: float
 ) -> None:
     with a_stage() as stage:
@@ -133,10 +133,12 @@ def test_snapshots_without_end_leave_writers_four_fifths_of_their_rate(
             program = stage.program()
             program.start(take(program, own))
         assert 0.8 < len(writer.during(seconds)) / seconds / alone_per_s <= 1.0
-        assert take is ignoring_the_wait or min(map(len, taken)) >= 3, "everybody gets turns"
+        assert take is ignoring_the_wait or min(map(len, taken)) >= 3, "no client is starved"
 
 
-def test_after_a_long_pause_a_snapshot_waits_for_its_turn_or_says_why_not(stage: Stage) -> None:
+def test_after_a_long_pause_a_snapshot_waits_for_the_cooldown_or_reports_why_it_fails(
+    stage: Stage,
+) -> None:
     dead, reader = stage.program(), stage.program()
     dead.start_until(everything(dead.kv), at(OPEN))
     stage.wait(0.6)
@@ -156,7 +158,7 @@ def test_concurrent_snapshots_share_one_pause(stage: Stage) -> None:
     assert stage.cluster.now_s - began_s < 0.02
 
 
-def test_overlapping_pauses_earn_their_rest_once() -> None:
+def test_overlapping_pauses_count_once_toward_the_cooldown() -> None:
     budget = PauseBudget(cooldown_factor=4)
     budget.begin(10.0)
     budget.begin(10.25)
@@ -167,7 +169,7 @@ def test_overlapping_pauses_earn_their_rest_once() -> None:
     assert rests_s == pytest.approx([earned_s, earned_s - 1.5, 0.0])
 
 
-def test_a_process_that_was_suspended_in_a_pause_allows_snapshots_soon_after() -> None:
+def test_the_cooldown_is_capped_if_the_process_was_suspended_during_a_pause() -> None:
     budget = PauseBudget(cooldown_factor=4)
     budget.begin(10.0)
     budget.end(3600.0)

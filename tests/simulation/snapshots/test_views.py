@@ -1,4 +1,4 @@
-"""Reading from a snapshot, how long its views stay, and who may use them."""
+"""Reading from a snapshot, how long its views stay open, and who may use them."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def test_every_read_shows_the_moment_of_the_snapshot(stage: Stage) -> None:
     assert not open_snapshots(stage)
 
 
-def test_prefixes_and_codecs_apply(stage: Stage) -> None:
+def test_prefixes_and_codecs_apply_to_snapshot_reads(stage: Stage) -> None:
     async def read(kv: AsyncClient) -> None:
         await kv.put_many({"app/a/1": "[1]", "app/b": "2", "other": "3"})
         async with kv.prefixed("app/").with_codec(Codec.JSON).snapshot() as then:
@@ -92,7 +92,7 @@ def test_prefixes_and_codecs_apply(stage: Stage) -> None:
     program.run(read(program.kv))
 
 
-def test_misuse_is_named(stage: Stage) -> None:
+def test_misuse_of_a_snapshot_raises_a_descriptive_error(stage: Stage) -> None:
     async def misuse(kv: AsyncClient) -> None:
         then = kv.snapshot()
         with pytest.raises(InvalidArgument, match="not taken yet"):
@@ -127,7 +127,7 @@ def test_misuse_is_named(stage: Stage) -> None:
         (pb.SNAPSHOT_STEP_KEEP, [0], "no longer has the snapshot"),
     ],
 )
-def test_a_wrong_step_is_refused_and_pauses_nothing(
+def test_an_invalid_step_is_rejected_and_pauses_nothing(
     stage: Stage, step: Any, partitions: list[Any], words: str
 ) -> None:
     async def send(kv: AsyncClient) -> None:
@@ -171,7 +171,7 @@ def test_a_view_survives_a_change_of_leader(stage: Stage) -> None:
     assert program.run(then.get(KEYS[0])) == b"old"
 
 
-def test_a_stopped_node_loses_its_views_and_says_so(stage: Stage) -> None:
+def test_a_stopped_node_loses_its_views_and_reads_report_it(stage: Stage) -> None:
     program, node = stage.program(), stage.leader(0)
     then = taken(program)
     node.kill()
@@ -197,7 +197,7 @@ def test_a_failed_read_leaves_the_callers_timeout_intact(stage: Stage) -> None:
         program.run(fail_and_time_out())
 
 
-def test_a_move_closes_the_view_and_says_so(stage: Stage) -> None:
+def test_a_replica_move_closes_the_view_and_reads_report_it(stage: Stage) -> None:
     program, node = stage.program(), stage.leader(0)
     then = taken(program)
     stage.cluster.add_node().start()
@@ -208,7 +208,7 @@ def test_a_move_closes_the_view_and_says_so(stage: Stage) -> None:
         program.run(listed(then.scan()))
 
 
-def test_views_stay_while_their_client_lives_and_no_longer(stage: Stage) -> None:
+def test_views_stay_open_only_while_their_client_is_alive(stage: Stage) -> None:
     program = stage.program()
     then = taken(program)
     stage.wait(IDLE_S_MAX + 1)

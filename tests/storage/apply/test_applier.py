@@ -54,7 +54,7 @@ def decode_results(data: bytes) -> tuple[int, ...]:
 
 
 def apply(state: PartitionState, engine: Engine, *rounds: list[Operation]) -> list[list[int]]:
-    """Each list of operations as an entry and a round of its own; returns the revisions."""
+    """Applies each list of operations as its own entry and round; returns the revisions."""
     answers: list[list[int]] = []
     for operations in rounds:
         [[result]] = apply_commands(
@@ -99,7 +99,7 @@ CASES: list[tuple[str, list[Operation], list[int], Record | None]] = [
     ("operations", "revisions", "record"), [case[1:] for case in CASES], ids=[c[0] for c in CASES]
 )
 @pytest.mark.parametrize("grouping", ["one command", "one round", "rounds"])
-def test_operations(
+def test_puts_and_deletes_give_the_expected_revisions_and_records(
     engine: Engine,
     grouping: str,
     operations: list[Operation],
@@ -160,7 +160,7 @@ def test_partitions_of_a_round_do_not_touch_each_other(engine: Engine) -> None:
     assert records(states[2]) == {}
 
 
-def test_a_partition_opened_again_goes_on_where_it_stood(engine: Engine) -> None:
+def test_a_reopened_partition_resumes_at_its_applied_index(engine: Engine) -> None:
     apply(PartitionState(engine, GROUP), engine, [put(A)], [], [put(b"b")])
     state = PartitionState(engine, GROUP)
     assert (state.applied_index, state.revision) == (3, 2)
@@ -168,7 +168,7 @@ def test_a_partition_opened_again_goes_on_where_it_stood(engine: Engine) -> None
     assert records(state)[A] == Record(b"2", 2, 1, 3)
 
 
-def test_versions_go_on_beyond_32_bits(engine: Engine) -> None:
+def test_versions_grow_beyond_32_bits(engine: Engine) -> None:
     state = PartitionState(engine, GROUP)
     stored = Record(b"v", 2**32 - 1, 1, 2**32 - 1)
     header = bytes.fromhex("01 ffffffff00000000 0100000000000000 ffffffff00000000") + bytes(8)
@@ -188,7 +188,7 @@ def test_versions_go_on_beyond_32_bits(engine: Engine) -> None:
         pytest.param([3, 3], 3, 4, id="twice in the round"),
     ],
 )
-def test_an_index_that_does_not_follow_is_a_broken_invariant(
+def test_a_non_consecutive_index_breaks_an_invariant(
     engine: Engine, indexes: list[int], wrong: int, expected: int
 ) -> None:
     state = PartitionState(engine, GROUP)
@@ -212,14 +212,14 @@ def test_a_command_that_does_not_decode_is_a_broken_invariant(engine: Engine, da
     assert everything(engine) == before
 
 
-def test_a_partition_has_one_place_in_a_round(engine: Engine) -> None:
+def test_a_partition_may_appear_only_once_in_a_round(engine: Engine) -> None:
     state = PartitionState(engine, GROUP)
     with pytest.raises(InvariantViolation, match="appears twice"):
         apply_commands(engine, [(state, [(1, b"")]), (state, [(1, b"")])])
     assert state.applied_index == 0
 
 
-def test_a_stored_record_that_makes_no_sense_is_corruption(engine: Engine) -> None:
+def test_a_malformed_stored_record_is_corruption(engine: Engine) -> None:
     state = PartitionState(engine, GROUP)
     for record in (b"", bytes(40), b"\1" * 10):
         put_all(engine, {state.data_prefix + A: record})
@@ -229,7 +229,7 @@ def test_a_stored_record_that_makes_no_sense_is_corruption(engine: Engine) -> No
 
 
 class CountingEngine(MemoryEngine):
-    """Counts calls, and fails writes while it is told to."""
+    """Counts reads and writes, and rejects writes while `full` is set."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -248,7 +248,7 @@ class CountingEngine(MemoryEngine):
         super().write(batch)
 
 
-def test_a_round_is_one_read_of_each_key_once_and_one_write() -> None:
+def test_a_round_reads_each_key_once_and_writes_one_batch() -> None:
     engine = CountingEngine()
     states = [PartitionState(engine, group) for group in GROUPS]
     engine.reads.clear()
@@ -260,7 +260,7 @@ def test_a_round_is_one_read_of_each_key_once_and_one_write() -> None:
     assert engine.writes == 1
 
 
-def test_many_records_are_not_read_at_once() -> None:
+def test_many_records_are_read_in_bounded_batches() -> None:
     engine = CountingEngine()
     state = PartitionState(engine, GROUP)
     engine.reads.clear()
@@ -272,7 +272,7 @@ def test_many_records_are_not_read_at_once() -> None:
     ]
 
 
-def test_heads_save_the_read_of_keys_that_were_written_before() -> None:
+def test_the_header_cache_avoids_reading_keys_that_were_written_before() -> None:
     engine, heads = CountingEngine(), HeaderCache()
     state = PartitionState(engine, GROUP)
     engine.reads.clear()
@@ -338,7 +338,7 @@ def summary(states: list[PartitionState]) -> list[tuple[int, int, int]]:
 
 @settings(max_examples=60)
 @given(log=logs, per_round=st.integers(1, 8))
-def test_apply_does_what_the_model_does(log: Log, per_round: int) -> None:
+def test_the_applier_matches_the_model(log: Log, per_round: int) -> None:
     engine = MemoryEngine()
     for group, of_group in log.items():
         state, model = PartitionState(engine, group), Model()
@@ -356,7 +356,7 @@ def test_apply_does_what_the_model_does(log: Log, per_round: int) -> None:
 
 @pytest.fixture(scope="module")
 def rocks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RocksEngine]:
-    """One for all examples: each example has groups of its own."""
+    """One engine for all examples, each of which uses its own groups."""
     engine = RocksEngine(str(tmp_path_factory.mktemp("applier") / "engine"))
     yield engine
     engine.close()
@@ -367,7 +367,7 @@ unused_groups = map(GroupId, count(1000))
 
 @settings(max_examples=60)
 @given(log=logs, one=st.lists(st.integers(1, 3), min_size=1, max_size=3))
-def test_engines_heads_and_the_cut_into_rounds_make_no_difference(
+def test_the_state_does_not_depend_on_engine_header_cache_or_round_boundaries(
     rocks: RocksEngine, log: Log, one: list[int]
 ) -> None:
     expected = summary(apply_log(MemoryEngine(), log, [1]))
@@ -397,7 +397,7 @@ def test_a_replay_from_any_flush_comes_to_the_same_state(
     assert summary(apply_log(engine, log, rounds, HeaderCache())) == expected
 
 
-def test_a_thousand_operations_in_one_command(engine: Engine) -> None:
+def test_a_command_of_a_thousand_operations_is_applied_in_order(engine: Engine) -> None:
     state = PartitionState(engine, GROUP)
     many = [put(b"%04d" % (number % 700), b"%d" % number) for number in range(1000)]
     assert apply(state, engine, many) == [list(range(1, 1001))]
@@ -425,7 +425,7 @@ def test_the_term_and_the_members_of_the_group_are_kept_with_the_applied_index(
     assert load_position(engine, GROUP).configuration == members[1]
 
 
-def test_members_and_applied_index_are_of_one_batch() -> None:
+def test_membership_and_applied_index_are_written_in_one_batch() -> None:
     engine = MemoryEngine()
     state = PartitionState(engine, GROUP)
     members = Configuration(frozenset({ReplicaId(1)}))
@@ -435,7 +435,7 @@ def test_members_and_applied_index_are_of_one_batch() -> None:
     assert (found.applied_index, found.configuration) == (0, None)
 
 
-def test_a_mark_changes_nothing_but_the_position() -> None:
+def test_a_scrub_mark_changes_only_the_applied_position() -> None:
     engine = MemoryEngine()
     state = PartitionState(engine, GROUP)
     apply(state, engine, [put(b"a", b"1")])

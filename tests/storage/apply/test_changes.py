@@ -94,7 +94,7 @@ def transaction(
 
 
 class Partition:
-    """One that is given a command at a time."""
+    """A partition that applies one command at a time."""
 
     tags_rules_version = False
 
@@ -166,7 +166,7 @@ def with_value(value: bytes | None) -> Partition:
         (b"v", {"if_value": b"w", "if_revision": 2}, False),
     ],
 )
-def test_a_put_is_done_only_where_its_conditions_hold(
+def test_a_put_is_applied_only_if_its_conditions_hold(
     there: bytes | None, conditions: dict[str, Any], holds: bool
 ) -> None:
     partition = with_value(there)
@@ -180,7 +180,7 @@ def test_a_put_is_done_only_where_its_conditions_hold(
         assert partition.state.revision == (1 if there is None else 2)
 
 
-def test_what_was_there_comes_back_where_it_is_asked_for() -> None:
+def test_a_write_returns_the_previous_record_on_request() -> None:
     partition = with_value(b"old")
     for action, operand in ((Action.PUT, b"new"), (Action.DELETE, b"")):
         before = partition.state.get_many([K])[0]
@@ -219,7 +219,7 @@ def test_what_was_there_comes_back_where_it_is_asked_for() -> None:
         (None, change(K, Action.DELETE), STATUS.ABSENT, 0, None),
     ],
 )
-def test_a_change_does_what_it_says_or_nothing(
+def test_a_mutation_is_applied_completely_or_not_at_all(
     there: bytes | None, step: Step, status: ChangeStatus, number: int, after: bytes | None
 ) -> None:
     partition = with_value(there)
@@ -236,7 +236,7 @@ def test_changes_of_one_command_see_each_other() -> None:
     assert partition.record() == Record(b"10", 3, 4, 6)
 
 
-def test_a_record_counts_its_writes_as_plain_puts_do() -> None:
+def test_mutations_advance_a_record_s_version_as_plain_puts_do() -> None:
     partition = with_value(b"1")
     partition.do(increment(K, 1))
     partition.do(put(K, b"x"))
@@ -246,7 +246,7 @@ def test_a_record_counts_its_writes_as_plain_puts_do() -> None:
 # --- fences
 
 
-def test_a_write_with_a_token_below_one_that_was_seen_is_refused() -> None:
+def test_a_write_with_a_stale_fencing_token_is_rejected() -> None:
     partition = Partition()
 
     def write(lock: bytes, token: int) -> ChangeResult:
@@ -262,7 +262,7 @@ def test_a_write_with_a_token_below_one_that_was_seen_is_refused() -> None:
     assert write(b"lock", 8) == ChangeResult(STATUS.FENCED, 9)
 
 
-def test_a_token_counts_for_all_keys_of_the_partition() -> None:
+def test_a_fencing_token_applies_to_all_keys_of_the_partition() -> None:
     partition = Partition()
     partition.do(change(b"a", Action.PUT, b"v", fence=Fence(b"lock", 5)))
     stale = change(b"b", Action.DELETE, fence=Fence(b"lock", 4))
@@ -275,7 +275,7 @@ def test_a_token_counts_for_all_keys_of_the_partition() -> None:
 @pytest.mark.parametrize("there", [None, b"m"])
 @pytest.mark.parametrize("relation", Relation)
 @pytest.mark.parametrize("operand", [b"", b"a", b"m", b"z"])
-def test_a_comparison_of_values_holds_as_bytes_do(
+def test_values_are_compared_bytewise(
     there: bytes | None, relation: Relation, operand: bytes
 ) -> None:
     partition = with_value(there)
@@ -294,7 +294,7 @@ def test_a_comparison_of_values_holds_as_bytes_do(
     ("subject", "number"),
     [(Subject.VERSION, 2), (Subject.CREATE_REVISION, 2), (Subject.MOD_REVISION, 257)],
 )
-def test_a_comparison_of_numbers_holds_as_numbers_do(subject: Subject, number: int) -> None:
+def test_versions_and_revisions_are_compared_numerically(subject: Subject, number: int) -> None:
     partition = with_value(b"v")
     for _ in range(254):
         partition.do(put(b"other", b""))
@@ -314,7 +314,7 @@ def test_a_comparison_of_numbers_holds_as_numbers_do(subject: Subject, number: i
 ABSENT = Comparison(K, Subject.VERSION, Relation.EQUAL, number_operand(0))
 
 
-def test_one_branch_is_done_and_its_results_are_answered() -> None:
+def test_a_transaction_runs_one_branch_and_returns_its_results() -> None:
     partition = Partition()
     step = transaction(
         [ABSENT],
@@ -361,10 +361,10 @@ def test_a_transaction_with_a_change_that_is_refused_changes_nothing(
     )
 
 
-# --- lifetimes
+# --- TTLs
 
 
-def test_a_key_with_a_ttl_ends_with_the_entry_that_says_so() -> None:
+def test_an_expire_entry_removes_a_key_only_once_its_ttl_has_passed() -> None:
     partition = Partition()
     partition.do(change(K, Action.PUT, b"v", ttl_ms=50), clock_ms=1000)
     record = partition.record()
@@ -391,7 +391,7 @@ def test_a_key_with_a_ttl_ends_with_the_entry_that_says_so() -> None:
         pytest.param(change(K, Action.TOUCH, ttl_ms=9), 2009, id="and with one begins it"),
     ],
 )
-def test_what_becomes_of_a_ttl(step: Step, expiry_ms: int) -> None:
+def test_each_kind_of_write_keeps_replaces_or_clears_the_ttl(step: Step, expiry_ms: int) -> None:
     partition = Partition()
     partition.do(change(K, Action.PUT, b"1", ttl_ms=50), clock_ms=1000)
     partition.do(step, clock_ms=2000)
@@ -414,7 +414,7 @@ def test_the_clock_of_a_partition_never_goes_back() -> None:
     assert PartitionState(partition.engine, GROUP).clock_ms == 1000
 
 
-def test_keys_are_due_in_the_order_in_which_they_end() -> None:
+def test_keys_are_due_in_order_of_expiry() -> None:
     partition = Partition()
     for number in (3, 1, 2):
         step = change(b"%d" % number, Action.PUT, b"", ttl_ms=number * 1000)
@@ -429,7 +429,7 @@ def test_keys_are_due_in_the_order_in_which_they_end() -> None:
 # --- bounds
 
 
-def test_a_command_rewrites_and_gives_back_a_bounded_number_of_bytes(
+def test_a_command_rewrites_and_returns_a_bounded_number_of_bytes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(changes, "WORK_BYTES_MAX", 250)

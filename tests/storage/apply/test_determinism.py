@@ -1,4 +1,4 @@
-"""However a log is cut into rounds, and whatever interrupts them: the same bytes come of it."""
+"""A log yields the same bytes however it is split into rounds, and whatever interrupts them."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ orders = st.builds(
 
 @st.composite
 def history_orders(draw: st.DrawFn) -> bytes:
-    """A leader's order about the history."""
+    """Draws a leader's retention command."""
     argument = encode_retention(draw(orders))
     data = encode_command(bytes([OperationKind.HISTORY]), [b""], [argument], timed=True)
     return with_clock(data, draw(st.integers(0, 40)))
@@ -127,7 +127,7 @@ def commands(draw: st.DrawFn) -> bytes:
 
 
 class Refusing(MemoryEngine):
-    """An engine that has no room for a batch when it is told so."""
+    """An engine that rejects writes as if it were full, while `refuses` is set."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -171,7 +171,7 @@ def interrupted(engine: Refusing, log: list[bytes], random: Random) -> list[byte
 
 
 def told(state: PartitionState) -> list[HistoryPage]:
-    """What readers find in its history, wherever they stand."""
+    """Returns what a read of the history finds after each possible revision."""
     since = state.history.since
     places = () if since is None else range(since, state.revision + 1)
     return [state.history.read(after, 1 << 20) for after in places]
@@ -187,7 +187,9 @@ def told(state: PartitionState) -> list[HistoryPage]:
     st.lists(commands() | commands() | commands() | history_orders(), max_size=25),
     st.randoms(use_true_random=False),
 )
-def test_rounds_restarts_and_refusals_make_no_difference(log: list[bytes], random: Random) -> None:
+def test_apply_is_deterministic_across_round_splits_restarts_and_rejected_writes(
+    log: list[bytes], random: Random
+) -> None:
     plain, engine = MemoryEngine(), Refusing()
     assert one_by_one(plain, log) == interrupted(engine, log, random)
     assert everything(engine) == everything(plain)

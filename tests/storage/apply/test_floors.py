@@ -1,4 +1,4 @@
-"""Skipping revisions, as a restore does, leaves the history of changes whole."""
+"""Skipping revisions, as a restore does, leaves the history of changes intact."""
 
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.command import OperationKind, with_rules
@@ -10,7 +10,7 @@ from kvstore.storage.state.partition_state import PartitionState
 from tests.storage.commands import apply_commands, command, put
 
 
-def test_a_skip_is_no_event_and_keeps_the_events_around_it() -> None:
+def test_skipping_revisions_emits_no_event_and_keeps_the_events_around_it() -> None:
     engine, group = MemoryEngine(), GroupId(1)
     state = PartitionState(engine, group)
     log = [

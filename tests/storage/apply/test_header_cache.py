@@ -1,4 +1,4 @@
-"""The memory of record heads."""
+"""The cache of record headers."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def missing(cache: HeaderCache, *keys: bytes) -> list[bytes]:
 @given(u64s, u64s, u64s)
 @example(2**24 - 1, 5, 0)
 @example(2**24, 5, 0)
-def test_a_head_has_the_parts_that_it_was_made_of(version: int, created: int, expiry: int) -> None:
+def test_a_packed_header_round_trips(version: int, created: int, expiry: int) -> None:
     assert unpack_header(pack_header(version, created, expiry)) == (version, created, expiry)
 
 
@@ -40,7 +40,7 @@ def test_a_head_has_the_parts_that_it_was_made_of(version: int, created: int, ex
 @example(2**24 - 2, 5, 0, 7)
 @example(2**24 - 1, 5, 0, 7)
 @example(0, 0, 0, 7)
-def test_a_put_counts_versions_on_and_ends_a_ttl(
+def test_a_put_increments_the_version_and_clears_the_ttl(
     version: int, created: int, expiry: int, revision: int
 ) -> None:
     created, expiry = (created, expiry) if version else (0, 0)
@@ -49,19 +49,19 @@ def test_a_put_counts_versions_on_and_ends_a_ttl(
     assert head == (*expected, expiry, pack_header(*expected, 0))
 
 
-def test_the_head_of_most_records_is_a_machine_word_and_what_is_absent_has_none_of_them() -> None:
+def test_a_typical_header_fits_a_machine_word_and_absent_unpacks_to_zeros() -> None:
     assert pack_header(2**24 - 1, 2**37 - 1, 0) < 2**62
     assert unpack_header(ABSENT) == (0, 0, 0)
 
 
-def test_what_is_remembered_is_found_and_the_rest_is_returned() -> None:
+def test_load_finds_cached_headers_and_returns_the_misses() -> None:
     cache = HeaderCache()
     remember(cache, {b"a": pack_header(3, 1, 0), b"gone": ABSENT})
     assert cache.load([b"x", b"a", b"x", b"gone", b"y"]) == [b"x", b"y"]
     assert cache.young == {b"a": pack_header(3, 1, 0), b"gone": ABSENT, b"x": ABSENT, b"y": ABSENT}
 
 
-def test_what_is_already_known_in_the_round_is_left_alone() -> None:
+def test_load_keeps_a_header_that_was_updated_in_this_round() -> None:
     cache = HeaderCache(bytes_max=0)
     remember(cache, {b"a": pack_header(3, 1, 0)})
     cache.load([b"a"])
@@ -70,7 +70,7 @@ def test_what_is_already_known_in_the_round_is_left_alone() -> None:
     assert cache.young == {b"a": pack_header(4, 1, 0)}
 
 
-def test_later_heads_replace_earlier_ones() -> None:
+def test_later_headers_replace_earlier_ones() -> None:
     cache = HeaderCache()
     remember(cache, {b"a": pack_header(1, 1, 0)})
     remember(cache, {b"a": pack_header(2, 1, 0)})
@@ -86,7 +86,7 @@ def test_a_key_that_was_just_created_is_kept() -> None:
     assert missing(cache, b"new") == []
 
 
-def test_it_is_bounded_in_bytes_and_forgets_the_oldest_first() -> None:
+def test_the_cache_is_bounded_in_bytes_and_evicts_the_oldest_first() -> None:
     cache = HeaderCache(bytes_max=20_000)
     for number in range(1000):
         heads = {
@@ -106,7 +106,7 @@ def test_long_keys_count_by_their_bytes() -> None:
         assert len(cache) <= 100_000 // 4000 + 1
 
 
-def test_writing_the_same_keys_again_and_again_does_not_push_others_out() -> None:
+def test_rewriting_the_same_key_does_not_evict_others() -> None:
     cache = HeaderCache(bytes_max=4000)
     remember(cache, {b"rare": pack_header(1, 1, 0)})
     for number in range(1000):
@@ -114,7 +114,7 @@ def test_writing_the_same_keys_again_and_again_does_not_push_others_out() -> Non
     assert missing(cache, b"rare") == []
 
 
-def test_after_clear_nothing_is_known() -> None:
+def test_clear_empties_the_cache() -> None:
     cache = HeaderCache()
     remember(cache, {b"a": pack_header(1, 1, 0)})
     cache.clear()

@@ -31,14 +31,14 @@ def entry(index: int, data: bytes, kind: EntryKind = EntryKind.NORMAL) -> Entry:
     return Entry(Index(index), Term(3), kind, data)
 
 
-def test_there_is_no_map_before_the_cluster_was_begun(engine: Engine) -> None:
+def test_there_is_no_map_before_bootstrap(engine: Engine) -> None:
     meta = MetaStateMachine(engine)
     assert (meta.applied_index, meta.map) == (0, None)
     assert not meta.apply([entry(1, b"")])
     assert (MetaStateMachine(engine).applied_index, meta.map) == (1, None)
 
 
-def test_what_was_applied_is_there_after_a_start(engine: Engine) -> None:
+def test_the_applied_map_survives_a_restart(engine: Engine) -> None:
     meta = MetaStateMachine(engine)
     assert meta.apply([entry(1, b""), entry(2, BOOTSTRAP)])
     assert meta.map == MetaStateMachine(engine).map == MAP
@@ -57,7 +57,7 @@ def test_an_entry_that_is_not_the_next_one_breaks_an_invariant(engine: Engine, i
     assert (meta.applied_index, meta.map) == (1, MAP)
 
 
-def test_index_and_map_are_of_one_batch() -> None:
+def test_applied_index_and_map_are_written_in_one_batch() -> None:
     engine = MemoryEngine()
     meta = MetaStateMachine(engine)
     meta.apply([entry(1, BOOTSTRAP)])
@@ -67,7 +67,7 @@ def test_index_and_map_are_of_one_batch() -> None:
     assert (found.applied_index, found.map) == (1, MAP)
 
 
-def test_the_meta_group_is_apart_from_the_partitions(engine: Engine) -> None:
+def test_the_meta_group_is_stored_separately_from_the_partitions(engine: Engine) -> None:
     MetaStateMachine(engine).apply([entry(1, BOOTSTRAP)])
     state = PartitionState(engine, GroupId(1))
     assert state.applied_index == 0
@@ -101,7 +101,7 @@ def test_users_and_roles_are_kept_beside_the_map_once_there_are_any(engine: Engi
     assert MetaStateMachine(engine).access == meta.access
 
 
-def test_of_two_changes_of_one_epoch_the_first_counts() -> None:
+def test_the_first_of_two_access_changes_for_one_epoch_wins() -> None:
     meta = MetaStateMachine(MemoryEngine())
     alice, bob = (AccessChange(0, users={name: User(name)}) for name in ("alice", "bob"))
     meta.apply([entry(1, encode_access_change(alice)), entry(2, encode_access_change(bob))])

@@ -1,7 +1,7 @@
 """The state machine against a model, with all commands and steps on the same few keys.
 
 Apply never raises, a prepared part is applied as it was promised, and equal logs give equal bytes
-however rounds are cut. KVSTORE_MODEL_EXAMPLES=N draws more logs.
+however they are split into rounds. KVSTORE_MODEL_EXAMPLES=N draws more logs.
 """
 
 from __future__ import annotations
@@ -142,7 +142,8 @@ class Twins:
 
 
 def played(seed, features, marked_from):
-    """Twins after a log whose entries have the new rules from the place `marked_from` on."""
+    """Returns a replica and its model after a random log whose entries carry the new rules version
+    from position `marked_from` on."""
     twins = Twins(Random(seed), features)
     for place in range(ENTRIES):
         twins.model.rules = RULES if place >= marked_from else 0
@@ -158,7 +159,7 @@ def played(seed, features, marked_from):
     features=st.sets(st.sampled_from(FEATURES)),
     marked_from=st.sampled_from([0, ENTRIES // 2, ENTRIES]),
 )
-def test_a_replica_does_what_the_model_does(seed, features, marked_from):
+def test_a_replica_matches_the_model(seed, features, marked_from):
     twins = played(seed, features, marked_from)
     if not marked_from:
         for lock in set(LOCKS):

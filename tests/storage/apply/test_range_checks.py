@@ -1,4 +1,4 @@
-"""How a partition checks the ranges that a transaction has read, and holds them."""
+"""How a partition validates and locks the ranges that a transaction has read."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_a_check_finds_every_change(
     assert decode_step_result(results.extras[-1]).status is status
 
 
-def test_a_held_range_survives_a_restart_and_is_free_after_the_last_resolve(
+def test_a_range_lock_survives_a_restart_and_is_released_by_the_last_resolve(
     partition: Ranged,
 ) -> None:
     writes = put(b"r/2", b""), delete(b"r/1"), put(b"r0", b"")
@@ -93,7 +93,7 @@ def test_a_check_fails_if_another_transaction_is_about_to_write_inside(partition
     assert (answer.status, answer.rest) == (StepStatus.HELD, b"r/2")
 
 
-def test_a_key_in_a_held_range_does_not_expire_for_any_reader(partition: Ranged) -> None:
+def test_a_key_in_a_locked_range_does_not_expire_for_any_reader(partition: Ranged) -> None:
     partition.put_expiring(b"r/2")
     assert partition.check(RangeCheck(b"r/", b"r0", 3, 4)).status is DONE
     partition.do(expire(b"r/2", 1100), clock_ms=2000)
@@ -105,7 +105,7 @@ def test_a_key_in_a_held_range_does_not_expire_for_any_reader(partition: Ranged)
     view.close()
 
 
-def test_a_key_that_scans_have_hidden_does_not_return_with_an_intent(partition: Ranged) -> None:
+def test_locking_a_range_does_not_revive_an_expired_key(partition: Ranged) -> None:
     partition.put_expiring(b"r/2")
     assert partition.check(partition.read, clock_ms=2000).status is DONE
     assert partition.state.scan(ALL).keys == [b"r/1", b"r/3"]
@@ -120,7 +120,7 @@ def test_each_attempt_removes_some_of_very_many_expired_keys(
     assert statuses == [CHANGED, CHANGED, DONE]
 
 
-def test_checks_beyond_the_budget_of_a_command_are_to_be_sent_again(
+def test_checks_beyond_the_budget_of_a_command_fail_as_busy(
     partition: Ranged, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(changes, "WORK_BYTES_MAX", 2 * range_checks.RANGE_COST_BYTES)
@@ -130,7 +130,7 @@ def test_checks_beyond_the_budget_of_a_command_are_to_be_sent_again(
     assert decode_change_result(second.rest).status is ChangeStatus.BUSY
 
 
-def test_a_partition_holds_a_limited_number_of_ranges(
+def test_a_partition_locks_a_limited_number_of_ranges(
     partition: Ranged, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(two_phase, "LOCKED_RANGES_MAX", 1)

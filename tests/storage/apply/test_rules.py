@@ -1,4 +1,4 @@
-"""No entry stops a replica, and entries without a mark keep the meaning that 0.2.0 gave them."""
+"""No entry stops a replica, and entries without a rules version keep their meaning from 0.2.0."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def test_a_commit_may_claim_any_number_of_writes(either: Participant) -> None:
     assert either.value() == b"new"
 
 
-def test_a_former_holder_waits_for_a_transaction_of_the_present_one(new: Participant) -> None:
+def test_a_former_lock_holder_waits_for_a_transaction_of_the_current_one(new: Participant) -> None:
     intent = new.prepare(fenced(b"present", 2)).number
     assert new.status(fenced(b"former", 1)) == [ChangeStatus.HELD]
     for refused in (new.prepare(fenced(b"former", 1), name=U), new.commit(fenced(b"former", 1))):
@@ -105,7 +105,9 @@ def test_a_former_holder_waits_for_a_transaction_of_the_present_one(new: Partici
     assert new.status(fenced(b"former", 1)) == [ChangeStatus.FENCED]
 
 
-def test_a_former_holder_may_write_if_that_transaction_aborts(new: Participant) -> None:
+def test_a_former_lock_holder_may_write_if_the_current_one_s_transaction_aborts(
+    new: Participant,
+) -> None:
     new.prepare(fenced(b"present", 2))
     new.resolve(0, 0)
     assert new.status(fenced(b"former", 1)) == [ChangeStatus.DONE]
@@ -148,7 +150,7 @@ def test_a_delete_does_not_find_an_expired_key(new: Participant) -> None:
     assert new.record() is None
 
 
-def test_a_client_of_0_1_0_repeats_a_fenced_write_that_has_to_wait(new: Participant) -> None:
+def test_a_client_of_0_1_0_must_retry_a_fenced_write_that_has_to_wait(new: Participant) -> None:
     new.prepare(fenced(b"present", 2))
     kind, key, argument = fenced(b"former", 1)
     command = encode_command(bytes([kind]), [key], [argument], RequestId(b"C" * 16, 1, 1, 0))
@@ -158,7 +160,7 @@ def test_a_client_of_0_1_0_repeats_a_fenced_write_that_has_to_wait(new: Particip
 
 
 @pytest.mark.parametrize(("is_marked", "value"), [(True, b"v"), (False, None)])
-def test_a_repeated_prepare_keeps_its_hold_by_the_new_rules_only(
+def test_a_repeated_prepare_keeps_its_intent_only_under_the_new_rules(
     old: Participant, is_marked: bool, value: bytes | None
 ) -> None:
     intent = old.prepare(fenced(b"present", 2)).number
@@ -172,7 +174,7 @@ def test_a_repeated_prepare_keeps_its_hold_by_the_new_rules_only(
 @pytest.mark.parametrize(
     ("is_marked", "second"), [(True, StepStatus.FAILED), (False, StepStatus.DONE)]
 )
-def test_commits_and_resolves_do_not_renew_what_a_command_may_return(
+def test_commits_and_resolves_do_not_reset_the_byte_budget_of_a_command(
     old: Participant, is_marked: bool, second: StepStatus, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(changes, "WORK_BYTES_MAX", 1500)
@@ -191,7 +193,7 @@ def test_commits_and_resolves_do_not_renew_what_a_command_may_return(
     assert old.value(b"prepared") == b"v"
 
 
-def test_an_abort_in_a_full_table_does_not_look_at_every_txn_status(
+def test_an_abort_in_a_full_table_does_not_scan_every_txn_status(
     either: Participant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(steps, "TXN_STATUSES_MAX", 200)
@@ -208,7 +210,7 @@ def test_an_abort_in_a_full_table_does_not_look_at_every_txn_status(
     assert either.state.txn_statuses.get(bytes(16)) is None
 
 
-def test_a_value_is_decoded_once_however_often_a_command_looks_at_it(
+def test_a_value_is_decoded_once_however_often_a_command_reads_it(
     either: Participant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     decoded = []

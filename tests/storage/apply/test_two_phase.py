@@ -1,4 +1,4 @@
-"""What the steps of transactions over several partitions do to one of them."""
+"""What the steps of two-phase commit do to one participating partition."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ HOME = b"home"
 
 
 def read(key: bytes, revision: int) -> Comparison:
-    """`key` is as a transaction has read it."""
+    """Returns the comparison that `key` is still at the `revision` that a transaction read."""
     return Comparison(key, Subject.MOD_REVISION, Relation.EQUAL, number_operand(revision))
 
 
@@ -106,7 +106,8 @@ class Participant(Partition):
         return self.step(OperationKind.ABORT, encode_abort(name))
 
     def status(self, *steps: Step) -> list[ChangeStatus | None]:
-        """How each of `steps` ended; None: a put or delete that was done."""
+        """Applies `steps` and returns their statuses; None stands for a successful put or
+        delete."""
         extras = self.do(*steps).extras or [None] * len(steps)
         return [None if extra is None else decode_change_result(extra).status for extra in extras]
 
@@ -116,7 +117,7 @@ def partition() -> Participant:
     return Participant()
 
 
-def test_what_is_prepared_is_seen_when_the_transaction_has_committed(
+def test_prepared_writes_become_visible_on_commit(
     partition: Participant,
 ) -> None:
     answer = partition.prepare(put(K, b"new"), increment(b"n", 5), reads=(read(K, 1),))
@@ -127,14 +128,14 @@ def test_what_is_prepared_is_seen_when_the_transaction_has_committed(
     assert len(partition.state.intents) == 0
 
 
-def test_what_is_prepared_is_forgotten_when_it_has_not(partition: Participant) -> None:
+def test_prepared_writes_are_discarded_on_abort(partition: Participant) -> None:
     partition.prepare(put(K, b"new"))
     partition.resolve(0, 0)
     assert partition.value() == b"old"
     assert partition.status(put(K, b"other")) == [None]
 
 
-def test_a_step_that_comes_again_changes_nothing(partition: Participant) -> None:
+def test_prepare_and_resolve_are_idempotent(partition: Participant) -> None:
     first = partition.prepare(put(K, b"new"))
     assert partition.prepare(put(K, b"new")) == first
     partition.resolve(first.number, 1)
@@ -149,7 +150,7 @@ def test_a_late_prepare_does_not_commit_with_an_earlier_decision(partition: Part
     partition.do(put(K, b"later"))
     late = partition.prepare(put(K, b"new"))
     assert late.number > first.number
-    partition.resolve(first.number, 1)  # whoever asks the home about the late one comes to this
+    partition.resolve(first.number, 1)  # what the primary reports for the late prepare
     assert partition.value() == b"later"
     assert len(partition.state.intents) == 0
 
@@ -165,7 +166,7 @@ def test_a_late_prepare_does_not_commit_with_an_earlier_decision(partition: Part
     ],
 )
 @pytest.mark.parametrize("is_written", [True, False])
-def test_nobody_writes_a_key_that_a_transaction_holds(
+def test_an_intent_blocks_other_writes_to_its_keys(
     partition: Participant, step: Step, status: ChangeStatus | None, is_written: bool
 ) -> None:
     partition.prepare(*([put(K, b"new")] if is_written else []), reads=(read(K, 1),))
@@ -173,7 +174,7 @@ def test_nobody_writes_a_key_that_a_transaction_holds(
     assert partition.value() == b"old"
 
 
-def test_keys_that_are_only_read_are_shared(partition: Participant) -> None:
+def test_read_locks_are_shared(partition: Participant) -> None:
     assert partition.prepare(reads=(read(K, 1),)).status is STATUS.DONE
     assert partition.prepare(reads=(read(K, 1),), name=U).status is STATUS.DONE
     partition.resolve(0, 0)
@@ -185,7 +186,7 @@ def test_keys_that_are_only_read_are_shared(partition: Participant) -> None:
 @pytest.mark.parametrize(
     ("steps", "reads"), [([put(K, b"x")], ()), ([get(K)], ()), ([], (read(K, 1),))]
 )
-def test_two_transactions_do_not_hold_what_one_writes(
+def test_a_write_intent_blocks_other_transactions_on_its_key(
     partition: Participant, steps: list[Step], reads: tuple[Comparison, ...]
 ) -> None:
     partition.prepare(put(K, b"new"))
@@ -194,7 +195,7 @@ def test_two_transactions_do_not_hold_what_one_writes(
     assert partition.commit(*steps, reads=reads, name=U).status is STATUS.HELD
 
 
-def test_a_client_that_does_not_know_holds_is_to_send_its_command_again(
+def test_a_client_unaware_of_intents_must_retry_a_blocked_command(
     partition: Participant,
 ) -> None:
     intent = partition.prepare(put(K, b"new")).number
@@ -220,7 +221,7 @@ def test_a_client_that_does_not_know_holds_is_to_send_its_command_again(
     assert partition.value() == b"x"
 
 
-def test_a_ttl_does_not_end_while_a_transaction_holds_the_key(
+def test_a_key_does_not_expire_while_an_intent_locks_it(
     partition: Participant,
 ) -> None:
     partition.do(change(K, Action.PUT, b"short", ttl_ms=500), clock_ms=1000)
@@ -256,7 +257,7 @@ def test_a_later_holder_of_a_lock_waits_for_the_writes_of_an_earlier_one(
     assert partition.status(fenced(6), fenced(4)) == [ChangeStatus.DONE, ChangeStatus.FENCED]
 
 
-def test_the_home_decides_once(partition: Participant) -> None:
+def test_the_primary_partition_decides_a_transaction_once(partition: Participant) -> None:
     done = partition.commit(put(K, b"new"), reads=(read(K, 1),))
     assert (done.status, done.writes) == (STATUS.DONE, 2)
     assert partition.value() == b"new"
@@ -287,7 +288,7 @@ def test_an_aborted_transaction_never_commits(partition: Participant) -> None:
         ([change(K, Action.PUT, b"new", if_absent=True)], (), STATUS.FAILED),
     ],
 )
-def test_what_cannot_be_done_holds_nothing(
+def test_a_failed_prepare_or_commit_leaves_no_intent(
     partition: Participant, steps: list[Step], reads: tuple[Comparison, ...], status: StepStatus
 ) -> None:
     assert partition.prepare(*steps, reads=reads).status is status
@@ -296,7 +297,7 @@ def test_what_cannot_be_done_holds_nothing(
     assert partition.value() == b"old"
 
 
-def test_holds_and_txn_statuses_survive_a_restart(partition: Participant) -> None:
+def test_intents_and_txn_statuses_survive_a_restart(partition: Participant) -> None:
     intent = partition.prepare(put(K, b"new")).number
     partition.commit(put(b"home's", b"x"), name=U)
     again = Participant.__new__(Participant)
@@ -312,7 +313,7 @@ def test_holds_and_txn_statuses_survive_a_restart(partition: Participant) -> Non
     assert decode_record(stored).value == b"new"
 
 
-def test_those_who_watch_are_told_of_transactions_when_they_take_effect(
+def test_watchers_see_a_transaction_s_events_when_it_is_resolved(
     partition: Participant,
 ) -> None:
     order = encode_retention(RetentionCommand(is_enabled=True))
@@ -328,7 +329,7 @@ def test_those_who_watch_are_told_of_transactions_when_they_take_effect(
     assert (transaction.id, transaction.writes) == (public_txn_name(T), 5)
 
 
-def test_the_oldest_aborts_make_way_where_too_much_is_remembered(
+def test_the_oldest_aborts_are_evicted_from_a_full_txn_status_table(
     partition: Participant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(steps, "TXN_STATUSES_MAX", 3)
@@ -340,7 +341,7 @@ def test_the_oldest_aborts_make_way_where_too_much_is_remembered(
     assert partition.abort(b"C" * 16).status is STATUS.COMMITTED
 
 
-def test_a_round_that_the_engine_refuses_leaves_the_holds_as_they_were(
+def test_a_rollback_restores_the_intents(
     partition: Participant,
 ) -> None:
     partition.prepare(put(K, b"new"))
@@ -355,7 +356,9 @@ def test_a_round_that_the_engine_refuses_leaves_the_holds_as_they_were(
     assert intents.holder(K) is None
 
 
-def test_replicas_answer_alike_whoever_of_several_they_know_first(partition: Participant) -> None:
+def test_replicas_report_the_same_conflict_in_whatever_order_they_loaded_intents(
+    partition: Participant,
+) -> None:
     for number in (3, 1, 2):
         partition.prepare(reads=(read(K, 1),), name=bytes([number]) * 16)
     again = Participant.__new__(Participant)

@@ -1,4 +1,4 @@
-"""What every engine keeps to: one suite for RocksDB and its twin in memory."""
+"""The engine contract: one suite for RocksDB and the in-memory engine."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_a_new_engine_is_empty(engine: Engine) -> None:
     assert engine.get_many([b"k"]) == [None]
 
 
-def test_get_many_answers_in_order_with_none_for_what_is_not_there(engine: Engine) -> None:
+def test_get_many_returns_values_in_order_with_none_for_missing_keys(engine: Engine) -> None:
     put_all(engine, {b"a": b"1", b"b": b"", b"c": b"3"})
     assert engine.get_many([b"c", b"x", b"b", b"c", b""]) == [b"3", None, b"", b"3", None]
     assert engine.get_many([]) == []
@@ -91,7 +91,7 @@ def test_the_changes_of_a_batch_take_effect_in_order(engine: Engine) -> None:
     assert everything(engine) == {b"c": b"3"}
 
 
-def test_a_batch_says_how_many_changes_it_has_and_grows_in_bytes(engine: Engine) -> None:
+def test_a_batch_reports_its_length_and_size(engine: Engine) -> None:
     batch = engine.new_batch()
     assert len(batch) == 0
     empty_bytes = batch.size_in_bytes()
@@ -174,14 +174,14 @@ def test_keys_come_in_byte_order(engine: Engine) -> None:
         (b"d", None, []),
     ],
 )
-def test_a_scan_has_its_start_and_not_its_end(
+def test_a_scan_includes_its_start_and_excludes_its_end(
     engine: Engine, start: bytes, end: bytes | None, expected: list[bytes]
 ) -> None:
     put_all(engine, dict.fromkeys([b"a", b"b", b"c"], b"v"))
     assert scan_keys(engine, start, end) == (expected, False)
 
 
-def test_more_is_said_exactly_when_the_range_has_more(engine: Engine) -> None:
+def test_more_is_set_exactly_when_the_range_has_more_keys(engine: Engine) -> None:
     put_all(engine, dict.fromkeys([b"a", b"b", b"c"], b"v"))
     assert scan_keys(engine, b"", None, limit=2) == ([b"a", b"b"], True)
     assert scan_keys(engine, b"", None, limit=3) == ([b"a", b"b", b"c"], False)
@@ -198,13 +198,13 @@ def test_a_page_is_bounded_by_keys_and_values_but_never_empty(engine: Engine) ->
         assert page.more == (expected < 3)
 
 
-def test_values_of_megabytes_come_back(engine: Engine) -> None:
+def test_values_of_megabytes_round_trip(engine: Engine) -> None:
     value = bytes(range(256)) * (64 << 10)  # as large as a memtable
     put_all(engine, {b"k": value, b"l": value})
     assert engine.get_many([b"k", b"l"]) == [value, value]
 
 
-def test_it_holds_about_the_bytes_that_were_written(engine: Engine) -> None:
+def test_approximate_bytes_is_close_to_the_bytes_written(engine: Engine) -> None:
     put_all(engine, {b"k": bytes(1_000_000)})
     assert 900_000 < engine.approximate_bytes() < 2_000_000
 
@@ -335,7 +335,7 @@ def test_a_closed_engine_refuses_everything_but_close(engine: Engine) -> None:
     bytes_max=st.integers(0, 20),
     reverse=st.booleans(),
 )
-def test_both_engines_do_what_a_dict_does(
+def test_both_engines_behave_like_a_dict(
     both: tuple[Engine, Engine],
     batches: list[tuple[list[tuple[str, bytes, bytes]], bool]],
     start: bytes,
@@ -387,7 +387,7 @@ def test_both_engines_do_what_a_dict_does(
 
 @pytest.fixture(scope="module")
 def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Engine, Engine]]:
-    """One of each for all examples: each example wipes them first."""
+    """One engine of each kind for all examples, each of which wipes them first."""
     rocks = RocksEngine(str(tmp_path_factory.mktemp("model") / "engine"))
     yield MemoryEngine(), rocks
     rocks.close()

@@ -1,4 +1,4 @@
-"""Keys of the engine. They are on disks: these bytes are forever."""
+"""The engine's key encoding. It is stored on disk, so it must never change."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_the_bytes_of_keys_are_as_documented() -> None:
     assert keyspace_end(GroupId(258), 3, Keyspace.DATA) == bytes.fromhex("02 00000102 00000003 04")
 
 
-def test_the_numbers_of_records_and_sections_are_forever() -> None:
+def test_the_numbers_of_node_records_and_keyspaces_never_change() -> None:
     assert {record.name: record.value for record in NodeRecord} == {
         "GENERATION": 1,
         "QUARANTINE": 2,
@@ -47,7 +47,7 @@ def test_the_numbers_of_records_and_sections_are_forever() -> None:
 
 
 @given(places, places, st.binary(max_size=12))
-def test_a_section_has_its_own_keys_and_no_others(
+def test_a_keyspace_contains_its_own_keys_and_no_others(
     one: tuple[GroupId, int, Keyspace], other: tuple[GroupId, int, Keyspace], key: bytes
 ) -> None:
     inside = keyspace_prefix(*one) <= keyspace_prefix(*other) + key < keyspace_end(*one)
@@ -55,14 +55,14 @@ def test_a_section_has_its_own_keys_and_no_others(
 
 
 @given(places, places)
-def test_sections_are_sorted_by_group_generation_and_number(
+def test_keyspaces_are_sorted_by_group_generation_and_number(
     one: tuple[GroupId, int, Keyspace], other: tuple[GroupId, int, Keyspace]
 ) -> None:
     assert (keyspace_prefix(*one) < keyspace_prefix(*other)) == (one < other)
 
 
 @given(st.builds(GroupId, u32s), places)
-def test_node_records_are_apart_from_all_sections(
+def test_node_records_sort_before_all_keyspaces(
     group: GroupId, place: tuple[GroupId, int, Keyspace]
 ) -> None:
     assert generation_key(group) < keyspace_prefix(*place)

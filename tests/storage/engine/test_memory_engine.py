@@ -1,4 +1,4 @@
-"""What the engine in memory has beyond the shared suite: it forgets as a disk would."""
+"""The in-memory engine beyond the shared suite: a crash loses unflushed data, as on a disk."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from tests.storage.engine.test_engine import everything, put_all
 
 
-def test_after_a_crash_there_is_what_was_flushed_last() -> None:
+def test_a_crash_keeps_only_flushed_data() -> None:
     engine = MemoryEngine()
     put_all(engine, {b"a": b"1", b"b": b"1"})
     engine.flush()
@@ -16,7 +16,7 @@ def test_after_a_crash_there_is_what_was_flushed_last() -> None:
     assert everything(engine) == {b"a": b"2", b"b": b"1", b"c": b"2"}
 
 
-def test_what_is_found_after_a_crash_survives_another_crash() -> None:
+def test_recovered_data_survives_another_crash() -> None:
     engine = MemoryEngine()
     put_all(engine, {b"a": b"1"})
     engine.flush()

@@ -1,4 +1,4 @@
-"""The space of deleted keys comes back, at a bounded cost. Time is virtual."""
+"""The space of deleted keys is reclaimed at a bounded cost. Time is virtual."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from kvstore.storage.engine.rocks_engine import RocksEngine
 MIB = 1 << 20
 RESERVE_BYTES = 128 * MIB
 ENTRIES = 1000
-"""Of each fake file."""
+"""The number of entries in each fake file."""
 
 
 def key(number: int, section: Keyspace = Keyspace.DATA) -> bytes:
@@ -108,7 +108,7 @@ def test_a_deleted_range_is_compacted_in_bounded_steps(fake: FakeEngine) -> None
     assert max(map(len, steps)) <= 16
 
 
-def test_scattered_deletes_take_a_hundredth_of_the_time_until_all_are_done(
+def test_compacting_scattered_deletes_takes_one_percent_of_the_time_until_done(
     fake: FakeEngine,
 ) -> None:
     fake.delete(range(0, 10 * ENTRIES, ENTRIES))
@@ -124,14 +124,14 @@ def test_the_tombstones_of_a_few_puts_cause_no_compaction(fake: FakeEngine) -> N
     assert fake.compacted == []
 
 
-def test_a_disk_that_is_short_of_space_gets_every_deleted_value_back(fake: FakeEngine) -> None:
+def test_all_deleted_values_are_reclaimed_when_the_disk_is_short_of_space(fake: FakeEngine) -> None:
     fake.clock.free_bytes = RESERVE_BYTES * 3 // 4
     fake.delete(range(0, 10 * ENTRIES, ENTRIES))
     fake.clock.run(60)
     assert fake.files_of_steps() == [[file] for file in range(10)]
 
 
-def test_a_full_disk_postpones_the_work(fake: FakeEngine) -> None:
+def test_a_full_disk_postpones_compaction(fake: FakeEngine) -> None:
     fake.clock.free_bytes = RESERVE_BYTES // 4
     fake.delete(range(ENTRIES))
     fake.clock.run(60)
@@ -159,7 +159,7 @@ def test_a_compaction_that_failed_is_repeated_after_a_pause(fake: FakeEngine) ->
         (10 * RESERVE_BYTES, 3 * ENTRIES, False),
     ],
 )
-def test_an_engine_that_refuses_to_compact_is_opened_anew_if_that_can_end_a_shortage(
+def test_an_engine_that_cannot_compact_is_reopened_if_that_can_end_a_shortage(
     fake: FakeEngine, free_bytes: int, deleted: int, is_reopened: bool
 ) -> None:
     fake.is_full, fake.clock.free_bytes = True, free_bytes
@@ -188,7 +188,7 @@ def fill(engine: RocksEngine, count: int) -> int:
 
 @pytest.mark.parametrize("count", [4, 10_000])
 @pytest.mark.parametrize("way", ["keys", "range", "before the start"])
-def test_nine_tenths_are_back_a_minute_after_all_keys_were_deleted(
+def test_ninety_percent_of_the_space_is_reclaimed_a_minute_after_deleting_all_keys(
     engine: RocksEngine, way: str, count: int
 ) -> None:
     before = fill(engine, count)

@@ -1,4 +1,4 @@
-"""What RocksDB has beyond the shared suite: files, damage, locks, and crashes of the process."""
+"""RocksDB beyond the shared suite: files, corruption, locks and process crashes."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def flip_byte(path: Path, at: int) -> None:
     path.write_bytes(data)
 
 
-def test_what_was_flushed_is_there_after_reopening(folder: Path) -> None:
+def test_flushed_data_survives_reopening(folder: Path) -> None:
     engine = RocksEngine(str(folder))
     assert everything(engine) == PAIRS
     engine.close()
@@ -86,7 +86,7 @@ def test_options_hold_when_the_engine_is_opened_again(folder: Path, option: str)
     assert option in log
 
 
-def test_rocksdb_writes_no_log_of_its_own(folder: Path) -> None:
+def test_rocksdb_writes_no_wal(folder: Path) -> None:
     assert the_file(folder, "*.log").stat().st_size == 0
 
 
@@ -126,7 +126,7 @@ def test_a_file_in_place_of_the_folder_is_refused(tmp_path: Path) -> None:
         RocksEngine(str(path))
 
 
-def test_an_engine_with_parts_that_this_version_does_not_know_is_refused(folder: Path) -> None:
+def test_an_engine_with_an_unknown_column_family_is_refused(folder: Path) -> None:
     options = Options(raw_mode=True)
     newer = Rdict(str(folder), options, {"default": options})
     newer.create_column_family("newer", options)
@@ -200,11 +200,11 @@ def test_other_blocks_than_the_damaged_one_are_still_read(damaged: RocksEngine) 
     assert damaged.get_many([first, last]) == [PAIRS[first], PAIRS[last]]
 
 
-def test_an_engine_whose_compaction_met_damage_is_closed_and_another_takes_its_place(
+def test_an_engine_whose_compaction_hit_corruption_can_be_closed_and_replaced(
     damaged: RocksEngine, folder: Path
 ) -> None:
-    """RocksDB takes nothing more then, and says so at its close, too: a node that is being rebuilt
-    closes it without another word, and opens the next in the same process."""
+    """RocksDB then rejects all writes, and reports the error again on close. A node that is being
+    rebuilt ignores that, and opens a new engine in the same process."""
 
     def fill() -> None:
         for _ in range(1000):  # a compaction comes at the fourth file
@@ -221,10 +221,10 @@ def test_an_engine_whose_compaction_met_damage_is_closed_and_another_takes_its_p
 
 
 @pytest.mark.parametrize("way", ["scan", "view", "get"])
-def test_what_was_raised_does_not_keep_a_closed_engine_open(
+def test_a_raised_exception_does_not_keep_a_closed_engine_open(
     damaged: RocksEngine, folder: Path, way: str
 ) -> None:
-    """The error is still at hand when a node in the same process begins anew in that place."""
+    """The exception is still referenced when a node restarts in the same process and folder."""
     view = damaged.view(b"", b"z")
     ways: dict[str, Callable[[], object]] = {
         "scan": lambda: damaged.scan(b"", None, limit=HUGE, bytes_max=HUGE),
@@ -265,7 +265,7 @@ def apply_until_killed(path: str) -> None:
     os._exit(0)
 
 
-def test_a_killed_process_leaves_data_and_applied_index_that_fit_together(tmp_path: Path) -> None:
+def test_a_killed_process_leaves_data_consistent_with_the_applied_index(tmp_path: Path) -> None:
     path = str(tmp_path / "engine")
     code = (
         "import sys; from tests.storage.engine.test_rocks_engine import apply_until_killed as run"
@@ -288,7 +288,7 @@ def test_a_killed_process_leaves_data_and_applied_index_that_fit_together(tmp_pa
     engine.close()
 
 
-def test_only_what_was_flushed_is_promised_after_a_kill(tmp_path: Path) -> None:
+def test_only_flushed_data_survives_a_kill(tmp_path: Path) -> None:
     path = str(tmp_path / "engine")
     code = (
         "import os, sys\n"
@@ -306,7 +306,7 @@ def test_only_what_was_flushed_is_promised_after_a_kill(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_a_write_that_would_stall_is_refused_and_can_be_made_again(
+def test_a_write_that_would_stall_is_rejected_and_can_be_retried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Tiny memtables: they are full faster than they can be flushed."""
@@ -378,10 +378,10 @@ def put(engine: RocksEngine, key: bytes) -> None:
     [partial(descriptors_left, 0), partial(limited, resource.RLIMIT_FSIZE, 1000)],
     ids=["open files", "file size"],
 )
-def test_a_shortage_refuses_writes_until_the_engine_is_opened_anew(
+def test_a_resource_shortage_rejects_writes_until_the_engine_is_reopened(
     tmp_path: Path, shortage: Callable[[], AbstractContextManager[None]]
 ) -> None:
-    """RocksDB itself does not get over it. Reads go on."""
+    """RocksDB does not recover from it automatically. Reads continue."""
     engine = RocksEngine(str(tmp_path / "engine"))
     put(engine, b"before")
     with shortage():
@@ -405,12 +405,14 @@ def test_a_shortage_refuses_writes_until_the_engine_is_opened_anew(
     ("number", "kind"),
     [(errno.EDQUOT, ResourceExhausted), (errno.EROFS, OSError), (errno.EIO, OSError)],
 )
-def test_only_damage_stops_the_node(number: int, kind: type[Exception]) -> None:
+def test_io_errors_of_the_operating_system_are_not_reported_as_corruption(
+    number: int, kind: type[Exception]
+) -> None:
     message = f"IO error: While appending to file: /data/000008.sst: {os.strerror(number)}"
     assert isinstance(operating_error("/data", message), kind)
 
 
-def test_others_may_not_read_its_files_whoever_made_the_folder(tmp_path: Path) -> None:
+def test_the_engine_folder_is_made_private_even_if_it_already_exists(tmp_path: Path) -> None:
     path = tmp_path / "engine"
     path.mkdir(mode=0o755)
     path.chmod(0o755)

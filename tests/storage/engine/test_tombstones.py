@@ -1,4 +1,4 @@
-"""Scans cost what they return, however many keys were deleted, and return what is stored."""
+"""Scans return the stored keys at a cost that does not depend on how many keys were deleted."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ Counted = tuple[RocksEngine, Callable[[], int]]
 
 @pytest.fixture
 def counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Counted]:
-    """An engine, and a function that says how many entries its iterators have skipped."""
+    """An engine, and a function that returns how many entries its iterators have skipped."""
     options = rocks_engine._options(32 << 20, 32 << 20)
     options.enable_statistics()
     monkeypatch.setattr(rocks_engine, "_options", lambda *_sizes: options)
@@ -67,7 +67,7 @@ def counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Counted
 @pytest.mark.parametrize("is_flushed", [False, True])
 @pytest.mark.parametrize("reverse", [False, True], ids=["queue", "stack"])
 @pytest.mark.parametrize("take", [first_keys, first_of_view])
-def test_a_job_does_not_walk_over_the_jobs_before_it(
+def test_popping_a_job_does_not_iterate_over_the_tombstones_of_earlier_jobs(
     counted: Counted,
     take: Callable[..., list[bytes]],
     reverse: bool,
@@ -92,7 +92,7 @@ def test_a_job_does_not_walk_over_the_jobs_before_it(
         assert skipped() - before < DELETED // 3
 
 
-def test_a_look_for_due_keys_does_not_walk_over_those_that_have_expired(counted: Counted) -> None:
+def test_polling_for_due_keys_does_not_iterate_over_those_already_removed(counted: Counted) -> None:
     engine, skipped = counted
     index = ExpiryIndex(engine, GroupId(1), 0)
     for now_ms in range(1, DELETED):
@@ -118,7 +118,9 @@ def test_a_count_jumps_over_every_run_of_tombstones(counted: Counted) -> None:
     assert skipped() - before < SKIPPED_MAX
 
 
-def test_the_first_scan_after_a_large_deletion_walks_over_little_of_it(counted: Counted) -> None:
+def test_the_first_scan_after_a_large_deletion_iterates_over_few_tombstones(
+    counted: Counted,
+) -> None:
     engine, skipped = counted
     prefix = keyspace_prefix(GroupId(1), 0, Keyspace.DATA)
     batch = engine.new_batch()
@@ -135,7 +137,9 @@ def test_the_first_scan_after_a_large_deletion_walks_over_little_of_it(counted: 
     assert skipped() - before < DELETED
 
 
-def test_a_put_counts_although_its_batch_is_older_than_the_scan(counted: Counted) -> None:
+def test_a_put_is_visible_even_if_its_batch_predates_a_scan_of_the_empty_range(
+    counted: Counted,
+) -> None:
     engine, _ = counted
     write(engine, range(1000), range(1000))
     batch = engine.new_batch()
@@ -169,7 +173,7 @@ def test_scans_and_views_agree_with_the_engine_in_memory(counted: Counted, seed:
             assert view.scan(start, end, **how) == expected
 
 
-def test_a_range_that_fills_up_again_is_forgotten() -> None:
+def test_an_empty_range_that_fills_up_again_is_forgotten() -> None:
     empty = EmptyRanges()
     empty.add(b"a", b"z")
     empty.record_puts(map(key, range(0, 1000, 2)))
@@ -177,7 +181,7 @@ def test_a_range_that_fills_up_again_is_forgotten() -> None:
     assert empty.first_gap(b"a", b"z") == (key(0), key(0) + b"\0")
 
 
-def test_the_oldest_of_too_many_ranges_is_forgotten() -> None:
+def test_the_oldest_empty_range_is_evicted_at_the_limit() -> None:
     empty = EmptyRanges()
     for number in range(0, 2 * empty_ranges.RANGES_MAX + 1, 2):
         empty.add(key(number), key(number + 1))

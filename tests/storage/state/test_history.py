@@ -1,4 +1,4 @@
-"""What a partition keeps of its changes, and what readers find of them."""
+"""The history of changes that a partition keeps, and the events that watchers read from it."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def partition(engine: Engine) -> Partition:
 
 
 def ordered(order: RetentionCommand) -> bytes:
-    """The command of a leader."""
+    """Encodes a leader's retention command."""
     return encode_command(
         bytes([OperationKind.HISTORY]), [b""], [encode_retention(order)], timed=True
     )
@@ -62,7 +62,7 @@ def transaction(
     return command([(OperationKind.TRANSACTION, keys[0], body), *others])
 
 
-def test_nothing_is_kept_before_a_leader_asks_for_it(partition: Partition) -> None:
+def test_no_history_is_kept_until_a_leader_enables_it(partition: Partition) -> None:
     partition.apply(command([put(b"a")]))
     assert partition.state.history.since is None
     with pytest.raises(HistoryGone, match=r"no changes.*start again with a snapshot"):
@@ -85,7 +85,7 @@ def test_each_entry_that_changed_something_is_one_record(partition: Partition) -
     assert (second.revisions, second.keys, second.arguments) == ((4,), [b"b"], [b"2"])
 
 
-def test_a_reader_goes_on_after_what_it_has_page_by_page(partition: Partition) -> None:
+def test_a_reader_resumes_after_its_revision_page_by_page(partition: Partition) -> None:
     partition.apply(ordered(KEEP), *(command([put(b"%d" % n), put(b"x")]) for n in range(5)))
     seen: list[int] = []
     after, more = 0, True
@@ -99,7 +99,7 @@ def test_a_reader_goes_on_after_what_it_has_page_by_page(partition: Partition) -
     assert partition.events(after=9)[0].revisions == (9, 10)
 
 
-def test_what_was_just_applied_is_read_without_the_engine(partition: Partition) -> None:
+def test_recent_events_are_read_from_the_cache_without_the_engine(partition: Partition) -> None:
     partition.apply(ordered(KEEP), command([put(b"a")]))
     partition.apply(command([put(b"b")]), command([put(b"c")]))
     partition.engine.close()
@@ -107,14 +107,16 @@ def test_what_was_just_applied_is_read_without_the_engine(partition: Partition) 
     assert [len(history.read(after, ALL).records) for after in (1, 2, 3)] == [2, 1, 0]
 
 
-def test_a_command_that_is_sent_again_makes_no_events(partition: Partition) -> None:
+def test_a_retried_command_emits_no_events(partition: Partition) -> None:
     again = encode_command(bytes([PUT]), [b"a"], [b"1"], RequestId(b"c" * 16, 1, 1, 0))
     partition.apply(ordered(KEEP), again, again)
     partition.apply(again)
     assert len(partition.events(after=0)) == 1
 
 
-def test_changes_are_kept_as_what_came_of_them(partition: Partition) -> None:
+def test_conditional_writes_are_recorded_as_the_resulting_puts_and_deletes(
+    partition: Partition,
+) -> None:
     partition.apply(
         ordered(KEEP),
         changed(b"a", Mutation(Action.PUT, b"1", ttl_ms=5)),
@@ -126,7 +128,7 @@ def test_changes_are_kept_as_what_came_of_them(partition: Partition) -> None:
     assert (gone.revisions, gone.kinds) == ((2,), bytes([DELETE]))
 
 
-def test_a_transaction_says_which_events_are_its_own(partition: Partition) -> None:
+def test_the_history_records_which_events_belong_to_a_transaction(partition: Partition) -> None:
     both = transaction(bytes([PUT, DELETE, PUT]), [b"a", b"none", b"b"], [b"1", b"", b"2"])
     partition.apply(ordered(KEEP), both, both, transaction(bytes([DELETE]), [b"none"], [b""]))
     first, second = partition.events(after=0)
@@ -148,7 +150,7 @@ def test_a_transaction_that_fails_makes_no_events(partition: Partition) -> None:
     assert (only.keys, only.transactions) == ([b"c"], [])
 
 
-def test_replaced_records_are_kept_while_somebody_asks(partition: Partition) -> None:
+def test_previous_values_are_kept_only_while_enabled(partition: Partition) -> None:
     partition.apply(
         command([put(b"a", b"old")]),
         ordered(RetentionCommand(is_enabled=True, previous=True)),
@@ -177,7 +179,7 @@ def test_history_begins_where_it_was_trimmed(partition: Partition) -> None:
         history.read(2, ALL)
 
 
-def test_history_is_trimmed_only_to_a_place_that_was_noted(partition: Partition) -> None:
+def test_history_is_trimmed_only_to_a_recorded_point(partition: Partition) -> None:
     partition.apply(ordered(KEEP), command([put(b"a")]), command([put(b"b")]), ordered(KEEP))
     for nowhere in (0, 1, 3):
         partition.apply(ordered(RetentionCommand(is_enabled=True, trim_through=nowhere)))
@@ -185,7 +187,7 @@ def test_history_is_trimmed_only_to_a_place_that_was_noted(partition: Partition)
     assert len(partition.events(after=0)) == 2
 
 
-def test_a_history_that_stopped_begins_anew(partition: Partition) -> None:
+def test_re_enabled_history_starts_at_the_current_revision(partition: Partition) -> None:
     partition.apply(ordered(KEEP), command([put(b"a")]), ordered(STOP), command([put(b"b")]))
     assert partition.state.history.since is None
     partition.apply(ordered(KEEP), command([put(b"c")]))
@@ -194,7 +196,9 @@ def test_a_history_that_stopped_begins_anew(partition: Partition) -> None:
 
 
 @pytest.mark.parametrize("trim_through", [0, 2])
-def test_a_replica_that_starts_anew_counts_on(partition: Partition, trim_through: int) -> None:
+def test_the_history_s_head_and_byte_count_survive_a_restart(
+    partition: Partition, trim_through: int
+) -> None:
     trim = ordered(RetentionCommand(is_enabled=True, trim_through=trim_through))
     partition.apply(ordered(KEEP), command([put(b"a"), put(b"b")]), ordered(KEEP), trim)
     before = partition.state.history

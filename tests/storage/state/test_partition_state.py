@@ -1,4 +1,4 @@
-"""What a partition answers."""
+"""Reads of a partition's state: gets, scans, views and fingerprints."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_a_new_partition_is_empty_and_has_applied_nothing(engine: Engine) -> Non
     assert state.scan(Scan(b"", None, 0, U32_MAX)) == Page([], [], more=False)
 
 
-def test_records_are_answered_as_they_are_stored(engine: Engine) -> None:
+def test_records_are_returned_as_they_are_stored(engine: Engine) -> None:
     record = encode_record(b"v", 1, 2, 3)
     state = partition_of(engine, {b"k": record, b"empty": b""})
     assert state.get_many((b"x", b"k", b"empty", b"k")) == [None, record, b"", record]
@@ -63,7 +63,7 @@ def test_a_partition_sees_nothing_of_its_neighbours(engine: Engine) -> None:
 
 
 @pytest.mark.parametrize("bytes_max", [1, 60, 1 << 20])
-def test_a_view_shows_what_there_was_whatever_comes_later(engine: Engine, bytes_max: int) -> None:
+def test_a_view_is_unaffected_by_later_writes(engine: Engine, bytes_max: int) -> None:
     records = {b"%03d" % number: b"record" for number in range(50)} | {b"\xff" * 9: b"last"}
     state = partition_of(engine, records)
     partition_of(engine, {b"neighbour": b"r"}, GroupId(GROUP + 1))
@@ -88,7 +88,7 @@ def test_a_view_shows_what_there_was_whatever_comes_later(engine: Engine, bytes_
 
 @pytest.mark.parametrize("reverse", [False, True])
 @pytest.mark.parametrize("in_view", [False, True])
-def test_pages_in_both_directions_are_of_the_range_and_of_this_partition_only(
+def test_scans_in_both_directions_stay_within_the_range_and_the_partition(
     engine: Engine, reverse: bool, in_view: bool
 ) -> None:
     stored = {b"%03d" % number: b"of %d" % number for number in range(50)} | {b"\xff" * 9: b"last"}
@@ -121,7 +121,7 @@ def test_pages_in_both_directions_are_of_the_range_and_of_this_partition_only(
     view.close()
 
 
-def test_a_count_ends_where_a_page_does(engine: Engine) -> None:
+def test_a_count_stops_at_the_same_limits_as_a_page(engine: Engine) -> None:
     state = partition_of(engine, {b"%02d" % number: bytes(100) for number in range(20)})
     page = state.scan(Scan(b"", None, 7, U32_MAX, count=True))
     assert (page.count, page.keys, page.more) == (7, [b"06"], True)
@@ -131,7 +131,7 @@ def test_a_count_ends_where_a_page_does(engine: Engine) -> None:
     assert state.scan(Scan(b"x", None, 0, 40, count=True)) == Page([], (), more=False)
 
 
-def test_another_generation_is_another_partition(engine: Engine) -> None:
+def test_a_new_generation_does_not_see_the_data_of_the_old_one(engine: Engine) -> None:
     partition_of(engine, {b"old": b"r"})
     put_all(engine, {generation_key(GROUP): encode_generation(Generation(1))})
     state = partition_of(engine, {b"new": b"r"})
@@ -153,7 +153,7 @@ def test_another_generation_is_another_partition(engine: Engine) -> None:
         (Scan(b"\xff", None, 0, 0), [b"\xff"], False),
     ],
 )
-def test_a_scan_is_answered_by_a_page(
+def test_a_scan_returns_a_page_within_its_range_and_limits(
     engine: Engine, scan: Scan, expected: list[bytes], more: bool
 ) -> None:
     state = partition_of(engine, {key: b"of " + key for key in [b"a", b"b", b"c\0", b"\xff"]})
@@ -162,21 +162,21 @@ def test_a_scan_is_answered_by_a_page(
     assert state.scan(only) == Page(expected, [], more)
 
 
-def test_a_page_ends_at_the_ceiling_of_keys_whatever_is_asked_for(engine: Engine) -> None:
+def test_a_page_is_capped_at_the_key_limit_whatever_is_requested(engine: Engine) -> None:
     state = partition_of(engine, {b"%05d" % number: b"" for number in range(PAGE_KEYS_MAX + 1)})
     for limit in (0, PAGE_KEYS_MAX + 1, U32_MAX):
         page = state.scan(Scan(b"", None, limit, U32_MAX))
         assert (len(page.keys), page.more) == (PAGE_KEYS_MAX, True)
 
 
-def test_a_page_ends_at_the_ceiling_of_bytes_whatever_is_asked_for(engine: Engine) -> None:
+def test_a_page_is_capped_at_the_byte_limit_whatever_is_requested(engine: Engine) -> None:
     record = bytes(PAGE_BYTES_MAX // 4)
     state = partition_of(engine, {b"%d" % number: record for number in range(6)})
     page = state.scan(Scan(b"", None, 0, U32_MAX))
     assert (len(page.keys), page.more) == (3, True)
 
 
-def test_a_record_beyond_the_ceiling_is_a_page_of_its_own(engine: Engine) -> None:
+def test_a_record_over_the_byte_limit_gets_its_own_page(engine: Engine) -> None:
     record = bytes(PAGE_BYTES_MAX + 1)
     state = partition_of(engine, {b"a": record, b"b": b"small"})
     assert state.scan(Scan(b"", None, 0, U32_MAX)) == Page([b"a"], [record], more=True)
@@ -190,7 +190,7 @@ def test_a_record_beyond_the_ceiling_is_a_page_of_its_own(engine: Engine) -> Non
     limits=st.lists(st.tuples(st.integers(0, 4), st.integers(0, 60)), min_size=1, max_size=4),
     keys_only=st.booleans(),
 )
-def test_pages_one_after_another_are_the_sorted_range(
+def test_consecutive_pages_add_up_to_the_sorted_range(
     stored: dict[bytes, bytes],
     start: bytes,
     end: bytes | None,

@@ -1,4 +1,4 @@
-"""How far a group is applied, and whether its state may be used."""
+"""The applied position of a group, and the quarantine of its state."""
 
 from __future__ import annotations
 
@@ -53,11 +53,11 @@ def test_the_bytes_of_a_position_are_as_documented() -> None:
     )
 
 
-def test_a_new_group_stands_at_zero(engine: Engine) -> None:
+def test_a_new_group_has_position_zero(engine: Engine) -> None:
     assert load_position(engine, GROUP) == position(0, 0, 0)
 
 
-def test_a_group_stands_where_its_record_says(engine: Engine) -> None:
+def test_a_position_is_loaded_from_its_record(engine: Engine) -> None:
     put_all(engine, {STATE: encode_position(7, 2**64 - 1, 3, 2**40, 6)})
     assert load_position(engine, GROUP) == position(0, 7, 2**64 - 1, 3, None, 2**40, 6)
 
@@ -76,7 +76,7 @@ def test_a_position_of_an_older_format_has_0_for_what_it_did_not_keep(
     assert load_position(engine, GROUP) == position(0, 2, 258, term)
 
 
-def test_the_configuration_is_the_one_beside_the_position(engine: Engine) -> None:
+def test_the_configuration_is_loaded_with_the_position(engine: Engine) -> None:
     members = Configuration(frozenset({ReplicaId(1), ReplicaId(4)}))
     key = keyspace_prefix(GROUP, 0, Keyspace.CONFIGURATION)
     put_all(engine, {STATE: encode_position(7, 5, 3), key: encode_configuration(members)})
@@ -111,15 +111,13 @@ def test_only_the_current_generation_counts(engine: Engine) -> None:
         (generation_key(GROUP), bytes(5)),
     ],
 )
-def test_a_record_that_makes_no_sense_is_corruption(
-    engine: Engine, key: bytes, value: bytes
-) -> None:
+def test_a_malformed_record_is_corruption(engine: Engine, key: bytes, value: bytes) -> None:
     put_all(engine, {key: value})
     with pytest.raises(CorruptionError, match="group 3"):
         load_position(engine, GROUP)
 
 
-def test_the_reason_is_said_also_after_a_crash_and_other_groups_are_free() -> None:
+def test_a_quarantine_and_its_reason_survive_a_crash_and_affect_only_one_group() -> None:
     engine = MemoryEngine()
     check_not_quarantined(engine, GroupId(1))
     quarantine(engine, GroupId(1), "a reason")

@@ -1,4 +1,4 @@
-"""A command that is sent again is applied once, whatever became of its client's session."""
+"""A retried command is applied at most once, whatever happened to its client's session."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.storage.commands import apply_commands
 GROUP = GroupId(1)
 KEY = b"k"
 FEW = 3
-"""Sessions that a small partition keeps."""
+"""The session limit of a small partition."""
 
 
 def client(number: int) -> bytes:
@@ -35,7 +35,7 @@ def request_id(number: int, sequence: int, lowest: int = 1, opened_after: int = 
 
 
 class Partition:
-    """One that is given a command at a time."""
+    """A partition that applies one command at a time."""
 
     def __init__(
         self, engine: Engine | None = None, sessions_max: int = sessions.SESSIONS_MAX
@@ -64,14 +64,14 @@ class Partition:
 
     @property
     def kept(self) -> int:
-        """Records of sessions on disk."""
+        """The number of session records on disk."""
         prefix = self.state.sessions._prefix
         page = self.engine.scan(prefix, prefix + b"\xff" * 30, limit=10**6, bytes_max=1 << 30)
         return len(page.keys)
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_command_that_comes_again_gets_the_result_of_the_first_time(restarts: bool) -> None:
+def test_a_retried_command_gets_the_original_result(restarts: bool) -> None:
     partition = Partition()
     assert [partition.put(request_id(1, 1)), partition.put(request_id(2, 1))] == [1, 2]
     if restarts:
@@ -94,7 +94,7 @@ def test_commands_of_a_session_may_come_in_any_order() -> None:
     assert [partition.put(request_id(1, n)) for n in (1, 2, 3)] == [2, 3, 1]
 
 
-def test_results_below_the_lowest_go_and_are_never_applied_again() -> None:
+def test_results_below_the_lowest_sequence_are_dropped_and_never_reapplied() -> None:
     partition = Partition()
     for sequence in range(1, 11):
         assert partition.put(request_id(1, sequence, lowest=max(1, sequence - 1))) == sequence
@@ -107,7 +107,7 @@ def test_results_below_the_lowest_go_and_are_never_applied_again() -> None:
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_late_command_with_an_older_lowest_does_not_take_it_back(restarts: bool) -> None:
+def test_a_late_command_does_not_move_the_lowest_sequence_back(restarts: bool) -> None:
     partition = Partition()
     partition.put(request_id(1, 5, lowest=5))
     assert partition.put(request_id(1, 7, lowest=1)) == 2
@@ -124,7 +124,7 @@ def test_a_sequence_too_far_above_the_lowest_is_refused_and_can_be_sent_later() 
     assert partition.put(request_id(1, far, lowest=2)) == 2
 
 
-def test_the_session_that_has_not_written_for_longest_is_forgotten() -> None:
+def test_the_least_recently_used_session_is_evicted() -> None:
     partition = Partition(sessions_max=FEW)
     for number in (1, 2, 3):
         partition.put(request_id(number, 1))
@@ -137,8 +137,8 @@ def test_the_session_that_has_not_written_for_longest_is_forgotten() -> None:
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_whoever_may_have_been_forgotten_is_refused(restarts: bool) -> None:
-    """Its command may have been applied: nobody can tell any more."""
+def test_a_session_that_may_have_been_evicted_is_rejected(restarts: bool) -> None:
+    """Its command may have been applied, but that can no longer be determined."""
     partition = Partition(sessions_max=FEW)
     partition.put(request_id(1, 1))  # index 1
     for number in (2, 3, 4):
@@ -150,24 +150,24 @@ def test_whoever_may_have_been_forgotten_is_refused(restarts: bool) -> None:
     assert partition.state.revision == 4
 
 
-def test_a_session_opened_after_the_last_forgotten_one_wrote_is_a_new_one() -> None:
+def test_a_session_opened_after_the_last_evicted_write_is_accepted_as_new() -> None:
     partition = Partition(sessions_max=FEW)
     for number in (1, 2, 3, 4):
         partition.put(request_id(number, 1))
     assert partition.put(request_id(9, 1, opened_after=1)) == 5
-    # That one made client 2, whose last entry was the second, be forgotten.
+    # That put evicted the session of client 2, whose last entry had index 2.
     assert partition.put(request_id(8, 1, opened_after=1)) is CommandOutcome.SESSION_UNKNOWN
     assert partition.put(request_id(8, 1, opened_after=2)) == 6
 
 
-def test_a_known_session_needs_no_word_of_when_it_was_opened() -> None:
+def test_a_known_session_is_accepted_regardless_of_when_it_was_opened() -> None:
     partition = Partition(sessions_max=FEW)
     for number in (1, 2, 3, 4):
         partition.put(request_id(number, 1))
     assert partition.put(request_id(4, 2)) == 5
 
 
-def test_what_is_refused_leaves_no_trace() -> None:
+def test_rejected_and_duplicate_commands_leave_no_trace() -> None:
     partition = Partition(sessions_max=FEW)
     for number in (1, 2, 3, 4):
         partition.put(request_id(number, 1))
@@ -179,7 +179,7 @@ def test_what_is_refused_leaves_no_trace() -> None:
 
 
 class Refusing(MemoryEngine):
-    """An engine that has no room for so many batches to come."""
+    """An engine that rejects the next `refusals` batches as if it were full."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -192,7 +192,7 @@ class Refusing(MemoryEngine):
         super().write(batch)
 
 
-def test_a_round_that_the_engine_refused_has_not_happened() -> None:
+def test_a_round_that_the_engine_rejected_leaves_the_sessions_unchanged() -> None:
     engine = Refusing()
     partition, twin = Partition(engine, FEW), Partition(sessions_max=FEW)
     for number in (1, 2, 3):
@@ -209,7 +209,7 @@ def test_a_round_that_the_engine_refused_has_not_happened() -> None:
         assert partition.state.forgotten_through == twin.state.forgotten_through
 
 
-def test_many_clients_of_one_write_leave_a_bounded_table() -> None:
+def test_the_session_table_stays_bounded_with_many_one_write_clients() -> None:
     partition = Partition()
     for number in range(1, 3 * sessions.SESSIONS_MAX):
         assert partition.put(request_id(number, 1, opened_after=Index(partition.index))) == number
@@ -228,7 +228,7 @@ def _fingerprint_of(log: list[bytes], cuts: list[int]) -> tuple[int, int, int]:
 
 
 @given(st.randoms(use_true_random=False), st.lists(st.integers(0, 60), max_size=8))
-def test_what_is_on_disk_is_the_same_wherever_rounds_end(random: Random, cuts: list[int]) -> None:
+def test_stored_sessions_do_not_depend_on_round_boundaries(random: Random, cuts: list[int]) -> None:
     log: list[bytes] = []
     for index in range(60):
         sequence = 1 + index // 4 + random.randrange(3)

@@ -15,7 +15,7 @@ from contextlib import suppress
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
-# What asks for the system when it is loaded would look for parts of the real Windows.
+# Import these first: they check the platform on import, and would look for real Windows modules.
 sysconfig.get_config_vars()
 for _name in ("asyncio", "concurrent.futures.thread", "multiprocessing", "grpc.aio", "shutil"):
     __import__(_name)
@@ -35,7 +35,7 @@ OF_SIGNAL = (
 
 
 class Missing:
-    """Finds, before anybody else does, that a module is not there."""
+    """An import hook that reports the modules in `MODULES` as missing."""
 
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
